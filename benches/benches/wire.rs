@@ -106,6 +106,7 @@ fn stat_batch(c: &mut Criterion) {
         block_bytes: 64 << 20,
         mount: MountId(1),
         is_mount: false,
+        attributes: None,
     };
     let reply: Result<BatchReply, _> =
         Ok(BatchReply { results: (0..STATS).map(|i| Ok(Outcome::Info(info(i)))).collect() });

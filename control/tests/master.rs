@@ -1,6 +1,8 @@
 //! Black-box tests of a master, as clients and workers see it: over real sockets on free ports, in this process.
 #![allow(clippy::unwrap_used)]
 
+#[path = "master/attributes.rs"]
+mod attributes;
 #[path = "master/batches.rs"]
 mod batches;
 #[path = "master/client.rs"]

@@ -34,7 +34,7 @@ const STAGED_TOGETHER_MAX: usize = 64;
 enum Class {
     /// Read-only operations.
     Read,
-    /// Operations that create, delete or rename paths, which stay locked until the change is applied.
+    /// Operations that create, delete, rename or change paths, which stay locked until the change is applied.
     Name,
     /// Operations on a file being written, addressed by its key.
     File,
@@ -94,6 +94,7 @@ impl Class {
             | Operation::Put { .. }
             | Operation::Mkdir { .. }
             | Operation::Delete { .. }
+            | Operation::SetAttributes { .. }
             | Operation::Rename { .. } => Self::Name,
             Operation::MountAdd { .. } | Operation::MountRemove { .. } | Operation::MountSet { .. } => Self::Mount,
             other if other.is_mutation() => Self::File,
@@ -328,6 +329,9 @@ impl Service {
                 let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
                 self.prepare_rename(&from, &to, *overwrite, batch_cache).await
             }
+            Operation::SetAttributes { path: _, attributes } => {
+                self.prepare_set_attributes(&lock_requests[0].path, attributes).await
+            }
             other => self.prepare_file(other),
         };
         prepared.map(Some)
@@ -409,6 +413,7 @@ fn directory_required_by(operation: &Operation) -> Option<NamespacePath> {
         | Operation::Put { path, parents: false, .. }
         | Operation::Mkdir { path, parents: false } => path,
         Operation::Rename { to, .. } => to,
+        Operation::SetAttributes { path, .. } => return NamespacePath::parse(path).ok(),
         _ => return None,
     };
     NamespacePath::parse(path).ok()?.parent()
@@ -418,7 +423,10 @@ fn directory_required_by(operation: &Operation) -> Option<NamespacePath> {
 fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> {
     let request = |path: &str, scope| NamespacePath::parse(path).map(|path| LockRequest { path, scope });
     Ok(match operation {
-        Operation::Create { path, .. } | Operation::Put { path, .. } | Operation::Mkdir { path, .. } => {
+        Operation::Create { path, .. }
+        | Operation::Put { path, .. }
+        | Operation::Mkdir { path, .. }
+        | Operation::SetAttributes { path, .. } => {
             vec![request(path, LockScope::Name)?]
         }
         Operation::Delete { path, .. } => vec![request(path, LockScope::Tree)?],

@@ -92,12 +92,14 @@ impl Service {
             let Some(info) = info else { continue };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
                 page.unnameable = store_cursor.unnameable;
+                self.add_listed_attributes(relative_to_mount(&mounted, &path), &mut page.entries);
                 sink.page(std::mem::replace(&mut page, ListPage { entries: Vec::new(), unnameable: 0 })).await?;
             }
             page.entries.push(info);
             remaining -= 1;
         }
         page.unnameable = store_cursor.unnameable;
+        self.add_listed_attributes(relative_to_mount(&mounted, &path), &mut page.entries);
         Ok(page)
     }
 

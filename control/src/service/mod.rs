@@ -7,6 +7,7 @@
 //! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
+//! | `attributes` | owner, mode and times |
 //! | `batch` | batches of operations, executed in groups that share one log entry |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
 //! | `join` | a bounded join of futures |
@@ -23,6 +24,7 @@
 //! docs/guarantees.md defines how a path is resolved: names in the state take precedence over the under-store, and for
 //! persisted files the under-store is the source of truth.
 
+mod attributes;
 mod batch;
 mod batch_cache;
 mod checkup;

@@ -10,7 +10,8 @@ use citius_wire::{
 };
 
 use super::Service;
-use super::resolve::{PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
+use super::attributes::add_attributes;
+use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::sync::{Found, FoundFile, SyncInterval};
 
 /// The user in every capability. Citius has no users of its own yet.
@@ -51,43 +52,50 @@ impl Service {
     fn try_stat(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
-            let (mount, attributes) = match self.cached_attributes(&path, now_ms)? {
-                Some((mount, Some(attributes))) => (mount, attributes),
-                Some((mount, None)) => {
-                    let Some(resolved) = self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? else {
-                        return Ok(None);
-                    };
-                    (mount, Attributes::from_entry(&resolved.entry))
-                }
-                None => return Ok(None),
+            if !self.locks.is_readable(path.as_str()) {
+                return Ok(None);
+            }
+            let info = match self.cached_info(&path, now_ms)? {
+                (_, Some(info)) => info,
+                (mount, None) => match self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
+                    Some(resolved) => self.resolved_info(&resolved, &path)?,
+                    None => return Ok(None),
+                },
             };
-            attributes.file_info(mount, path).map(|info| Some(Outcome::Info(info)))
+            Ok(Some(Outcome::Info(FileInfo { path: path.into_string(), ..info })))
         };
         answer().transpose()
     }
 
-    /// The attributes of a path from the state or the metadata cache. `None` while a rename holds the path; a mount without
-    /// attributes if the under-store must be asked.
-    fn cached_attributes(
-        &self,
-        path: &NamespacePath,
-        now_ms: u64,
-    ) -> Result<Option<(MountId, Option<Attributes>)>, Failure> {
-        if !self.locks.is_readable(path.as_str()) {
-            return Ok(None);
-        }
+    /// The mount of a path, and its metadata without the path itself, from the state or the metadata cache. No metadata if
+    /// the under-store must be asked.
+    fn cached_info(&self, path: &NamespacePath, now_ms: u64) -> Result<(MountId, Option<FileInfo>), Failure> {
         self.state(|state| {
             let resolution = state.resolve(path)?;
-            let mount = resolution.mount;
-            let attributes = match state_answer(state, &resolution) {
-                StateAnswer::Entry(entry) => Some(Attributes::from_entry(&entry)),
+            let mount = resolution.mount.id;
+            let info = match state_answer(state, &resolution) {
+                StateAnswer::Entry(entry) => entry_info(mount, &entry),
                 StateAnswer::AskStore => {
-                    let interval = SyncInterval::from_ms(mount.sync_interval_ms)?;
-                    self.cache.read_fresh(mount.id, resolution.store_path, interval, now_ms, Attributes::from_found)
+                    let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+                    let read = |found: &Found| found_info(mount, found);
+                    match self.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
+                        Some(info) => info,
+                        None => return Ok((mount, None)),
+                    }
                 }
             };
-            Ok(Some((mount.id, attributes)))
+            let mut info = info.ok_or_else(|| not_found(path))?;
+            add_attributes(state, resolution.store_path, &mut info);
+            Ok((mount, Some(info)))
         })
+    }
+
+    /// The reply to `stat`.
+    fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
+        let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry);
+        let mut info = info.ok_or_else(|| not_found(path))?;
+        self.state(|state| add_attributes(state, resolved.store_path(path), &mut info));
+        Ok(info)
     }
 
     fn try_open(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
@@ -106,7 +114,7 @@ impl Service {
         match operation {
             Operation::Stat { path } => {
                 let path = NamespacePath::parse(path)?;
-                Ok(Outcome::Info(file_info(&self.resolve(&path, now_ms).await?, &path)?))
+                Ok(Outcome::Info(self.resolved_info(&self.resolve(&path, now_ms).await?, &path)?))
             }
             Operation::Open { path, stale } => {
                 let path = NamespacePath::parse(path)?;
@@ -142,7 +150,7 @@ impl Service {
 
     /// Issues a capability to read a resolved file.
     fn grant_read(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) -> Result<Opened, Failure> {
-        let info = file_info(resolved, path)?;
+        let info = self.resolved_info(resolved, path)?;
         let mount = resolved.mounted.id;
         let store_path = resolved.store_path(path);
         let (origin, place, epoch) = match &resolved.entry {
@@ -187,77 +195,60 @@ impl Service {
     }
 }
 
-/// The reply to `stat`.
-fn file_info(resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
-    Attributes::from_entry(&resolved.entry).file_info(resolved.mounted.id, path.clone())
-}
-
-/// An entry of a listing; `None` if nothing exists at the path.
+/// An entry of a listing, without its attributes; `None` if nothing exists at the path.
 pub(super) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Option<FileInfo> {
-    Attributes::from_entry(entry).to_file_info(mount, path)
+    entry_info(mount, entry).map(|info| FileInfo { path, ..info })
 }
 
-/// The fields of a [`FileInfo`] except its path and mount.
-#[derive(Clone, Copy)]
-enum Attributes {
-    Missing,
-    Directory { modified_ms: u64, is_mount: bool },
-    File { length: u64, modified_ms: u64, version: FileKey, persistence: Persistence, block_bytes: u32 },
+// The functions below leave path and attributes empty, so they do not allocate.
+
+fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
+    match *entry {
+        PathEntry::Missing => None,
+        PathEntry::Directory { modified_ms, is_mount } => {
+            Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
+        }
+        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, is_lost, .. }) => Some(FileInfo {
+            kind: EntryKind::File,
+            length,
+            version: key,
+            persistence: if is_lost { Persistence::Lost } else { Persistence::MemoryOnly },
+            block_bytes,
+            ..directory_info(mount, modified_ms)
+        }),
+        PathEntry::StoredFile(ref file) => Some(stored_file_info(mount, file)),
+    }
 }
 
-impl Attributes {
-    fn from_entry(entry: &PathEntry) -> Self {
-        match entry {
-            PathEntry::Missing => Self::Missing,
-            PathEntry::Directory { modified_ms, is_mount } => {
-                Self::Directory { modified_ms: *modified_ms, is_mount: *is_mount }
-            }
-            PathEntry::MemoryFile(file) => Self::File {
-                length: file.length,
-                modified_ms: file.modified_ms,
-                version: file.key,
-                persistence: if file.is_lost { Persistence::Lost } else { Persistence::MemoryOnly },
-                block_bytes: file.block_bytes,
-            },
-            PathEntry::StoredFile(file) => Self::from_found_file(file),
-        }
+fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
+    match found {
+        Found::Nothing => None,
+        Found::Directory { modified_ms } => Some(directory_info(mount, *modified_ms)),
+        Found::File(file) => Some(stored_file_info(mount, file)),
     }
+}
 
-    fn from_found(found: &Found) -> Self {
-        match found {
-            Found::Nothing => Self::Missing,
-            Found::Directory { modified_ms } => Self::Directory { modified_ms: *modified_ms, is_mount: false },
-            Found::File(file) => Self::from_found_file(file),
-        }
+fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
+    FileInfo {
+        kind: EntryKind::File,
+        length: file.length,
+        version: file.version,
+        block_bytes: BLOCK_BYTES_DEFAULT,
+        ..directory_info(mount, file.modified_ms)
     }
+}
 
-    fn from_found_file(file: &FoundFile) -> Self {
-        Self::File {
-            length: file.length,
-            modified_ms: file.modified_ms,
-            version: file.version,
-            persistence: Persistence::Persisted,
-            block_bytes: BLOCK_BYTES_DEFAULT,
-        }
-    }
-
-    fn to_file_info(self, mount: MountId, path: String) -> Option<FileInfo> {
-        let (kind, length, modified_ms, version, persistence, block_bytes, is_mount) = match self {
-            Self::Missing => return None,
-            Self::Directory { modified_ms, is_mount } => {
-                (EntryKind::Directory, 0, modified_ms, FileKey([0; 16]), Persistence::Persisted, 0, is_mount)
-            }
-            Self::File { length, modified_ms, version, persistence, block_bytes } => {
-                (EntryKind::File, length, modified_ms, version, persistence, block_bytes, false)
-            }
-        };
-        Some(FileInfo { path, kind, length, modified_ms, version, persistence, block_bytes, mount, is_mount })
-    }
-
-    fn file_info(self, mount: MountId, path: NamespacePath) -> Result<FileInfo, Failure> {
-        match self {
-            Self::Missing => Err(not_found(&path)),
-            attributes => Ok(attributes.to_file_info(mount, path.into_string()).expect("the path exists")),
-        }
+fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
+    FileInfo {
+        path: String::new(),
+        kind: EntryKind::Directory,
+        length: 0,
+        modified_ms,
+        version: FileKey([0; 16]),
+        persistence: Persistence::Persisted,
+        block_bytes: 0,
+        mount,
+        is_mount: false,
+        attributes: None,
     }
 }

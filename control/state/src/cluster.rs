@@ -115,6 +115,7 @@ impl State {
             return Err(Failure::new(Status::FileBusy, text));
         }
         self.mounts.by_id.remove(&id);
+        self.attributes.remove_mount(id);
         self.namespace.relink(inode, |links| links.mount = None);
         self.bump_view_version(effects);
         Ok(Reply::Done)

@@ -11,8 +11,8 @@
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
 use citius_wire::{
-    ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, MacKey, Member, MountId, Place, Ring, Secret, Serial,
-    Status, WorkerId, WriteType,
+    Attributes, ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, MacKey, Member, MountId, Place, Ring,
+    Secret, Serial, Status, WorkerId, WriteType,
 };
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -166,6 +166,17 @@ pub enum Change {
         path: String,
         /// The new options, complete.
         options: MountOptions,
+    },
+    /// Sets owner, mode or times. Returns [`Reply::Done`].
+    SetAttributes {
+        /// The path.
+        path: String,
+        /// The mount of the path, as the proposer resolved it.
+        mount: MountId,
+        /// The attributes to change.
+        attributes: Box<Attributes>,
+        /// The real modification time of the file or directory, in milliseconds since 1970.
+        content_modified_ms: u64,
     },
 }
 

@@ -7,6 +7,7 @@
 //! | `cluster` | commands for the cluster, mounts and workers |
 //! | `write` | commands for writes, from create to the end |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
+//! | `attributes` | owner, mode and times that users set |
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
@@ -25,6 +26,7 @@
 //! - A name that an intent has claimed is changed only by that intent.
 //! - The ring of a file's epoch is kept as long as the file.
 
+mod attributes;
 mod children;
 mod cluster;
 mod command;
@@ -57,6 +59,7 @@ pub use read::{Overlay, Resolution};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use workers::Worker;
 
+use attributes::AttributeTable;
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status, WriteType};
 use files::{Files, WriteOutcomes};
 use intents::Intents;
@@ -83,6 +86,7 @@ pub struct State {
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
+    attributes: AttributeTable,
     sessions: Sessions,
     view_version: u64,
 }
@@ -105,6 +109,7 @@ impl State {
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
+            attributes: AttributeTable::default(),
             sessions: Sessions::new(),
             view_version: 0,
         }
@@ -171,6 +176,9 @@ impl State {
                 self.intent_begin(&begun, action, out)?
             }
             Change::IntentDone { intent, result } => self.intent_done(*intent, result, out),
+            Change::SetAttributes { path, mount, attributes, content_modified_ms } => {
+                self.set_attributes(path, *mount, attributes, *content_modified_ms)?
+            }
         };
         Ok(Applied { reply, effects })
     }
@@ -186,6 +194,7 @@ impl State {
         self.files.validate();
         self.write_outcomes.validate();
         self.intents.validate();
+        self.attributes.validate();
         self.sessions.validate();
         self.validate_links();
 
@@ -193,6 +202,7 @@ impl State {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();
             assert_eq!(found as u64, files, "files placed by epoch {}", ring.epoch);
         }
+        assert!(self.attributes.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
         assert!(self.orphaned_uploads.len() + self.files.writes_count() <= WRITES_MAX);
         for (key, upload) in &self.orphaned_uploads {
             assert!(self.files.find(*key).is_none(), "an aborted file is not in the table");

@@ -306,6 +306,16 @@ impl State {
         {
             self.namespace.relocate(inode, to);
         }
+        if result.is_ok() {
+            match intent.action {
+                Action::Mkdir { .. } => {}
+                Action::Put { .. } => self.attributes.content_changed(intent.mount, &intent.store_path),
+                Action::Delete { .. } => drop(self.attributes.remove_tree(intent.mount, &intent.store_path)),
+                Action::Rename { .. } => {
+                    self.attributes.rename(intent.mount, &intent.store_path, &intent.store_path_to)
+                }
+            }
+        }
         if let Some(caller) = intent.caller {
             let answer = match result {
                 Ok(()) => Some(Ok(Reply::Done)),

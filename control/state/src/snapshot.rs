@@ -10,10 +10,11 @@
 //! their keys, sessions and outcomes of writes from old to new, inodes by slot, and free slots in the order of their
 //! reuse.
 //!
-//! Versions 2 and 3 each add one kind of section. An older snapshot is read as a state without it.
+//! Versions 2 to 4 each add one kind of section. An older snapshot is read as a state without it.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
+use super::attributes::AttributeEntry;
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::files::{FileSlot, OrphanedUpload, Phase, WriteOutcome, WrittenFile};
 use super::intents::{Claim, Intent, IntentId, Intents};
@@ -29,7 +30,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::io::{self, Read, Write};
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// The oldest version that this release reads.
 const VERSION_MIN: u32 = 1;
 const HEADER_BYTES: usize = 16;
@@ -61,6 +62,8 @@ enum Section {
     Generations(Vec<(MountId, u64)>),
     /// When intents began, and what they found; since version 3.
     IntentsBegun(Vec<(IntentId, u64, PriorVersions)>),
+    /// Since version 4.
+    Attributes(Vec<(MountId, String, AttributeEntry)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -167,6 +170,8 @@ impl State {
             |(.., versions)| version_bytes(&versions.source) + version_bytes(&versions.target),
             Section::IntentsBegun,
         )?;
+        let attributes = self.attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
+        write_all(to, attributes, |(_, path, _)| path.len(), Section::Attributes)?;
         write_all(to, self.session_records(), SessionRecord::bytes, Section::Sessions)?;
         write_section(to, &Section::End)
     }
@@ -243,6 +248,7 @@ struct Contents {
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
+    attributes: Vec<(MountId, String, AttributeEntry)>,
     sessions: Vec<SessionRecord>,
 }
 
@@ -265,6 +271,7 @@ impl Contents {
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
+            Section::Attributes(items) => self.attributes.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
             Section::End => return Ok(false),
         }
@@ -303,6 +310,10 @@ impl Contents {
                 return Err(invalid("a write ended twice"));
             }
             state.write_outcomes.record(key, outcome);
+        }
+        for (mount, path, entry) in self.attributes {
+            state.mount(mount).ok_or_else(|| invalid("attributes belong to no mount"))?;
+            state.attributes.insert(mount, path, entry);
         }
         restore_names(&mut state, self.nodes, &self.free)?;
         restore_sessions(&mut state, self.sessions)?;

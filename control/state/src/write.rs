@@ -167,6 +167,9 @@ impl State {
             return Err(Failure::new(Status::DataLost, text));
         }
 
+        if self.has_attributes(file.mount) {
+            self.attributes.content_changed(file.mount, self.store_path(file.mount, &path()));
+        }
         let inode = file.inode;
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
@@ -285,8 +288,10 @@ impl State {
             let text = format!("{path} was published, but the log has no intent for it");
             return Err(Failure::new(Status::Protocol, text));
         }
-        let to = FileKey::of_version(file.mount, self.store_path(file.mount, &path), token);
+        let store_path = self.store_path(file.mount, &path);
+        let to = FileKey::of_version(file.mount, store_path, token);
 
+        self.attributes.content_changed(file.mount, store_path);
         let (inode, write_type) = (file.inode, file.write_type);
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
@@ -323,6 +328,9 @@ impl State {
             let upload = OrphanedUpload { mount, store_path, record: staged.record, publisher: staged.publisher };
             self.orphaned_uploads.insert(key, upload);
             effects.push(Effect::OrphanedUpload(key));
+        }
+        if self.has_attributes(mount) && file.replaces.is_none() && self.namespace.links(inode).file.is_none() {
+            self.attributes.remove(mount, self.store_path(mount, &self.namespace.path(inode)));
         }
         self.files.remove(slot);
         effects.push(Effect::Forget { file: key, ring: self.ring_at(epoch) });

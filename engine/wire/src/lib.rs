@@ -5,6 +5,7 @@
 //! | `units` | sizes of sector, grain, page and block |
 //! | `ids` | ids of files, blocks, workers, mounts and clients |
 //! | `path` | normalized paths of the namespace |
+//! | `attributes` | owner, mode and times that users set |
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
 //! | `codec` | encoder from messages to frames, and decoder from received bytes to frames |
@@ -24,6 +25,7 @@
 
 #![forbid(unsafe_code)]
 
+mod attributes;
 mod capability;
 mod checkup;
 mod cluster;
@@ -42,6 +44,7 @@ mod token;
 mod traffic;
 pub mod units;
 
+pub use attributes::Attributes;
 pub use capability::{Access, CAPABILITY_BYTES_MAX, MAC_BYTES, MacKey, Origin, Right, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};
 pub use cluster::{

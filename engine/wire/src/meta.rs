@@ -4,6 +4,7 @@
 //! one, and one log entry can contain the batches of many clients. Operations that change something are deduplicated by
 //! client and serial, so a retry after a lost reply returns the result of the first attempt.
 
+use crate::attributes::Attributes;
 use crate::capability::{Redacted, WriteType};
 use crate::checkup::MountCheckup;
 use crate::cluster::Counters;
@@ -206,6 +207,13 @@ pub enum Operation {
         /// Options to remove.
         unset: Vec<String>,
     },
+    /// Sets owner, mode or times of a file or directory. Returns [`Outcome::Done`].
+    SetAttributes {
+        /// The path.
+        path: String,
+        /// The attributes to change.
+        attributes: Box<Attributes>,
+    },
 }
 
 impl Operation {
@@ -221,9 +229,7 @@ impl Operation {
                 | Self::Ring { .. }
         )
     }
-}
 
-impl Operation {
     /// Whether it needs the role of an administrator: it changes mounts, or reports what a worker has published.
     pub const fn is_administrative(&self) -> bool {
         matches!(
@@ -258,6 +264,7 @@ impl fmt::Debug for Operation {
             Self::MountRemove { path } => ("MountRemove", path),
             Self::MountCheck { path, .. } => ("MountCheck", path),
             Self::MountSet { path, .. } => ("MountSet", path),
+            Self::SetAttributes { path, .. } => ("SetAttributes", path),
             Self::MountList => return f.write_str("MountList"),
             Self::Cluster => return f.write_str("Cluster"),
             Self::Ring { epoch } => ("Ring", epoch),
@@ -337,7 +344,7 @@ pub struct FileInfo {
     pub kind: EntryKind,
     /// Length of a file in bytes; 0 for a directory.
     pub length: u64,
-    /// Time of the last change in milliseconds since 1970, according to the under-store or the log.
+    /// Time of the last change in milliseconds since 1970, according to the under-store or the log, or as a user set it.
     pub modified_ms: u64,
     /// The version of a file. All zeros for a directory, and in a reply to `list` if the under-store lists no versions.
     pub version: FileKey,
@@ -349,6 +356,8 @@ pub struct FileInfo {
     pub mount: MountId,
     /// Whether it is a mount point.
     pub is_mount: bool,
+    /// Owner, mode and times, if a user has set any.
+    pub attributes: Option<Box<Attributes>>,
 }
 
 /// A file opened for reading.

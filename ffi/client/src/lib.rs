@@ -88,9 +88,9 @@ pub use writer::{CreateOptions, Writer, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
-    CheckedAbility, CheckedStep, ClusterInfo, EntryKind, ExitCode, FileInfo, FileKey, MountCheckup, MountInfo,
-    MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ResidentBlock, Secret, Status,
-    StepResult, Token, WorkerInfo, WriteType,
+    Attributes, CheckedAbility, CheckedStep, ClusterInfo, EntryKind, ExitCode, FileInfo, FileKey, MountCheckup,
+    MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ResidentBlock, Secret,
+    Status, StepResult, Token, WorkerInfo, WriteType,
     units::{block_count, block_length},
 };
 

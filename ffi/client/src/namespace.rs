@@ -5,15 +5,15 @@ use crate::error::Error;
 use crate::listing::Listing;
 use crate::retry::Retry;
 use citius_wire::{
-    Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath, OPERATIONS_MAX,
-    Operation, Outcome, Secret, Serial, Status,
+    Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
+    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status,
 };
 
 /// Estimated bytes that one batch may have, and likewise its reply. A header has at most [`HEADER_BYTES_MAX`] bytes;
 /// the difference leaves room for errors of the estimate.
 const BATCH_BYTES_MAX: usize = HEADER_BYTES_MAX - (HEADER_BYTES_MAX / 8);
-/// Bytes that an operation and its reply take in addition to their strings: fixed fields and a capability.
-const OPERATION_BYTES: usize = 512;
+/// Bytes that an operation and its reply take in addition to their strings: fixed fields, a capability and attributes.
+const OPERATION_BYTES: usize = 1024;
 
 /// Options of a mount.
 #[derive(Clone, Default)]
@@ -95,6 +95,18 @@ impl Client {
     pub fn rename(&self, from: &str, to: &str, overwrite: bool) -> Result<(), Error> {
         let (from, to) = (parse_path(from)?, parse_path(to)?);
         self.execute_expecting_done(Operation::Rename { from: from.to_string(), to: to.to_string(), overwrite }, &from)
+    }
+
+    /// Sets owner, group, mode or times of a file or directory, or of a file that is being written. Citius stores and shows
+    /// them, but does not enforce them, and does not change the under-store.
+    ///
+    /// # Errors
+    /// `NotFound`, `ReadOnly`, `InvalidArgument` as [`Attributes::check`], or another status that the master returns.
+    pub fn set_attributes(&self, path: &str, attributes: Attributes) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        attributes.check().map_err(|failure| error_at(failure, Some(path.as_str())))?;
+        let operation = Operation::SetAttributes { path: path.to_string(), attributes: Box::new(attributes) };
+        self.execute_expecting_done(operation, &path)
     }
 
     /// Mounts the under-store at `uri` at a path of the namespace.
@@ -311,6 +323,7 @@ fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::Mkdir { path, .. }
         | Operation::Delete { path, .. }
         | Operation::Rename { from: path, .. }
+        | Operation::SetAttributes { path, .. }
         | Operation::MountAdd { path, .. }
         | Operation::MountRemove { path }
         | Operation::MountSet { path, .. }

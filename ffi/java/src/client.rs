@@ -42,6 +42,6 @@ pub fn release<'local>(env: EnvUnowned<'local>, class: JClass<'local>, handle: i
     })
 }
 
-fn optional_text(env: &Env<'_>, text: &JString<'_>) -> Result<Option<String>, Failure> {
+pub(crate) fn optional_text(env: &Env<'_>, text: &JString<'_>) -> Result<Option<String>, Failure> {
     if text.is_null() { Ok(None) } else { Ok(Some(text.try_to_string(env)?)) }
 }

@@ -1,8 +1,9 @@
 //! Operations on the namespace.
 
+use crate::client::optional_text;
 use crate::error::{call, placing};
 use crate::{handles, record};
-use citius_client::{Client, Listing, Status};
+use citius_client::{Attributes, Client, Listing, Status};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -78,5 +79,51 @@ pub fn rename<'local>(
     call(env, &class, |env| {
         let (from, to) = (from.try_to_string(env)?, to.try_to_string(env)?);
         handles::get::<Client>(client)?.rename(&from, &to, overwrite).map_err(placing)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
+    call(env, &class, |env| {
+        let attributes = Attributes { mode: Some(mode.cast_unsigned()), ..Attributes::default() };
+        Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn set_owner<'local>(
+    env: EnvUnowned<'local>,
+    class: JClass<'local>,
+    client: i64,
+    path: JString<'local>,
+    owner: JString<'local>,
+    group: JString<'local>,
+) {
+    call(env, &class, |env| {
+        let attributes = Attributes {
+            owner: optional_text(env, &owner)?,
+            group: optional_text(env, &group)?,
+            ..Attributes::default()
+        };
+        Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn set_times<'local>(
+    env: EnvUnowned<'local>,
+    class: JClass<'local>,
+    client: i64,
+    path: JString<'local>,
+    modified_ms: i64,
+    accessed_ms: i64,
+) {
+    call(env, &class, |env| {
+        let attributes = Attributes {
+            modified_ms: modified_ms.try_into().ok(),
+            accessed_ms: accessed_ms.try_into().ok(),
+            ..Attributes::default()
+        };
+        Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
     })
 }

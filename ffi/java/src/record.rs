@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! entry     kind u8 (1 file, 2 directory) | length i64 | modified i64, ms since 1970 | block size i32 | name
+//!           | accessed i64, 0 if unset | mode i32, -1 if unset | name of owner | name of group, both empty if unset
 //! location  offset i64 | length i64 | name HOST | name HOST:PORT
 //! name      bytes u16 | UTF-8
 //! ```
@@ -19,6 +20,11 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.extend(info.modified_ms.to_be_bytes());
     out.extend(info.block_bytes.to_be_bytes());
     put_name(out, &info.path);
+    let attributes = info.attributes.as_deref().cloned().unwrap_or_default();
+    out.extend(attributes.accessed_ms.unwrap_or(0).to_be_bytes());
+    out.extend(attributes.mode.map_or(-1, u32::cast_signed).to_be_bytes());
+    put_name(out, &attributes.owner.unwrap_or_default());
+    put_name(out, &attributes.group.unwrap_or_default());
 }
 
 pub(crate) fn put_location(out: &mut Vec<u8>, location: &BlockLocation) {

@@ -5,7 +5,7 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use crate::reader::Reader;
 use crate::writer::Writer;
-use citius_client::{Config, CreateOptions, EntryKind, Error, Location, NamespacePath, Status, Token};
+use citius_client::{Attributes, Config, CreateOptions, EntryKind, Error, Location, NamespacePath, Status, Token};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use std::sync::Arc;
@@ -77,6 +77,25 @@ impl Client {
         self.call(py, |client| client.delete(path, recursive))
     }
 
+    /// Sets the permission bits.
+    fn chmod(&self, py: Python<'_>, path: &str, mode: u32) -> PyResult<()> {
+        self.call(py, |client| client.set_attributes(path, Attributes { mode: Some(mode), ..Attributes::default() }))
+    }
+
+    /// Sets the owner, the group, or both.
+    #[pyo3(signature = (path, owner=None, group=None))]
+    fn chown(&self, py: Python<'_>, path: &str, owner: Option<String>, group: Option<String>) -> PyResult<()> {
+        self.call(py, |client| client.set_attributes(path, Attributes { owner, group, ..Attributes::default() }))
+    }
+
+    /// Sets the times of access and modification, in seconds since 1970.
+    fn utime(&self, py: Python<'_>, path: &str, times: (f64, f64)) -> PyResult<()> {
+        let (accessed_ms, modified_ms) = (Some(time_ms(times.0)?), Some(time_ms(times.1)?));
+        self.call(py, |client| {
+            client.set_attributes(path, Attributes { accessed_ms, modified_ms, ..Attributes::default() })
+        })
+    }
+
     /// Copies a file, in the under-store if that can copy.
     #[pyo3(signature = (source, target, overwrite=false))]
     fn copy(&self, py: Python<'_>, source: &str, target: &str, overwrite: bool) -> PyResult<()> {
@@ -127,6 +146,13 @@ impl Client {
         let client = self.0.client(py)?;
         call(py, || action(&client))
     }
+}
+
+fn time_ms(seconds: f64) -> PyResult<u64> {
+    if seconds >= 0.0 {
+        return Ok((seconds * 1e3).round() as u64);
+    }
+    Err(PyValueError::new_err(format!("{seconds} is not a time in seconds since 1970")))
 }
 
 /// The full path of an entry of a directory.

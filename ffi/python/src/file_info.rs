@@ -17,11 +17,19 @@ pub(crate) struct FileInfo {
     version: Option<String>,
     /// Whether the content is complete in the under-store.
     is_persisted: bool,
+    /// Name of the owner. Like the following fields, `None` unless it was set.
+    owner: Option<String>,
+    group: Option<String>,
+    /// Permission bits.
+    mode: Option<u32>,
+    /// Access time, in seconds since 1970.
+    accessed: Option<f64>,
 }
 
 impl FileInfo {
     /// Metadata of the file or directory at `path`.
     pub(crate) fn new(path: String, info: &citius_client::FileInfo) -> Self {
+        let attributes = info.attributes.as_deref().cloned().unwrap_or_default();
         Self {
             path,
             is_directory: info.kind == EntryKind::Directory,
@@ -29,6 +37,10 @@ impl FileInfo {
             modified: info.modified_ms as f64 / 1e3,
             version: Some(info.version.to_string()).filter(|version| version.bytes().any(|digit| digit != b'0')),
             is_persisted: info.persistence == Persistence::Persisted,
+            owner: attributes.owner,
+            group: attributes.group,
+            mode: attributes.mode,
+            accessed: attributes.accessed_ms.map(|time_ms| time_ms as f64 / 1e3),
         }
     }
 }

@@ -124,3 +124,21 @@ def test_failed_connections_say_why(server, monkeypatch, tmp_path):
     monkeypatch.setenv("CITIUS_HOME", str(tmp_path / "missing"))
     with pytest.raises(FileNotFoundError, match="citius local"):
         citius.connect()
+
+
+def test_owner_mode_and_times(client, folder):
+    path = f"{folder}/file"
+    with pytest.raises(FileNotFoundError):
+        client.chmod(path, 0o600)
+    client.open(path, "wb").close()
+    assert client.stat(path).mode is None
+    client.chmod(path, 0o640)
+    client.chown(path, "ada", "staff")
+    client.chown(path, group="guests")
+    client.utime(path, (1.001, 2))
+    for info in [client.stat(path), *client.list(folder)]:
+        assert (info.owner, info.group, info.mode, info.accessed, info.modified) == ("ada", "guests", 0o640, 1.001, 2)
+    with pytest.raises(OSError, match="0o10000"):
+        client.chmod(path, 0o10000)
+    with pytest.raises(ValueError, match="since 1970"):
+        client.utime(path, (0, -1))

@@ -144,6 +144,7 @@ fn exchange(depth: usize) -> Exchange {
         block_bytes: 64 << 20,
         mount: MountId(1),
         is_mount: false,
+        attributes: None,
     };
     encoder.reply::<Batch>(&mut reply, 1, &Ok(BatchReply { results: vec![Ok(Outcome::Info(info))] }));
     let sizes = Sizes { request_bytes: requests.len() / depth, reply_bytes: reply.len() };

@@ -86,6 +86,7 @@ fn print_entry(
 /// Returns a file or directory as JSON. `path` is its full path.
 pub(crate) fn to_json(path: &str, info: &FileInfo) -> Value {
     let is_file = info.kind == EntryKind::File;
+    let attributes = info.attributes.clone().unwrap_or_default();
     json!({
         "path": path,
         "kind": if is_file { "file" } else { "directory" },
@@ -95,5 +96,9 @@ pub(crate) fn to_json(path: &str, info: &FileInfo) -> Value {
         "persisted": info.persistence == Persistence::Persisted,
         "lost": info.persistence == Persistence::Lost,
         "is_mount": info.is_mount,
+        "owner": attributes.owner,
+        "group": attributes.group,
+        "mode": attributes.mode.map(|mode| format!("{mode:04o}")),
+        "accessed_ms": attributes.accessed_ms,
     })
 }

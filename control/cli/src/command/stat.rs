@@ -6,6 +6,7 @@ use crate::error::CliError;
 use crate::output::{counted, escape_unprintable, format_time, human_bytes, json_line, table};
 use citius_client::{Client, EntryKind, FileInfo, Persistence, ResidentBlock, block_length};
 use serde_json::json;
+use std::fmt::Display;
 use std::io::{self, Write};
 
 /// Prints metadata and cached blocks of each path.
@@ -51,15 +52,14 @@ fn cached_bytes(blocks: &[ResidentBlock]) -> u64 {
 
 fn print(info: &FileInfo, blocks: &[ResidentBlock], out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "{}", escape_unprintable(&info.path))?;
-    let field = |out: &mut dyn Write, name: &str, value: String| writeln!(out, "  {name:<10} {value}");
     if info.kind == EntryKind::Directory {
-        field(out, "kind", if info.is_mount { "directory (mount)" } else { "directory" }.to_owned())?;
-        return field(out, "modified", format_time(info.modified_ms).trim_end().to_owned());
+        field(out, "kind", if info.is_mount { "directory (mount)" } else { "directory" })?;
+        return print_attributes(info, out);
     }
-    field(out, "kind", "file".to_owned())?;
+    field(out, "kind", "file")?;
     field(out, "size", format!("{} ({} bytes)", human_bytes(info.length), info.length))?;
-    field(out, "modified", format_time(info.modified_ms))?;
-    field(out, "version", info.version.to_string())?;
+    print_attributes(info, out)?;
+    field(out, "version", info.version)?;
     field(
         out,
         "persisted",
@@ -67,8 +67,7 @@ fn print(info: &FileInfo, blocks: &[ResidentBlock], out: &mut impl Write) -> io:
             Persistence::Persisted => "yes",
             Persistence::MemoryOnly => "no, in memory only",
             Persistence::Lost => "LOST: the file was in memory only, and every copy is gone",
-        }
-        .to_owned(),
+        },
     )?;
     field(
         out,
@@ -92,4 +91,25 @@ fn print(info: &FileInfo, blocks: &[ResidentBlock], out: &mut impl Write) -> io:
         ]
     });
     write!(out, "{}", table(&[">block", ">size", ">cached", "state"], rows))
+}
+
+/// Prints the modification time, and the attributes that are set.
+fn print_attributes(info: &FileInfo, out: &mut impl Write) -> io::Result<()> {
+    field(out, "modified", format_time(info.modified_ms).trim_end())?;
+    let attributes = info.attributes.clone().unwrap_or_default();
+    for (name, value) in [
+        ("accessed", attributes.accessed_ms.map(format_time)),
+        ("owner", attributes.owner),
+        ("group", attributes.group),
+        ("mode", attributes.mode.map(|mode| format!("{mode:04o}"))),
+    ] {
+        if let Some(value) = value {
+            field(out, name, escape_unprintable(&value))?;
+        }
+    }
+    Ok(())
+}
+
+fn field(out: &mut impl Write, name: &str, value: impl Display) -> io::Result<()> {
+    writeln!(out, "  {name:<10} {value}")
 }

@@ -41,6 +41,19 @@ fn mount_of<'a>(cluster: &'a Value, path: &str) -> &'a Value {
 }
 
 #[test]
+fn stat_shows_owner_and_mode_once_they_are_set() {
+    let local = Process::local(&[]);
+    local.run(&["mkdir", "/d"]);
+    assert!(!local.text(&["stat", "/d"]).contains("owner"));
+    let attributes =
+        citius_client::Attributes { owner: Some("ada".to_owned()), mode: Some(0o750), ..Default::default() };
+    local.client().set_attributes("/d", attributes).unwrap();
+    assert!(local.text(&["stat", "/d"]).ends_with("  owner      ada\n  mode       0750\n"));
+    let listed = local.json(&["ls", "/"]);
+    assert!(listed["owner"] == "ada" && listed["mode"] == "0750" && listed["group"].is_null(), "{listed}");
+}
+
+#[test]
 fn ls_options_and_formats() {
     let data = tempfile::tempdir().unwrap();
     for name in ["a", "b", "c"] {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod attributes;
 mod cluster;
 mod names;
 mod random;
@@ -13,7 +14,8 @@ mod write;
 use super::sessions::Sessions;
 use super::*;
 use citius_wire::{
-    ClientId, Epoch, Incarnation, Member, MountId, NamespacePath, Place, Serial, WorkerId, units::BLOCK_BYTES_MIN,
+    Attributes, ClientId, Epoch, Incarnation, Member, MountId, NamespacePath, Place, Serial, WorkerId,
+    units::BLOCK_BYTES_MIN,
 };
 
 const ALICE: ClientId = ClientId([0xa1; 16]);
@@ -23,6 +25,8 @@ const ROOT: MountId = MountId(1);
 /// The mount at `/data`.
 const DATA: MountId = MountId(2);
 const LEASE_MS: u32 = 60_000;
+/// The real modification time of paths whose attributes are set.
+const CONTENT_MS: u64 = 500_000;
 const RECORD: &[u8] = b"upload 7";
 
 fn path(text: &str) -> NamespacePath {
@@ -71,8 +75,21 @@ fn mount_set(path: &str, region: &str) -> Change {
     Change::MountSet { path: path.to_owned(), options }
 }
 
+fn mount_of(path: &str) -> MountId {
+    if path.starts_with("/data") { DATA } else { ROOT }
+}
+
+fn set_attributes(path: &str, attributes: Attributes) -> Change {
+    let (mount, attributes) = (mount_of(path), Box::new(attributes));
+    Change::SetAttributes { path: path.to_owned(), mount, attributes, content_modified_ms: CONTENT_MS }
+}
+
+fn chmod(path: &str, mode: u32) -> Change {
+    set_attributes(path, Attributes { mode: Some(mode), ..Attributes::default() })
+}
+
 fn create(file: FileKey, path: &str, write_type: WriteType) -> Create {
-    let mount = if path.starts_with("/data") { DATA } else { ROOT };
+    let mount = mount_of(path);
     Create {
         path: path.to_owned(),
         mount,
@@ -111,7 +128,7 @@ fn mkdir(path: &str, parents: bool) -> Change {
 }
 
 fn begin(action: Action) -> Change {
-    let mount = if action.paths().next().unwrap().starts_with("/data") { DATA } else { ROOT };
+    let mount = mount_of(action.paths().next().unwrap());
     Change::IntentBegin { mount, action, versions: PriorVersions::default() }
 }
 

@@ -15,6 +15,15 @@ fn golden(name: &str, written: &[u8]) -> Vec<u8> {
 
 /// A state with every kind of content.
 fn fixture_with_everything() -> Fixture {
+    let mut fixture = fixture_of_version_3();
+    let attributes = Attributes { owner: Some("ada".to_owned()), modified_ms: Some(7), ..Attributes::default() };
+    fixture.done(set_attributes("/w/4", attributes));
+    fixture.done(chmod("/data", 0o750));
+    fixture
+}
+
+/// The same, restricted to what version 3 could store.
+fn fixture_of_version_3() -> Fixture {
     let mut fixture = fixture_of_version_2();
     for intent in fixture.state.intents.by_id.values_mut() {
         intent.began_ms = fixture.now_ms;
@@ -111,7 +120,7 @@ fn a_restored_state_behaves_like_the_original() {
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-3.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-4.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
@@ -120,8 +129,11 @@ fn the_golden_snapshot_is_read_and_written() {
 
 #[test]
 fn snapshots_of_earlier_versions_are_readable() {
-    for (name, mut fixture) in [("snapshot-1.bin", fixture_of_version_1()), ("snapshot-2.bin", fixture_of_version_2())]
-    {
+    for (name, mut fixture) in [
+        ("snapshot-1.bin", fixture_of_version_1()),
+        ("snapshot-2.bin", fixture_of_version_2()),
+        ("snapshot-3.bin", fixture_of_version_3()),
+    ] {
         let mut restored = State::restore(&mut golden(name, &[]).as_slice()).unwrap();
         restored.validate();
         assert_same_behavior(&mut fixture.state, &mut restored);
@@ -138,7 +150,7 @@ fn damaged_snapshots_are_refused() {
     let longer = [&bytes[..], &[0]].concat();
     assert_eq!(kind(&longer), Some(std::io::ErrorKind::InvalidData));
     let mut other = bytes;
-    other[8] = 4;
+    other[8] += 1;
     assert_eq!(kind(&other), Some(std::io::ErrorKind::Unsupported));
     other[0] = b'X';
     assert_eq!(kind(&other), Some(std::io::ErrorKind::InvalidData));
@@ -204,6 +216,7 @@ fn golden_commands_of_mounts_are_read_and_written() {
         ("init.command", None, init()),
         ("mount-add.command", alice, mount_add("/data")),
         ("mount-set.command", alice, mount_set("/data", "x")),
+        ("set-attributes.command", alice, chmod("/data", 0o750)),
     ] {
         let command = Command { caller, change };
         let golden = golden(name, &command.encode());

@@ -337,6 +337,11 @@ fn traffic() -> MountTraffic {
     }
 }
 
+fn attributes() -> Box<citius_wire::Attributes> {
+    let (owner, group) = (Some("ada".into()), Some("engineers".into()));
+    Box::new(citius_wire::Attributes { owner, group, mode: Some(0o640), modified_ms: None, accessed_ms: Some(NOW_MS) })
+}
+
 fn file_info() -> FileInfo {
     FileInfo {
         path: "a b".into(),
@@ -348,6 +353,7 @@ fn file_info() -> FileInfo {
         block_bytes: 64 << 20,
         mount: MountId(1),
         is_mount: false,
+        attributes: Some(attributes()),
     }
 }
 
@@ -362,6 +368,7 @@ fn directory_info() -> FileInfo {
         block_bytes: 0,
         mount: MountId(0),
         is_mount: true,
+        attributes: None,
     }
 }
 
@@ -417,6 +424,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             write_type: WriteType::CacheThrough,
             block_bytes: 0,
         },
+        Operation::SetAttributes { path: path(), attributes: attributes() },
         Operation::Renew { file },
         Operation::Complete { file, length: 5 },
         Operation::Abort { file },

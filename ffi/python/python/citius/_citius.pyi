@@ -30,6 +30,15 @@ class Client:
     def delete(self, path: str, recursive: bool = False) -> None:
         """Deletes a file or an empty directory. With `recursive`, also the content of a directory."""
 
+    def chmod(self, path: str, mode: int) -> None:
+        """Sets the permission bits, such as 0o640. They are stored and shown, but not enforced."""
+
+    def chown(self, path: str, owner: str | None = None, group: str | None = None) -> None:
+        """Sets the owner, the group, or both, by name."""
+
+    def utime(self, path: str, times: tuple[float, float]) -> None:
+        """Sets the times of access and modification, in seconds since 1970."""
+
     def copy(self, source: str, target: str, overwrite: bool = False) -> None:
         """Copies a file, in the under-store if that can copy. Creates missing parent directories."""
 
@@ -70,6 +79,22 @@ class FileInfo:
     @property
     def is_persisted(self) -> bool:
         """Whether the content is complete in the under-store."""
+
+    @property
+    def owner(self) -> str | None:
+        """Name of the owner, if one was set."""
+
+    @property
+    def group(self) -> str | None:
+        """Name of the group, if one was set."""
+
+    @property
+    def mode(self) -> int | None:
+        """Permission bits, if they were set."""
+
+    @property
+    def accessed(self) -> float | None:
+        """Access time in seconds since 1970, if one was set. Reads do not change it."""
 
 @final
 class MappedFile(Buffer):

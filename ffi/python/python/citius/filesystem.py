@@ -91,6 +91,9 @@ class CitiusFileSystem(AbstractFileSystem):
         version = self.info(path)["version"]
         return int(version, 16) if version else super().checksum(path)
 
+    def chmod(self, path, mode):
+        self.client.chmod(self._strip_protocol(path), mode)
+
     # Content
 
     def _open(self, path, mode="rb", block_size=None, autocommit=True, cache_options=None, **kwargs):
@@ -203,12 +206,14 @@ class BufferedFile(io.BufferedReader):
 
 
 def _entry(info):
+    attributes = {"owner": info.owner, "group": info.group, "mode": info.mode, "atime": info.accessed}
     return {
         "name": info.path,
         "size": info.size,
         "type": "directory" if info.is_directory else "file",
         "mtime": info.modified,
         "version": info.version,
+        **{name: value for name, value in attributes.items() if value is not None},
     }
 
 

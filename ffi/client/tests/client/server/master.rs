@@ -37,6 +37,7 @@ impl State {
                 block_bytes: 0,
                 mount: MountId(1),
                 is_mount: true,
+                attributes: None,
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
@@ -180,6 +181,7 @@ pub(super) fn info(path: &str, stored: &Stored) -> FileInfo {
         block_bytes: stored.block_bytes,
         mount: MountId(1),
         is_mount: false,
+        attributes: None,
     }
 }
 

@@ -25,8 +25,8 @@ import org.apache.hadoop.util.Progressable;
  * The file system {@code citius://HOST:PORT/PATH}. Without a host, settings and environment name the cluster, as
  * {@link Cluster} describes.
  *
- * <p>Citius stores neither owners nor permissions yet: files and directories belong to the current user and are open to
- * everyone, and changes of them are ignored. So are changes of times.
+ * <p>Citius stores owners and permissions, but does not enforce them. Until they are set, files and directories belong to the
+ * current user and are open to everyone.
  */
 public class CitiusFileSystem extends FileSystem {
     static final String SCHEME = "citius";
@@ -223,19 +223,23 @@ public class CitiusFileSystem extends FileSystem {
         return true;
     }
 
-    /** Ignored, but the path must exist. */
     @Override
     public void setTimes(Path path, long modified, long accessed) throws IOException {
-        getFileStatus(path);
+        statistics.incrementWriteOps(1);
+        Native.setTimes(client, nameOf(path), modified, accessed);
     }
 
-    /** Ignored, also for a file that is not closed yet: Spark sets the permission of its event log at the start. */
     @Override
-    public void setPermission(Path path, FsPermission permission) {}
+    public void setPermission(Path path, FsPermission permission) throws IOException {
+        statistics.incrementWriteOps(1);
+        Native.setMode(client, nameOf(path), permission.toShort());
+    }
 
-    /** Ignored. */
     @Override
-    public void setOwner(Path path, String owner, String group) {}
+    public void setOwner(Path path, String owner, String group) throws IOException {
+        statistics.incrementWriteOps(1);
+        Native.setOwner(client, nameOf(path), owner, group);
+    }
 
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
@@ -294,9 +298,10 @@ public class CitiusFileSystem extends FileSystem {
     }
 
     private FileStatus status(Record.Entry entry, Path path) {
-        FsPermission permission = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
-        return new FileStatus(entry.length, entry.isDirectory, 1, entry.blockBytes, entry.modifiedMs, 0, permission, user,
-                user, path);
+        FsPermission unset = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
+        FsPermission permission = entry.mode < 0 ? unset : new FsPermission((short) entry.mode);
+        return new FileStatus(entry.length, entry.isDirectory, 1, entry.blockBytes, entry.modifiedMs, entry.accessedMs,
+                permission, entry.owner.isEmpty() ? user : entry.owner, entry.group.isEmpty() ? user : entry.group, path);
     }
 
     /** The path within Citius. */

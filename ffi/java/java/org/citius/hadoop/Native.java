@@ -101,6 +101,15 @@ final class Native {
     /** Renames atomically. Without overwrite, throws FileAlreadyExistsException if anything is at the new path. */
     static native void rename(long client, String from, String to, boolean overwrite) throws IOException;
 
+    /** Sets the permission bits. */
+    static native void setMode(long client, String path, int mode) throws IOException;
+
+    /** Sets owner and group. Null leaves one as it is. */
+    static native void setOwner(long client, String path, String owner, String group) throws IOException;
+
+    /** Sets times, in milliseconds since 1970. A negative number leaves one as it is. */
+    static native void setTimes(long client, String path, long modifiedMs, long accessedMs) throws IOException;
+
     /** Opens a file for reading. */
     static native long open(long client, String path) throws IOException;
 

@@ -16,8 +16,7 @@ final class Record {
     }
 
     Entry nextEntry() {
-        boolean isDirectory = bytes.get() == 2;
-        return new Entry(isDirectory, bytes.getLong(), bytes.getLong(), bytes.getInt(), nextName());
+        return new Entry(this);
     }
 
     Location nextLocation() {
@@ -37,13 +36,23 @@ final class Record {
         final long modifiedMs;
         final int blockBytes;
         final String name;
+        final long accessedMs;
+        /** Negative if it was never set. */
+        final int mode;
+        /** Empty if it was never set, as is the group. */
+        final String owner;
+        final String group;
 
-        Entry(boolean isDirectory, long length, long modifiedMs, int blockBytes, String name) {
-            this.isDirectory = isDirectory;
-            this.length = length;
-            this.modifiedMs = modifiedMs;
-            this.blockBytes = blockBytes;
-            this.name = name;
+        private Entry(Record record) {
+            isDirectory = record.bytes.get() == 2;
+            length = record.bytes.getLong();
+            modifiedMs = record.bytes.getLong();
+            blockBytes = record.bytes.getInt();
+            name = record.nextName();
+            accessedMs = record.bytes.getLong();
+            mode = record.bytes.getInt();
+            owner = record.nextName();
+            group = record.nextName();
         }
     }
 

@@ -1,0 +1,68 @@
+//! Owner, mode and times, as `stat`, `open` and listings show them.
+
+use crate::client::{Client, status};
+use crate::rig::{Rig, register};
+use citius_wire::{Attributes, Failure, Operation, Status, WriteType};
+use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
+
+fn sample() -> Attributes {
+    let (owner, group) = (Some("ada".to_owned()), Some("staff".to_owned()));
+    Attributes { owner, group, mode: Some(0o640), modified_ms: Some(1_000), accessed_ms: Some(2_000) }
+}
+
+fn set(client: &mut Client, path: &str) -> Result<(), Failure> {
+    client.done(Operation::SetAttributes { path: path.to_owned(), attributes: Box::new(sample()) })
+}
+
+#[test]
+fn attributes_survive_a_rename_and_a_crash() {
+    // With and without the metadata cache.
+    for sync_interval_ms in [-1, 0] {
+        let (mut rig, folder) = (Rig::new(), tempfile::tempdir().unwrap());
+        let mut client = rig.client();
+        client.mount("/m", folder.path().to_str().unwrap(), Some(sync_interval_ms)).unwrap();
+        client.mkdir("/m/d", false).unwrap();
+        fs::write(folder.path().join("d/f"), "x").unwrap();
+        fs::write(folder.path().join("d/plain"), "x").unwrap();
+        for path in ["/m", "/m/d", "/m/d/f"] {
+            set(&mut client, path).unwrap();
+        }
+        client.rename("/m/d", "/m/e", false).unwrap();
+        rig.crash();
+        rig.start(|_| {});
+
+        let mut client = rig.client_as(9);
+        let mut shown = Vec::from(["/", "/m", "/m/e"].map(|directory| client.list(directory).unwrap().remove(0)));
+        shown.extend(["/m", "/m/e", "/m/e/f"].map(|path| client.stat(path).unwrap()));
+        shown.push(client.open("/m/e/f").unwrap().info);
+        for info in shown {
+            assert_eq!((info.modified_ms, info.attributes.as_deref()), (1_000, Some(&sample())), "{}", info.path);
+        }
+        assert_eq!(client.stat("/m/e/plain").unwrap().attributes, None);
+    }
+}
+
+/// Otherwise programs that compare times would miss the change.
+#[test]
+fn a_change_by_another_program_shows_its_time() {
+    let rig = Rig::new();
+    let mut client = rig.client();
+    let file = fs::File::create(rig.root().join("f")).unwrap();
+    set(&mut client, "/f").unwrap();
+    file.set_modified(UNIX_EPOCH + Duration::from_secs(5)).unwrap();
+    let info = client.stat("/f").unwrap();
+    assert_eq!((info.modified_ms, info.attributes.unwrap().mode), (5_000, Some(0o640)));
+}
+
+#[test]
+fn the_path_must_exist_or_have_a_writer() {
+    let rig = Rig::new();
+    let mut client = rig.client();
+    register(&mut client, 1, 1);
+    assert_eq!(status(set(&mut client, "/f")), Status::NotFound);
+    let file = client.create("/f", WriteType::MustCache).unwrap().file;
+    set(&mut client, "/f").unwrap();
+    client.done(Operation::Complete { file, length: 0 }).unwrap();
+    assert_eq!(*client.stat("/f").unwrap().attributes.unwrap(), Attributes { modified_ms: None, ..sample() });
+}

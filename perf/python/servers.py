@@ -1,0 +1,112 @@
+"""Starts the servers of a measurement on free ports of 127.0.0.1, and stops them at the end of a `with` block."""
+
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+PROJECT = Path(__file__).resolve().parents[2]
+START_TIMEOUT = 60
+
+
+@dataclass(frozen=True)
+class Bucket:
+    """An empty bucket of an S3 server, with its keys."""
+
+    endpoint: str
+    key: str
+    secret: str
+    name: str = "perf"
+    region: str = "us-east-1"
+
+
+@dataclass(frozen=True)
+class Citius:
+    """A running `citius local`."""
+
+    program: str
+    home: Path
+
+    def run(self, *arguments: str | Path) -> None:
+        """Runs a command of the `citius` program."""
+        subprocess.run([self.program, "--home", self.home, "--quiet", *arguments], check=True, stdout=subprocess.DEVNULL)
+
+    def mount(self, path: str, bucket: Bucket) -> None:
+        """Mounts a bucket that nobody else changes, so its metadata stays cached."""
+        options = {
+            "aws_endpoint": bucket.endpoint,
+            "aws_region": bucket.region,
+            "aws_access_key_id": bucket.key,
+            "aws_secret_access_key": bucket.secret,
+            "aws_allow_http": "true",
+        }
+        flags = [f"--option={name}={value}" for name, value in options.items()]
+        self.run("mount", "add", path, f"s3://{bucket.name}", "--sync-interval=1h", *flags)
+
+
+@contextlib.contextmanager
+def citius_local(folder: Path, memory_mib: int) -> Iterator[Citius]:
+    """Runs the program that CITIUS_BIN names, and sets CITIUS_HOME for this process and its children."""
+    program = os.path.abspath(os.environ.get("CITIUS_BIN") or sys.exit("set CITIUS_BIN to the program to measure"))
+    home = folder / "home"
+    os.environ["CITIUS_HOME"] = str(home)
+    command = [program, "local", "--listen=127.0.0.1:0", f"--memory={memory_mib}MiB"]
+    with _running(command, folder / "citius.log", (home / "endpoint").exists):
+        yield Citius(program, home)
+
+
+@contextlib.contextmanager
+def seaweedfs(folder: Path) -> Iterator[Bucket]:
+    """Runs SeaweedFS, which is installed first if it is missing."""
+    installed = subprocess.check_output([PROJECT / "ci/servers/install", "seaweedfs"], text=True).split(maxsplit=2)[2].strip()
+    data = folder / "seaweedfs"
+    data.mkdir()
+    names = [f"{part}.{port}" for part in ["s3", "master", "volume", "filer"] for port in ["port", "port.grpc"]]
+    ports = dict(zip(names, _free_ports(len(names))))
+    bucket = Bucket(f"http://127.0.0.1:{ports['s3.port']}", os.urandom(10).hex(), os.urandom(20).hex())
+    credentials = f'[{{"accessKey": "{bucket.key}", "secretKey": "{bucket.secret}"}}]'
+    (data / "s3.json").write_text(f'{{"identities": [{{"name": "perf", "credentials": {credentials}, "actions": ["Admin"]}}]}}')
+    command = [
+        *[f"{installed}/weed", "-logdir=.", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3"],
+        *["-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.port.lance=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"],
+        *["-master.telemetry=false", "-master.electionTimeout=1s", "-master.volumeSizeLimitMB=1024", "-volume.max=50"],
+        *[f"-{name}={port}" for name, port in ports.items()],
+    ]
+
+    def create_bucket() -> bool:
+        # A bucket is a directory of the filer, which needs no signed request.
+        try:
+            socket.create_connection(("127.0.0.1", ports["s3.port"])).close()
+            url = f"http://127.0.0.1:{ports['filer.port']}/buckets/{bucket.name}/"
+            urllib.request.urlopen(urllib.request.Request(url, method="POST"), timeout=START_TIMEOUT).close()
+        except OSError:
+            return False
+        return True
+
+    with _running(command, data / "log", create_bucket):
+        yield bucket
+
+
+def _free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as sockets:
+        return [sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+@contextlib.contextmanager
+def _running(command: list[str], log: Path, is_ready: Callable[[], bool]) -> Iterator[None]:
+    with open(log, "wb") as output, subprocess.Popen(command, cwd=log.parent, stdout=output, stderr=output) as server:
+        try:
+            deadline = time.monotonic() + START_TIMEOUT
+            while not is_ready():
+                if server.poll() is not None or time.monotonic() > deadline:
+                    sys.exit(f"{command[0]} does not start:\n{log.read_text()}")
+                time.sleep(0.1)
+            yield
+        finally:
+            server.kill()
