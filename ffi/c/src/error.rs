@@ -1,7 +1,6 @@
 //! Failures as C programs see them: a negative errno number, and the message of the last failure of each thread.
 
 use citius_client::Error;
-use core::any::Any;
 use core::ffi::{c_char, c_int};
 use std::cell::RefCell;
 use std::ffi::CString;
@@ -26,12 +25,6 @@ impl Failure {
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(libc::EINVAL, message)
-    }
-
-    fn from_panic(payload: &(dyn Any + Send)) -> Self {
-        let text = payload.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
-        Self::new(libc::EIO, format!("a defect of Citius stopped the call, please report it: {text}"))
     }
 
     /// Makes this the last error of the calling thread.
@@ -65,7 +58,7 @@ pub(crate) fn call<R: From<c_int>>(body: impl FnOnce() -> Result<R, Failure>) ->
 pub(crate) fn caught<R>(body: impl FnOnce() -> Result<R, Failure>) -> Result<R, Failure> {
     // After a panic, state behind a mutex is refused because the mutex is poisoned; the client's own state is valid
     // between any two statements.
-    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| Err(Failure::from_panic(&*payload)))
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| Err(Error::from_panic(&*payload).into()))
 }
 
 /// The message of the last call that failed in this thread: the path or address, the reason, and often what to do. An

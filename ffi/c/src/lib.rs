@@ -9,8 +9,7 @@
 //! | `file` | open files: reads and maps |
 //! | `writer` | files being written |
 //! | `namespace` | stat, list, mkdir, rename, delete, mounts, load, free |
-//! | `queue` | asynchronous reads: the C functions |
-//! | `read_pool` | asynchronous reads: the bounded queue and its threads |
+//! | `queue` | asynchronous reads |
 //! | `error` | errno numbers, the last error of each thread, panics |
 //! | `arguments` | checks of pointers, strings and option structs |
 //!
@@ -25,7 +24,6 @@ mod error;
 mod file;
 mod namespace;
 mod queue;
-mod read_pool;
 mod writer;
 
 pub use client::*;

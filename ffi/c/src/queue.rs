@@ -1,13 +1,12 @@
-//! Asynchronous reads: the C functions over [`ReadPool`](crate::read_pool::ReadPool).
+//! Asynchronous reads: the C functions over [`ReadQueue`].
 
 use crate::arguments::{array, array_mut, check, check_array, free, give, object};
 use crate::error::{Failure, call};
 use crate::file::CitiusFile;
-use crate::read_pool::{Job, ReadPool};
-use citius_client::File;
+use citius_client::{QueuedRead, ReadQueue};
 use core::ffi::{c_int, c_void};
 use core::time::Duration;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 /// Reads that a queue may hold at most.
 pub const CITIUS_QUEUE_ENTRIES_MAX: u32 = 65536;
@@ -21,7 +20,7 @@ const THREADS_DEFAULT: u32 = 8;
 /// Behind it is a fixed number of threads, each of which executes one read at a time. Bytes that have to be fetched keep a
 /// thread busy until they arrive. Bytes that are already mapped into this process are faster read by citius_pread(): the
 /// queue adds the time to wake a thread.
-pub struct CitiusQueue(ReadPool<Read>);
+pub struct CitiusQueue(ReadQueue<LentBuffer>);
 
 /// A read to submit.
 #[repr(C)]
@@ -49,23 +48,19 @@ pub struct CitiusCompletion {
     pub result: i64,
 }
 
-/// An accepted read.
-struct Read {
-    file: File,
-    buffer: *mut u8,
+/// The buffer of an accepted read.
+struct LentBuffer {
+    pointer: *mut u8,
     length: usize,
-    offset: u64,
-    user_data: u64,
 }
 
 // SAFETY: The program lends the buffer to the queue until it receives the completion, so only one thread uses it.
-unsafe impl Send for Read {}
+unsafe impl Send for LentBuffer {}
 
-impl Job for Read {
-    fn run(&mut self) -> Result<usize, Failure> {
-        // SAFETY: As above, and `citius_queue_submit` has checked pointer and length.
-        let buffer = unsafe { array_mut(self.buffer, self.length, "buffer") }?;
-        Ok(self.file.read_at(buffer, self.offset)?)
+impl AsMut<[u8]> for LentBuffer {
+    fn as_mut(&mut self) -> &mut [u8] {
+        // SAFETY: As above.
+        unsafe { array_mut(self.pointer, self.length, "buffer") }.expect("the buffer was checked when it was submitted")
     }
 }
 
@@ -88,9 +83,11 @@ pub unsafe extern "C" fn citius_queue_create(entries: u32, threads: u32, queue: 
             return Err(Failure::invalid(message));
         }
         let threads = if threads == 0 { THREADS_DEFAULT } else { threads };
-        let pool = ReadPool::new(entries as usize, threads.min(entries) as usize)?;
+        let created = ReadQueue::new(entries as usize, threads).map_err(|error| {
+            Failure::new(error.raw_os_error().unwrap_or(libc::EAGAIN), format!("cannot create a queue: {error}"))
+        })?;
         // SAFETY: The caller passes a valid pointer.
-        unsafe { give(queue, CitiusQueue(pool)) };
+        unsafe { give(queue, CitiusQueue(created)) };
         Ok(0)
     })
 }
@@ -114,11 +111,11 @@ pub unsafe extern "C" fn citius_queue_submit(queue: *mut CitiusQueue, reads: *co
                 check_array(read.buffer.cast::<u8>(), read.length, "buffer")?;
             }
         }
-        let accepted = queue.0.submit(reads.iter().map(|read| {
+        let accepted = queue.0.submit(&mut reads.iter().map(|read| {
             // SAFETY: The caller passes valid files, and NULL was refused above.
             let file = unsafe { &*read.file }.0.clone();
             let CitiusRead { buffer, length, offset, user_data, .. } = *read;
-            Read { file, buffer: buffer.cast(), length, offset, user_data }
+            QueuedRead { file, buffer: LentBuffer { pointer: buffer.cast(), length }, offset, user_data }
         }));
         if accepted == 0 && count > 0 {
             return Err(Failure::new(libc::EAGAIN, "the queue is full: take completions, and submit again"));
@@ -150,15 +147,16 @@ pub unsafe extern "C" fn citius_queue_wait(
         }
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         let taken = queue.0.wait(count, timeout);
-        for (completion, done) in completions.iter_mut().zip(&taken) {
-            let result = match &done.result {
+        for (completion, (read, result)) in completions.iter_mut().zip(&taken) {
+            let result = match result {
                 Ok(bytes) => *bytes as i64,
-                Err(failure) => {
+                Err(error) => {
+                    let failure = Failure::from(error.clone());
                     failure.remember();
                     -i64::from(failure.errno)
                 }
             };
-            *completion = CitiusCompletion { user_data: done.job.user_data, result };
+            *completion = CitiusCompletion { user_data: read.user_data, result };
         }
         Ok(taken.len() as i64)
     })
@@ -174,7 +172,7 @@ pub unsafe extern "C" fn citius_queue_eventfd(queue: *const CitiusQueue) -> c_in
     call(|| {
         // SAFETY: The caller passes a valid pointer or NULL.
         let queue = unsafe { object(queue, "queue") }?;
-        Ok(queue.0.eventfd().as_raw_fd())
+        Ok(queue.0.as_fd().as_raw_fd())
     })
 }
 

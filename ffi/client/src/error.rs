@@ -24,6 +24,13 @@ struct Detail {
 }
 
 impl Error {
+    /// The `Internal` error for a panic that was caught, so that it does not reach the host program.
+    pub fn from_panic(payload: &(dyn core::any::Any + Send)) -> Self {
+        let text = payload.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
+        Self::new(Status::Internal, format!("a defect of Citius stopped the call, please report it: {text}"))
+    }
+
     pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
         Self(Arc::new(Detail { status, message: message.into(), path: None, address: None, source: None }))
     }

@@ -29,6 +29,7 @@
 //! | `access_pattern` | chooses how to read a block that is not mapped |
 //! | `readahead` | maps blocks ahead of sequential readers |
 //! | `dispatch`, `shard_requests` | sends requests to the owners of blocks, pipelined and with retries; the requests |
+//! | `read_queue`, `job_pool` | asynchronous reads; the bounded queue and its threads |
 //! | `loader` | loads many files into worker memory from one thread |
 //! | `small_reads` | reads many small files with a few round trips |
 //! | `routes`, `peer` | hash rings and which workers are local; connection pools |
@@ -54,6 +55,7 @@ mod endpoint;
 mod error;
 mod file;
 mod file_map;
+mod job_pool;
 mod lease;
 mod listing;
 mod loader;
@@ -62,6 +64,7 @@ mod mapping;
 mod namespace;
 mod peer;
 mod publisher;
+mod read_queue;
 mod readahead;
 mod retry;
 mod routes;
@@ -82,6 +85,7 @@ pub use file::{BlockLocation, BlockResidence, File};
 pub use file_map::FileMap;
 pub use listing::Listing;
 pub use namespace::MountOptions;
+pub use read_queue::{QueuedRead, ReadQueue};
 pub use stats::ClientStats;
 pub use view::{View, Views};
 pub use writer::{CreateOptions, Writer, Written};

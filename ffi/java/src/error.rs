@@ -101,9 +101,7 @@ impl<T: Default> ErrorPolicy<T, Failure> for Throw {
         class: &mut &'method JClass<'env>,
         payload: Box<dyn Any + Send>,
     ) -> jni::errors::Result<T> {
-        let text = payload.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
-        throw(env, class, Exception::Io, &format!("a defect of Citius stopped the call, please report it: {text}"));
+        throw(env, class, Exception::Io, &Error::from_panic(&*payload).to_string());
         Ok(T::default())
     }
 }

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(crate) fn call<T: Send>(py: Python<'_>, action: impl FnOnce() -> Result<T, Error> + Send) -> PyResult<T> {
     match py.detach(|| catch_unwind(AssertUnwindSafe(action))) {
         Ok(result) => result.map_err(|error| exception(&error)),
-        Err(_) => Err(os_error(libc::EIO, "a defect of Citius: its client panicked; the message is on standard error")),
+        Err(payload) => Err(exception(&Error::from_panic(&*payload))),
     }
 }
 

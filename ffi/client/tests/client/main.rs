@@ -7,6 +7,7 @@ mod local;
 mod memory;
 mod names;
 mod raw;
+mod read_queue;
 mod reads;
 mod server;
 mod small_reads;

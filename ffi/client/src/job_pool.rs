@@ -7,10 +7,12 @@
 //!
 //! All jobs together, from submission until their results are taken, are at most `entries_max`.
 
-use crate::error::{Failure, caught};
+use crate::error::Error;
 use rustix::event::{EventfdFlags, eventfd};
 use std::collections::VecDeque;
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -18,17 +20,17 @@ use std::time::{Duration, Instant};
 /// Work for a thread of the pool.
 pub(crate) trait Job: Send + 'static {
     /// Does the work, and returns the number of bytes.
-    fn run(&mut self) -> Result<usize, Failure>;
+    fn run(&mut self) -> Result<usize, Error>;
 }
 
 /// A job that has ended, with its result.
 pub(crate) struct Completed<J> {
     pub(crate) job: J,
-    pub(crate) result: Result<usize, Failure>,
+    pub(crate) result: Result<usize, Error>,
 }
 
 /// A queue with its threads. Dropping it discards the jobs that have not started, and waits for those that have.
-pub(crate) struct ReadPool<J: Job> {
+pub(crate) struct JobPool<J: Job> {
     shared: Arc<Shared<J>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -56,13 +58,9 @@ impl<J> State<J> {
     }
 }
 
-impl<J: Job> ReadPool<J> {
-    pub(crate) fn new(entries_max: usize, thread_count: usize) -> Result<Self, Failure> {
-        let cannot = |errno: Option<i32>, error: &dyn core::fmt::Display| {
-            Failure::new(errno.unwrap_or(libc::EAGAIN), format!("cannot create a queue: {error}"))
-        };
-        let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
-            .map_err(|error| cannot(Some(error.raw_os_error()), &error))?;
+impl<J: Job> JobPool<J> {
+    pub(crate) fn new(entries_max: usize, thread_count: usize) -> io::Result<Self> {
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let state = State { pending: VecDeque::new(), running: 0, completed: VecDeque::new(), is_closed: false };
         let shared = Arc::new(Shared {
             entries_max,
@@ -75,7 +73,7 @@ impl<J: Job> ReadPool<J> {
         for _ in 0..thread_count {
             let shared = Arc::clone(&pool.shared);
             let thread = thread::Builder::new().name("citius-queue".to_owned()).spawn(move || shared.run_jobs());
-            pool.threads.push(thread.map_err(|error| cannot(error.raw_os_error(), &error))?);
+            pool.threads.push(thread?);
         }
         Ok(pool)
     }
@@ -145,7 +143,8 @@ impl<J: Job> Shared<J> {
             };
             state.running += 1;
             drop(state);
-            let result = caught(|| job.run());
+            let result = catch_unwind(AssertUnwindSafe(|| job.run()))
+                .unwrap_or_else(|payload| Err(Error::from_panic(&*payload)));
             state = self.lock();
             state.running -= 1;
             if state.completed.is_empty() {
@@ -158,7 +157,7 @@ impl<J: Job> Shared<J> {
     }
 }
 
-impl<J: Job> Drop for ReadPool<J> {
+impl<J: Job> Drop for JobPool<J> {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.is_closed = true;
@@ -176,6 +175,7 @@ impl<J: Job> Drop for ReadPool<J> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use citius_wire::Status;
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -183,8 +183,8 @@ mod tests {
     struct Gate(usize, Receiver<()>);
 
     impl Job for Gate {
-        fn run(&mut self) -> Result<usize, Failure> {
-            self.1.recv().map_err(|_| Failure::invalid("dropped"))?;
+        fn run(&mut self) -> Result<usize, Error> {
+            self.1.recv().map_err(|_| Error::new(Status::Aborted, "dropped"))?;
             assert!(self.0 != 13, "unlucky");
             Ok(self.0)
         }
@@ -194,14 +194,14 @@ mod tests {
         numbers.map(|number| (number, channel())).map(|(number, (open, gate))| (open, Gate(number, gate))).unzip()
     }
 
-    fn is_readable(pool: &ReadPool<Gate>) -> bool {
+    fn is_readable(pool: &JobPool<Gate>) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         poll(&mut [PollFd::new(&pool.eventfd(), PollFlags::IN)], Some(&now)).unwrap() == 1
     }
 
     #[test]
     fn queue_is_bounded_until_results_are_taken() {
-        let pool = ReadPool::new(3, 2).unwrap();
+        let pool = JobPool::new(3, 2).unwrap();
         let (opens, jobs) = gates(0..5);
         assert_eq!(pool.submit(jobs.into_iter()), 3);
         assert!(pool.wait(9, Some(Duration::ZERO)).is_empty());
@@ -227,18 +227,18 @@ mod tests {
 
     #[test]
     fn panic_of_a_job_is_its_result() {
-        let pool = ReadPool::new(4, 1).unwrap();
+        let pool = JobPool::new(4, 1).unwrap();
         let (opens, jobs) = gates(13..15);
         pool.submit(jobs.into_iter());
         opens.iter().for_each(|open| open.send(()).unwrap());
         let first = pool.wait(1, None).remove(0).result.unwrap_err();
-        assert!(first.errno == libc::EIO && first.message.contains("unlucky"), "{}", first.message);
+        assert!(first.errno() == libc::EIO && first.to_string().contains("unlucky"), "{first}");
         assert_eq!(pool.wait(1, None).remove(0).result.unwrap(), 14);
     }
 
     #[test]
     fn dropping_waits_for_running_jobs_and_discards_others() {
-        let pool = ReadPool::new(4, 1).unwrap();
+        let pool = JobPool::new(4, 1).unwrap();
         let (opens, jobs) = gates(0..3);
         pool.submit(jobs.into_iter());
         // Whether the first job has started or not, its end lets the pool end.
