@@ -8,6 +8,7 @@ use crate::writer::Writer;
 use citius_client::{Attributes, Config, CreateOptions, EntryKind, Error, Location, NamespacePath, Status, Token};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,6 +124,13 @@ impl Client {
     /// Drops the cached blocks of a file, or of all files below a directory. Returns the number of bytes.
     fn free(&self, py: Python<'_>, path: &str) -> PyResult<u64> {
         self.call(py, |client| files_below(client, path)?.iter().map(|file| client.open(file)?.free()).sum())
+    }
+
+    /// The contents of whole files, which share their round trips.
+    #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot borrow a list")]
+    fn read_files<'py>(&self, py: Python<'py>, paths: Vec<String>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        let contents: Vec<Vec<u8>> = self.call(py, |client| client.read_files(&paths).into_iter().collect())?;
+        Ok(contents.into_iter().map(|content| PyBytes::new(py, &content)).collect())
     }
 
     /// Opens a file for reading.

@@ -142,3 +142,13 @@ def test_owner_mode_and_times(client, folder):
         client.chmod(path, 0o10000)
     with pytest.raises(ValueError, match="since 1970"):
         client.utime(path, (0, -1))
+
+
+def test_read_files(client, folder):
+    contents = {f"{folder}/{length}": bytes([length % 251]) * length for length in [100_000, 0, 1, 3 << 20]}
+    for path, content in contents.items():
+        with client.open(path, "wb") as file:
+            file.write(content)
+    assert client.read_files([*contents, *contents]) == 2 * [*contents.values()]
+    with pytest.raises(FileNotFoundError, match="missing"):
+        client.read_files([*contents, f"{folder}/missing"])

@@ -1,5 +1,7 @@
 """The native part of the package. Programs import `citius` instead."""
 
+import builtins
+from collections.abc import Sequence
 from typing import final
 
 from typing_extensions import Buffer, disjoint_base
@@ -47,6 +49,9 @@ class Client:
 
     def free(self, path: str) -> int:
         """Drops the cached blocks of a file, or of all files below a directory. Returns the number of bytes."""
+
+    def read_files(self, paths: Sequence[str]) -> builtins.list[bytes]:
+        """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
 
     def open_reader(self, path: str) -> Reader:
         """Opens a file for reading."""
