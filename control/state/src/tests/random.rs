@@ -36,6 +36,7 @@ enum Step {
     Mount(usize),
     Unmount(usize),
     SetOptions(usize),
+    Chmod(usize),
     /// Repeats an earlier command.
     Again(u8),
     Wait(u64),
@@ -84,6 +85,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => path().prop_map(Step::Mount),
         1 => path().prop_map(Step::Unmount),
         1 => path().prop_map(Step::SetOptions),
+        3 => path().prop_map(Step::Chmod),
         3 => any::<u8>().prop_map(Step::Again),
         2 => (0_u64..80_000).prop_map(Step::Wait),
         1 => Just(Step::Restart),
@@ -181,16 +183,7 @@ impl Cluster {
                 let action = Action::Mkdir { path: PATHS[path].to_owned(), parents };
                 Change::IntentBegin { mount: self.mount_at(PATHS[path]), action, versions: PriorVersions::default() }
             }
-            Step::Finish(number, result) => {
-                let intents: Vec<IntentId> = self.one.intents().map(|intent| intent.id).collect();
-                let intent = *intents.get(usize::from(number) % intents.len().max(1))?;
-                let result = match result {
-                    0 => Err(Failure::new(Status::NotFound, "nothing is there")),
-                    1 => Err(Failure::new(Status::Unavailable, "nobody answers")),
-                    _ => Ok(()),
-                };
-                Change::IntentDone { intent, result }
-            }
+            Step::Finish(number, result) => self.finish(number, result)?,
             Step::Register(worker, incarnation) => register(worker, incarnation),
             Step::Gone(worker, incarnation) => {
                 Change::WorkerGone { worker: WorkerId(worker), incarnation: Incarnation(incarnation) }
@@ -198,6 +191,7 @@ impl Cluster {
             Step::Mount(at) => mount_add(PATHS[at]),
             Step::Unmount(at) => Change::MountRemove { path: PATHS[at].to_owned() },
             Step::SetOptions(at) => mount_set(PATHS[at], "x"),
+            Step::Chmod(at) => chmod(PATHS[at], 0o600),
             Step::Again(number) => return self.past.get(usize::from(number) % self.past.len()).cloned(),
             Step::Wait(ms) => {
                 self.now_ms += ms;
@@ -213,6 +207,18 @@ impl Cluster {
         let serial = Serial(self.past.len() as u64 + 1);
         let caller = client.map(|client| Caller { client, serial });
         Some(Command { caller, change })
+    }
+
+    /// Ends one of the intents, if there is any.
+    fn finish(&self, number: u8, result: u8) -> Option<Change> {
+        let intents: Vec<IntentId> = self.one.intents().map(|intent| intent.id).collect();
+        let intent = *intents.get(usize::from(number) % intents.len().max(1))?;
+        let result = match result {
+            0 => Err(Failure::new(Status::NotFound, "nothing is there")),
+            1 => Err(Failure::new(Status::Unavailable, "nobody answers")),
+            _ => Ok(()),
+        };
+        Some(Change::IntentDone { intent, result })
     }
 
     fn apply(&mut self, command: &Command) {
@@ -352,6 +358,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::MountAdd { .. } => "MountAdd",
         Change::MountRemove { .. } => "MountRemove",
         Change::MountSet { .. } => "MountSet",
+        Change::SetAttributes { .. } => "SetAttributes",
         Change::Register { .. } => "Register",
         Change::WorkerGone { .. } => "WorkerGone",
         Change::Create(_) => "Create",
@@ -404,6 +411,7 @@ fn random_commands_reach_every_change() {
         "MountAdd",
         "MountRemove",
         "MountSet",
+        "SetAttributes",
         "Create",
         "Renew",
         "Complete",
