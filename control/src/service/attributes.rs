@@ -4,7 +4,7 @@ use citius_wire::{Attributes, Failure, FileInfo, NamespacePath};
 
 use super::Service;
 use super::batch::Prepared;
-use super::resolve::{PathEntry, not_found};
+use super::resolve::PathEntry;
 use crate::state::{Change, State};
 
 impl Service {
@@ -16,12 +16,9 @@ impl Service {
         attributes: &Attributes,
     ) -> Result<Prepared, Failure> {
         attributes.check()?;
-        // Asked first, so that a file that is published in between is found in the under-store.
-        let is_being_written = self.state(|state| state.resolve(path).map(|resolution| resolution.writer.is_some()))?;
-        let resolved = self.resolve_uncached(path).await?;
+        let resolved = self.resolve_existing_or_written(path).await?;
         let content_modified_ms = match resolved.entry {
-            PathEntry::Missing if is_being_written => 0,
-            PathEntry::Missing => return Err(not_found(path)),
+            PathEntry::Missing => 0,
             PathEntry::Directory { modified_ms, .. } => modified_ms,
             PathEntry::MemoryFile(file) => file.modified_ms,
             PathEntry::StoredFile(file) => file.modified_ms,

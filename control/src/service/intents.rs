@@ -93,11 +93,9 @@ impl Service {
     }
 
     pub(super) async fn prepare_delete(&self, path: &NamespacePath, recursive: bool) -> Result<Prepared, Failure> {
-        let resolved = self.resolve_uncached(path).await?;
-        match resolved.entry {
-            PathEntry::Missing => return Err(not_found(path)),
-            PathEntry::Directory { is_mount: false, .. } if !recursive => self.check_empty(&resolved, path).await?,
-            _ => {}
+        let resolved = self.resolve_existing_or_written(path).await?;
+        if !recursive && matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
+            self.check_empty(&resolved, path).await?;
         }
         resolved.mounted.check_writable(path)?;
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };

@@ -239,6 +239,15 @@ impl Service {
         Ok(ResolvedPath { mounted, entry })
     }
 
+    /// Like [`Service::resolve_uncached`], but a missing path is an error, unless a new file is being written there.
+    pub(super) async fn resolve_existing_or_written(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+        let has_writer = self.state(|state| state.resolve(path).map(|resolution| resolution.writer.is_some()))?;
+        match self.resolve_uncached(path).await? {
+            ResolvedPath { entry: PathEntry::Missing, .. } if !has_writer => Err(not_found(path)),
+            resolved => Ok(resolved),
+        }
+    }
+
     /// Like [`Service::resolve_uncached`], for a name that is about to be created. In a local store the name is looked up
     /// in its parent directory, which is opened once for the whole group and is returned too.
     pub(super) async fn resolve_in_directory(

@@ -173,3 +173,15 @@ fn concurrent_changes_of_a_name_are_serialised() {
     assert_eq!(made, 20, "each directory was made by exactly one of eight");
     assert_eq!(rig.client().list("/").unwrap().len(), 20);
 }
+
+/// The delete once failed with `NotFound`, so a restarted job could not free the path of its dead writer.
+#[test]
+fn deleting_a_new_file_aborts_its_write() {
+    let rig = Rig::new();
+    let mut client = rig.client();
+    register(&mut client, 1, 1);
+    let file = client.create("/new", WriteType::MustCache).unwrap().file;
+    rig.client_as(9).delete("/new", false).unwrap();
+    assert_eq!(status(client.done(Operation::Complete { file, length: 0 })), Status::Aborted);
+    client.create("/new", WriteType::MustCache).unwrap();
+}

@@ -203,10 +203,7 @@ fn settles_publications_of_gone_workers() {
             let store = rig.root_store();
             token = Some(rig.runtime.as_ref().unwrap().block_on(store.publish(&record, &condition)).unwrap());
         }
-        assert_eq!(
-            status(client.delete("/f", false)),
-            if is_published { Status::Unavailable } else { Status::NotFound }
-        );
+        assert_eq!(status(client.delete("/f", false)), Status::Unavailable, "a delete waits for the publication");
         rig.crash();
         rig.start(|_| {});
         let mut client = rig.client();
