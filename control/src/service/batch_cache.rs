@@ -25,7 +25,7 @@ type DirectoryCell = Arc<OnceCell<Arc<Directory>>>;
 
 /// The caches of one group of operations.
 pub(super) struct BatchCache {
-    directories: Mutex<HashMap<NamespacePath, DirectoryCell>>,
+    directories: Mutex<HashMap<String, DirectoryCell>>,
     keys: Mutex<Vec<[u8; 16]>>,
     key_prefix: KeyPrefix,
     operations_count: usize,
@@ -41,19 +41,24 @@ impl BatchCache {
         Self { directories: Mutex::default(), keys: Mutex::default(), key_prefix, operations_count }
     }
 
+    /// The directory, if its lookup has ended.
+    pub(super) fn known_directory(&self, path: &str) -> Option<Arc<Directory>> {
+        self.directories.lock().get(path)?.get().cloned()
+    }
+
     /// Returns the cached directory, or runs `load` to look it up.
     pub(super) async fn directory(
         &self,
         path: &NamespacePath,
         load: impl Future<Output = Directory>,
     ) -> Arc<Directory> {
-        let cell: DirectoryCell = Arc::clone(self.directories.lock().entry_ref(path).or_default());
+        let cell: DirectoryCell = Arc::clone(self.directories.lock().entry_ref(path.as_str()).or_default());
         Arc::clone(cell.get_or_init(|| async { Arc::new(load.await) }).await)
     }
 
     /// Drops a directory that was just created, so that it is looked up again.
     pub(super) fn invalidate(&self, directory: &NamespacePath) {
-        self.directories.lock().remove(directory);
+        self.directories.lock().remove(directory.as_str());
     }
 
     /// A new random file key. The kernel generates the keys of the whole group in one call, because one call per key costs

@@ -1,6 +1,7 @@
 //! Runs many futures concurrently, with a bound on how many wait.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::task::Poll;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -20,10 +21,18 @@ pub(super) async fn join_bounded<F: Future>(
     let mut results: Vec<Option<F::Output>> = Vec::new();
     results.resize_with(count, || None);
     let mut waiting = FuturesUnordered::new();
+    // The allocation of a future that completed at once is used for the next.
+    let mut spare: Option<Pin<Box<F>>> = None;
     for i in 0..count {
-        let mut future = Box::pin(start(i));
+        let mut future = match spare.take() {
+            Some(mut completed) => {
+                completed.set(start(i));
+                completed
+            }
+            None => Box::pin(start(i)),
+        };
         match poll!(&mut future) {
-            Poll::Ready(result) => results[i] = Some(result),
+            Poll::Ready(result) => (results[i], spare) = (Some(result), Some(future)),
             Poll::Pending => waiting.push(future.map(move |result| (i, result))),
         }
         while waiting.len() >= waiting_max

@@ -284,15 +284,12 @@ impl Service {
         opened: &LocalDirectory,
     ) -> Result<Option<Found>, Failure> {
         let store_path = relative_to_mount(mounted, path);
-        let asked = self.cache.fetch_stamp(mounted.id, store_path, self.now_ms());
         let previous = || self.cache.last(mounted.id, store_path);
         let stat = opened.stat_local(path.name().unwrap_or_default());
         let found = convert_local_stat(stat, mounted.id, store_path, path, previous)?;
-        // Where the sync interval allows no caching, only files are kept: their entry saves the next hash of the version.
-        if let Some(found) = &found
-            && (mounted.interval != SyncInterval::Zero || found.file().is_some())
-        {
-            self.cache.keep(asked, mounted.id, store_path, found.clone());
+        // The answer may be as old as the open directory, so it cannot replace a cached one that differs.
+        if mounted.interval != SyncInterval::Zero && previous().is_some_and(|cached| Some(cached) != found) {
+            self.cache.changed(mounted.id, store_path, None, self.now_ms());
         }
         Ok(found)
     }
@@ -303,8 +300,12 @@ impl Service {
         path: &NamespacePath,
         batch_cache: &BatchCache,
     ) -> Option<Arc<Directory>> {
+        if let Some(directory) = batch_cache.known_directory(path.parent_str()?) {
+            return Some(directory);
+        }
         let parent = path.parent()?;
-        Some(batch_cache.directory(&parent, self.load_directory(&parent)).await)
+        // Boxed, because the future of every operation would otherwise have room for it.
+        Some(Box::pin(batch_cache.directory(&parent, self.load_directory(&parent))).await)
     }
 
     async fn load_directory(&self, path: &NamespacePath) -> Directory {

@@ -29,20 +29,20 @@ impl Children {
     /// Adds a slot. It must have its name already, and no other child may have that name.
     pub(super) fn insert(&mut self, slot: u32, names: &Names) {
         let name = names.get(slot);
-        if self.runs.is_empty() {
-            self.runs.push(vec![slot]);
+        // Programs mostly number their files, so names arrive in order. They need no search, and fill whole runs.
+        if self.runs.last().is_none_or(|run| names.get(run[run.len() - 1]) < name) {
+            match self.runs.last_mut().filter(|run| run.len() < RUN_MAX) {
+                Some(run) => run.push(slot),
+                None => self.runs.push(vec![slot]),
+            }
             return;
         }
-        let run_index = self.run_of(name, names).min(self.runs.len() - 1);
-        let is_last_run = run_index + 1 == self.runs.len();
+        let run_index = self.run_of(name, names);
         let run = &mut self.runs[run_index];
         let at = run.partition_point(|other| names.get(*other) < name);
         debug_assert!(run.get(at).is_none_or(|other| names.get(*other) != name), "{name:?} appears twice");
         if run.len() < RUN_MAX {
             run.insert(at, slot);
-        } else if is_last_run && at == run.len() {
-            // Insertions in order fill whole runs.
-            self.runs.push(vec![slot]);
         } else {
             let mut upper = run.split_off(RUN_MAX / 2);
             match at.checked_sub(RUN_MAX / 2) {

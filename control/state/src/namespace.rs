@@ -157,11 +157,12 @@ impl Namespace {
         std::iter::from_fn(move || {
             let (slot, end) = next?;
             let is_last = end == text.len();
-            next = if is_last {
+            next = if is_last || self.nodes[slot as usize].children.is_none() {
                 None
             } else {
                 let rest = &text[end + 1..];
-                let name = rest.split('/').next().unwrap_or(rest);
+                // Names are too short for `split`, whose search takes long to set up.
+                let name = &rest[..rest.bytes().position(|byte| byte == b'/').unwrap_or(rest.len())];
                 self.child(slot, name).map(|child| (child, end + 1 + name.len()))
             };
             Some(Step { inode: self.inode(slot), end, is_last })

@@ -5,7 +5,8 @@
 //! buffer.
 
 use crate::frame::{
-    FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, Prelude,
+    FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
+    Prelude, write_checksum,
 };
 use crate::status::{Failure, Status};
 use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
@@ -105,14 +106,7 @@ impl Encoder {
             return Err(FrameError::HeaderLength(u32::try_from(header_len).unwrap_or(u32::MAX)));
         }
 
-        let start = out.len();
-        out.resize(start + PRELUDE_BYTES + header_len - scratch.len(), 0);
-        out.extend_from_slice(&scratch);
-        if scratch.capacity() <= SCRATCH_BYTES_MAX {
-            self.scratch = scratch;
-        }
-
-        let mut prelude = Prelude {
+        let prelude = Prelude {
             kind,
             flags,
             header_len: header_len as u32,
@@ -120,8 +114,16 @@ impl Encoder {
             payload_len: payload_len as u64,
             request_id,
         };
-        prelude.header_crc = prelude.checksum(&out[start + PRELUDE_BYTES..]);
-        out[start..start + PRELUDE_BYTES].copy_from_slice(&prelude.to_bytes());
+        let start = out.len();
+        out.extend_from_slice(&prelude.to_bytes());
+        // A copy of constant length is one instruction; one of the padding's length would call `memset`.
+        out.extend_from_slice(&[0; HEADER_ALIGN]);
+        out.truncate(start + PRELUDE_BYTES + header_len - scratch.len());
+        out.extend_from_slice(&scratch);
+        write_checksum(&mut out[start..]);
+        if scratch.capacity() <= SCRATCH_BYTES_MAX {
+            self.scratch = scratch;
+        }
         Ok(())
     }
 

@@ -275,6 +275,7 @@ impl Prelude {
     }
 
     /// Encodes the prelude.
+    #[inline]
     pub fn to_bytes(&self) -> [u8; PRELUDE_BYTES] {
         let mut bytes = [0; PRELUDE_BYTES];
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -308,6 +309,14 @@ impl Prelude {
     pub const fn frame_bytes(&self) -> usize {
         PRELUDE_BYTES + self.header_len as usize + self.payload_len as usize
     }
+}
+
+/// Fills in `header_crc` of an encoded prelude and header, where it is 0 so far. One pass is faster than the two of
+/// [`Prelude::checksum`].
+#[inline]
+pub(crate) fn write_checksum(head: &mut [u8]) {
+    let checksum = crc32c::crc32c(head);
+    head[12..16].copy_from_slice(&checksum.to_le_bytes());
 }
 
 #[cfg(test)]

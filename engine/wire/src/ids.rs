@@ -1,14 +1,32 @@
 //! Ids, each a type of its own, so that ids of different things cannot be mixed up. Each prints in the form that users
 //! see.
 
+use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
+use core::cmp::Ordering;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
+use std::sync::LazyLock;
 
 macro_rules! id128 {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name(pub [u8; 16]);
+
+        /// The order of the bytes, without a call of `memcmp`.
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -140,7 +158,9 @@ pub struct Place(pub u64);
 impl Place {
     /// The place of the file at `path` in the under-store of `mount`.
     pub fn of_path(mount: MountId, path: &str) -> Self {
-        let mut hasher = blake3::Hasher::new_derive_key("citius 2026 place of a path");
+        // Hashing the context takes as long as hashing the path, so it is done once.
+        static CONTEXT: LazyLock<ContextKey> = LazyLock::new(|| hash_derive_key_context("citius 2026 place of a path"));
+        let mut hasher = blake3::Hasher::new_from_context_key(&CONTEXT);
         hasher.update(&mount.0.to_le_bytes());
         hasher.update(path.as_bytes());
         let bytes = first_16(&hasher.finalize());

@@ -35,7 +35,7 @@ impl NamespacePath {
                 format!("{} is not a namespace path: it must start with /", Quoted(text)),
             ));
         }
-        let path = if is_normalized(text) { text.to_owned() } else { normalize(text)? };
+        let path = if is_plain(text) { text.to_owned() } else { normalize(text)? };
         if path.len() > PATH_BYTES_MAX {
             return Err(Failure::new(
                 Status::InvalidName,
@@ -62,8 +62,12 @@ impl NamespacePath {
 
     /// The directory that contains it; `None` for `/`.
     pub fn parent(&self) -> Option<Self> {
-        let (parent, _) = self.split()?;
-        Some(Self(if parent.is_empty() { "/".to_owned() } else { parent.to_owned() }))
+        self.parent_str().map(|parent| Self(parent.to_owned()))
+    }
+
+    /// As [`NamespacePath::parent`], without allocating.
+    pub fn parent_str(&self) -> Option<&str> {
+        self.split().map(|(parent, _)| if parent.is_empty() { "/" } else { parent })
     }
 
     /// Its last name; `None` for `/`.
@@ -124,12 +128,14 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Whether [`normalize`] would return an absolute path unchanged. This is true of nearly all paths, and checking it is
-/// cheaper than building a new string.
-fn is_normalized(text: &str) -> bool {
-    let is_name = |name: &[u8]| !name.is_empty() && name.len() <= NAME_BYTES_MAX && name != b"." && name != b"..";
-    // Split at its slash, the path `/` has one empty name.
-    text.len() == 1 || !text.contains('\0') && text.as_bytes()[1..].split(|byte| *byte == b'/').all(is_name)
+/// Whether an absolute path is short and has no NUL, no empty name and no name that starts with a dot. [`normalize`] would
+/// return it unchanged. This is true of nearly all paths, and the loop has no branch, so the compiler vectorises it.
+fn is_plain(text: &str) -> bool {
+    let bytes = text.as_bytes();
+    let is_unusual = |(before, byte): (&u8, &u8)| (*byte == 0) | (*before == b'/') & matches!(byte, b'/' | b'.');
+    bytes.len() <= NAME_BYTES_MAX
+        && !text.ends_with('/')
+        && bytes.iter().zip(&bytes[1..]).fold(0, |found, pair| found | u8::from(is_unusual(pair))) == 0
 }
 
 /// Removes empty names, `.` and `..` from an absolute path, and checks the remaining names.
@@ -260,7 +266,7 @@ mod tests {
         #[test]
         fn normalize_keeps_normalized_paths(text in "(/|\\.|[a-c]|ü|\0|[d]{255}){0,12}") {
             let text = format!("/{text}");
-            if is_normalized(&text) {
+            if is_plain(&text) {
                 prop_assert_eq!(normalize(&text).ok(), Some(text));
             }
         }

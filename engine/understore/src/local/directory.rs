@@ -9,6 +9,7 @@ use rustix::{
 
 use super::{
     Inner,
+    name_cache::Version,
     root::{BENEATH, io_error, to_stat},
 };
 use crate::{LocalStat, PATH_BYTES_MAX, Result, StorePath, check_component, is_reserved};
@@ -19,20 +20,21 @@ pub struct LocalDirectory {
     inner: Arc<Inner>,
     path: StorePath,
     fd: OwnedFd,
-    /// Whether the mount can cache names of this directory.
-    is_cacheable: bool,
+    /// The version when it was opened, if the mount can cache its names.
+    version: Option<Version>,
 }
 
 impl LocalDirectory {
     pub(super) fn open(inner: &Arc<Inner>, path: &StorePath) -> Result<Self> {
         inner.traffic.count_request();
         let fd = inner.root().open_same_file_system(path, OFlags::PATH | OFlags::DIRECTORY)?;
-        let is_cacheable = inner.name_cache.can_cache(inner.root().dir(), &fd);
-        Ok(Self { inner: Arc::clone(inner), path: path.clone(), fd, is_cacheable })
+        let version = inner.name_cache.version(inner.root().dir(), &fd);
+        Ok(Self { inner: Arc::clone(inner), path: path.clone(), fd, version })
     }
 
     /// Returns the metadata of a name in the directory, on this thread. As long as the directory keeps its path, the
-    /// result is that of [`crate::LocalReads::stat_local`] for the whole path.
+    /// result is that of [`crate::LocalReads::stat_local`] for the whole path, at some moment since the directory was
+    /// opened. So open it for each group of requests, after they have arrived.
     pub fn stat_local(&self, name: &str) -> Result<LocalStat> {
         let path = || self.path.join(name);
         // The kernel refuses paths of the full length, although it would accept the last name. Reserved names are also
@@ -42,7 +44,7 @@ impl LocalDirectory {
             return self.inner.root().stat_local(&path()?);
         }
         self.inner.traffic.count_request();
-        if self.is_cacheable && self.inner.name_cache.is_missing(&self.fd, name) {
+        if self.version.is_some_and(|version| self.inner.name_cache.was_missing(&self.fd, version, name)) {
             return Ok(LocalStat::Missing);
         }
         // Not `fstatat`: it would access a file system that is mounted at the name, which may be unreachable.

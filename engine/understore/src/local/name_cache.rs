@@ -1,10 +1,9 @@
 //! Remembers all names of unchanged directories, to know quickly that a new name does not exist.
 //!
 //! The kernel needs ten times as long to look up a missing name as to return the times of an open directory (2.7 us
-//! against 0.27 on ext4, Linux 6.18), and a batch of creates looks up as many missing names. So each lookup first reads
-//! the directory's times. If they are the same as when the names were read, and the name is not among them, it is
-//! missing. Otherwise the name itself is looked up. Because the times are read each time, the answer is as current as a
-//! lookup.
+//! against 0.27 on ext4, Linux 6.18), and a batch of creates looks up as many missing names. So the directory's times
+//! are read when it is opened. If they are the same as when the names were read, and a name is not among them, it was
+//! missing at that moment. Otherwise the name itself is looked up.
 //!
 //! The assumptions, and how cases in which they would be wrong are avoided:
 //! - *Creating, removing or renaming an entry changes the directory's ctime before the change is visible, and under the
@@ -61,7 +60,7 @@ pub(super) struct NameCache {
 
 /// Identifies a directory between two changes of its names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Version {
+pub(super) struct Version {
     device: u64,
     inode: u64,
     mtime: (i64, u64),
@@ -99,19 +98,20 @@ impl NameCache {
         Self { device: OnceLock::new(), directories: Mutex::default(), lookups_min, settled_ns }
     }
 
-    /// Whether names of an open directory below this root can be cached. If not, [`Self::is_missing`] must not be
-    /// called for it.
-    pub(super) fn can_cache(&self, root: &OwnedFd, dir: &OwnedFd) -> bool {
+    /// The current version of an open directory below this root; `None` if its names cannot be cached.
+    pub(super) fn version(&self, root: &OwnedFd, dir: &OwnedFd) -> Option<Version> {
         let device = self.device.get_or_init(|| {
             let is_kept = fs::fstatfs(root).is_ok_and(|statfs| is_changed_only_by_kernel(statfs.f_type));
             is_kept.then(|| fs::fstat(root).ok()).flatten().map(|stat| stat.st_dev)
         });
-        device.is_some_and(|device| fs::fstat(dir).is_ok_and(|stat| stat.st_dev == device))
+        device.and_then(|device| Version::of(dir).filter(|version| version.device == device))
     }
 
-    /// Whether this name is known not to exist in an open directory at this moment. False if nothing is known.
-    pub(super) fn is_missing(&self, dir: &OwnedFd, name: &str) -> bool {
-        let Some(version) = Version::of(dir).filter(|_| name.is_ascii()) else { return false };
+    /// Whether this name is known not to exist in a version of an open directory. False if nothing is known.
+    pub(super) fn was_missing(&self, dir: &OwnedFd, version: Version, name: &str) -> bool {
+        if !name.is_ascii() {
+            return false;
+        }
         {
             let mut directories = self.directories.lock();
             let Directory { names, .. } = entry(&mut directories, version);
@@ -241,6 +241,12 @@ mod tests {
     /// The next tick of the clock after a change.
     const NEXT_TICK_NS: i128 = 1;
     const TICK: Duration = Duration::from_millis(10);
+
+    impl NameCache {
+        fn is_missing(&self, dir: &OwnedFd, name: &str) -> bool {
+            self.was_missing(dir, Version::of(dir).unwrap(), name)
+        }
+    }
 
     fn folder() -> (TempDir, OwnedFd) {
         let folder = tempfile::tempdir().unwrap();
@@ -489,7 +495,7 @@ mod tests {
     fn caches_only_trusted_file_systems() {
         let (_folder, dir) = folder();
         let proc = open(Path::new("/proc"));
-        assert!(!NameCache::default().can_cache(&proc, &proc), "an untrusted kind of file system");
-        assert!(!NameCache::default().can_cache(&dir, &proc), "another file system than the root's");
+        assert!(NameCache::default().version(&proc, &proc).is_none(), "an untrusted kind of file system");
+        assert!(NameCache::default().version(&dir, &proc).is_none(), "another file system than the root's");
     }
 }

@@ -427,7 +427,8 @@ fn too_long_paths_are_refused_in_open_directories() {
     }
 }
 
-/// Names that other programs create in a cached directory are found immediately, and each lookup counts as a request.
+/// Names that other programs create in a cached directory are found as soon as it is opened again, and each
+/// lookup counts as a request.
 #[test]
 fn finds_new_names_in_a_cached_directory() {
     let (outer, store) = folder();
@@ -442,12 +443,13 @@ fn finds_new_names_in_a_cached_directory() {
     }
     assert_eq!(store.traffic().totals().requests() - before, 200);
     let dir = store.inner.root().open_beneath(&path("d"), rustix::fs::OFlags::PATH, Mode::empty()).unwrap();
-    let can_cache = store.inner.name_cache.can_cache(store.inner.root().dir(), &dir);
-    assert_eq!(store.inner.name_cache.is_missing(&dir, "part-0"), can_cache);
+    let version = store.inner.name_cache.version(store.inner.root().dir(), &dir);
+    assert!(version.is_none_or(|version| store.inner.name_cache.was_missing(&dir, version, "part-0")));
 
     fs::write(root.join("d/part-0"), "new").unwrap();
     symlink("part-2", root.join("d/part-1")).unwrap();
     fs::rename(root.join("d/old"), root.join("d/part-2")).unwrap();
+    let opened = store.open_local_dir(&path("d")).unwrap();
     for name in ["part-0", "part-1", "part-2"] {
         assert_eq!(opened.stat_local(name).unwrap(), LocalStat::Found(seen(&store, &format!("d/{name}"))));
     }
