@@ -6,7 +6,7 @@ use jni::errors::ErrorPolicy;
 use jni::objects::{JClass, JString};
 use jni::{Env, EnvUnowned, jni_sig, jni_str};
 
-/// The exception to throw. `Native.fail` in Java has the same numbers.
+/// The exception to throw. `Failures` in Java has the same numbers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Exception {
     Io = 0,
@@ -15,6 +15,7 @@ pub(crate) enum Exception {
     ParentNotDirectory = 3,
     AccessControl = 4,
     EndOfFile = 5,
+    FileBusy = 6,
 }
 
 /// A failed call.
@@ -46,6 +47,7 @@ impl From<Error> for Failure {
             // Hadoop programs expect this exception if they open a directory.
             Status::NotFound | Status::IsADirectory => Exception::FileNotFound,
             Status::AlreadyExists => Exception::FileAlreadyExists,
+            Status::FileBusy => Exception::FileBusy,
             Status::NotADirectory => Exception::ParentNotDirectory,
             Status::EscapesMount
             | Status::Unauthenticated

@@ -29,7 +29,7 @@ import org.apache.hadoop.util.Progressable;
  * current user and are open to everyone.
  */
 public class CitiusFileSystem extends FileSystem {
-    static final String SCHEME = "citius";
+    static final String SCHEME = Cluster.SCHEME;
 
     private static final long BLOCK_BYTES = 64 << 20;
     private static final FsPermission FILE_PERMISSION = new FsPermission((short) 0666);
@@ -48,7 +48,12 @@ public class CitiusFileSystem extends FileSystem {
         uri = URI.create(SCHEME + "://" + (authority == null ? "/" : authority));
         user = UserGroupInformation.getCurrentUser().getShortUserName();
         workingDirectory = getHomeDirectory();
-        client = Cluster.connect(name, conf);
+        client = connect(new Cluster(name, conf::get));
+    }
+
+    /** Returns the client that {@link #close} releases. */
+    long connect(Cluster cluster) throws IOException {
+        return cluster.connect();
     }
 
     @Override
@@ -117,10 +122,9 @@ public class CitiusFileSystem extends FileSystem {
     }
 
     private FSDataOutputStream create(Path path, boolean overwrite, boolean parents) throws IOException {
-        String name = nameOf(path);
-        long writer = Native.create(client, name, overwrite, parents);
+        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents);
         statistics.incrementWriteOps(1);
-        return new FSDataOutputStream(new CitiusOutputStream(writer, name), statistics);
+        return new FSDataOutputStream(out, statistics);
     }
 
     @Override

@@ -12,7 +12,7 @@ import org.apache.hadoop.fs.Path;
 public class CitiusFs extends DelegateToFileSystem {
     /** Called by Hadoop. */
     public CitiusFs(URI uri, Configuration conf) throws IOException, URISyntaxException {
-        super(uri, new CitiusFileSystem(), conf, CitiusFileSystem.SCHEME, false);
+        super(uri, new Delegate(), conf, CitiusFileSystem.SCHEME, false);
     }
 
     @Override
@@ -25,5 +25,16 @@ public class CitiusFs extends DelegateToFileSystem {
     @Override
     public void renameInternal(Path from, Path to, boolean overwrite) throws IOException {
         ((CitiusFileSystem) fsImpl).rename(from, to, overwrite ? Rename.OVERWRITE : Rename.NONE);
+    }
+
+    /** Hadoop neither caches nor closes a FileContext, and Delta Lake makes a new one for each commit. */
+    private static final class Delegate extends CitiusFileSystem {
+        @Override
+        long connect(Cluster cluster) throws IOException {
+            return cluster.sharedClient();
+        }
+
+        @Override
+        public void close() {}
     }
 }

@@ -2,7 +2,10 @@ package org.citius.hadoop;
 
 import java.io.EOFException;
 import java.io.IOException;
+import java.lang.ref.Cleaner;
+import java.lang.ref.Reference;
 import java.nio.ByteBuffer;
+import java.nio.ReadOnlyBufferException;
 import java.util.List;
 import java.util.Objects;
 import java.util.function.IntFunction;
@@ -27,6 +30,7 @@ final class CitiusInputStream extends FSInputStream
     private static final int BUFFER_BYTES = 64 << 10;
 
     private final long file;
+    private final Cleaner.Cleanable release;
     private final String path;
     private final long length;
     private final FileSystem.Statistics statistics;
@@ -39,6 +43,7 @@ final class CitiusInputStream extends FSInputStream
 
     CitiusInputStream(long file, String path, FileSystem.Statistics statistics) throws IOException {
         this.file = file;
+        this.release = Native.releaseWith(this, file);
         this.path = path;
         this.length = Native.length(file);
         this.statistics = statistics;
@@ -103,6 +108,7 @@ final class CitiusInputStream extends FSInputStream
             return 0;
         }
         int count = Native.read(file, position, target, offset, length);
+        Reference.reachabilityFence(this);
         count(count);
         return count == 0 ? -1 : count;
     }
@@ -114,17 +120,19 @@ final class CitiusInputStream extends FSInputStream
         if (!target.hasRemaining()) {
             return 0;
         }
+        // Native code would write to a direct buffer regardless, even to a read-only mapping.
+        if (target.isReadOnly()) {
+            throw new ReadOnlyBufferException();
+        }
         int count;
         if (target.isDirect()) {
             count = Native.readDirect(file, position, target, target.position(), target.remaining());
-            target.position(target.position() + count);
-        } else if (target.hasArray()) {
+        } else {
             int start = target.arrayOffset() + target.position();
             count = Native.read(file, position, target.array(), start, target.remaining());
-            target.position(target.position() + count);
-        } else {
-            throw new java.nio.ReadOnlyBufferException();
         }
+        Reference.reachabilityFence(this);
+        target.position(target.position() + count);
         count(count);
         return count == 0 ? -1 : count;
     }
@@ -144,6 +152,7 @@ final class CitiusInputStream extends FSInputStream
     public void readVectored(List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate) throws IOException {
         checkOpen();
         VectoredRead.read(file, length, ranges, allocate, this::count);
+        Reference.reachabilityFence(this);
     }
 
     @Override
@@ -191,7 +200,7 @@ final class CitiusInputStream extends FSInputStream
         if (!isClosed) {
             isClosed = true;
             unbuffer();
-            Native.release(file);
+            release.clean();
         }
     }
 

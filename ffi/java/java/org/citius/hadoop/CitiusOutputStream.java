@@ -1,28 +1,69 @@
 package org.citius.hadoop;
 
 import java.io.IOException;
+import java.io.InterruptedIOException;
 import java.io.OutputStream;
+import java.lang.ref.Cleaner;
+import java.time.Duration;
 import java.util.Objects;
-import org.apache.hadoop.fs.StreamCapabilities;
+import java.util.UUID;
 
 /**
- * Writes a file, which readers see once it is closed.
+ * Writes a file, which readers see once it is closed. A stream that is never closed discards its file.
  *
  * <p>There is no way to make a part of it durable or visible before that. The stream therefore has neither the capability
  * hflush nor hsync; Hadoop then turns calls of them into {@link #flush}, which does nothing.
  */
-final class CitiusOutputStream extends OutputStream implements StreamCapabilities {
+final class CitiusOutputStream extends OutputStream {
     private static final int BUFFER_BYTES = 64 << 10;
+    /** How long an overwrite waits for another writer of the path. */
+    private static final Duration BUSY_TIMEOUT = Duration.ofSeconds(5);
+    private static final Duration BUSY_INTERVAL = Duration.ofMillis(10);
 
+    private final long client;
     private final long writer;
+    private final Cleaner.Cleanable release;
     private final String path;
+    /** The path that is written. If it differs from path, close renames the file. */
+    private final String stagingPath;
     private final byte[] buffer = new byte[BUFFER_BYTES];
     private int buffered;
     private boolean isClosed;
 
-    CitiusOutputStream(long writer, String path) {
+    private CitiusOutputStream(long client, long writer, String path, String stagingPath) {
+        this.client = client;
         this.writer = writer;
+        this.release = Native.releaseWith(this, writer);
         this.path = path;
+        this.stagingPath = stagingPath;
+    }
+
+    /**
+     * Creates a file.
+     *
+     * <p>Citius allows one writer for a path, but programs expect that an overwrite succeeds. It therefore waits for the
+     * other writer. If that takes too long, as after the crash of a task, it writes a hidden file and renames it at the end,
+     * which aborts the other writer.
+     */
+    static CitiusOutputStream create(long client, String path, boolean overwrite, boolean parents) throws IOException {
+        long start = System.nanoTime();
+        do {
+            try {
+                return new CitiusOutputStream(client, Native.create(client, path, overwrite, parents), path, path);
+            } catch (Failures.FileBusyException error) {
+                if (!overwrite) {
+                    throw Failures.alreadyExists(error.getMessage());
+                }
+            }
+            try {
+                Thread.sleep(BUSY_INTERVAL.toMillis());
+            } catch (InterruptedException error) {
+                Thread.currentThread().interrupt();
+                throw new InterruptedIOException("interrupted while waiting for another writer of " + path);
+            }
+        } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
+        String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
+        return new CitiusOutputStream(client, Native.create(client, hidden, false, parents), path, hidden);
     }
 
     @Override
@@ -64,13 +105,17 @@ final class CitiusOutputStream extends OutputStream implements StreamCapabilitie
             writeBuffer();
             Native.complete(writer);
         } finally {
-            Native.release(writer);
+            release.clean();
+        }
+        if (!stagingPath.equals(path)) {
+            Native.rename(client, stagingPath, path, true);
         }
     }
 
-    @Override
-    public boolean hasCapability(String capability) {
-        return false;
+    /** Discards the file, unless it was closed. */
+    synchronized void discard() {
+        isClosed = true;
+        release.clean();
     }
 
     private void writeBuffer() throws IOException {

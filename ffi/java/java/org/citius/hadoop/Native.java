@@ -1,16 +1,12 @@
 package org.citius.hadoop;
 
-import java.io.EOFException;
-import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.InputStream;
+import java.lang.ref.Cleaner;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
-import org.apache.hadoop.fs.FileAlreadyExistsException;
-import org.apache.hadoop.fs.ParentNotDirectoryException;
-import org.apache.hadoop.security.AccessControlException;
 
 /**
  * The functions of the native library. Clients, listings, files and writers are numbers, which are valid until
@@ -21,6 +17,7 @@ final class Native {
     private static final int VERSION = 1;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
+    private static final Cleaner CLEANER = Cleaner.create();
 
     static {
         load();
@@ -59,20 +56,15 @@ final class Native {
 
     /** Called by the library: throws the exception with this number, as in {@code src/error.rs}. */
     private static void fail(int exception, String message) throws IOException {
-        switch (exception) {
-            case 1:
-                throw new FileNotFoundException(message);
-            case 2:
-                throw new FileAlreadyExistsException(message);
-            case 3:
-                throw new ParentNotDirectoryException(message);
-            case 4:
-                throw new AccessControlException(message);
-            case 5:
-                throw new EOFException(message);
-            default:
-                throw new IOException(message);
-        }
+        throw Failures.of(exception, message);
+    }
+
+    /**
+     * Releases a handle once its owner is unreachable, or when the result is cleaned. The owner must stay reachable during
+     * each call with the handle, as it does in a synchronized method.
+     */
+    static Cleaner.Cleanable releaseWith(Object owner, long handle) {
+        return CLEANER.register(owner, () -> release(handle));
     }
 
     private static native int version();
