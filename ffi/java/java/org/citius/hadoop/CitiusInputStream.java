@@ -32,20 +32,20 @@ final class CitiusInputStream extends FSInputStream
     private final long file;
     private final Cleaner.Cleanable release;
     private final String path;
-    private final long length;
     private final FileSystem.Statistics statistics;
     private volatile boolean isClosed;
+    /** Negative until it is needed. */
+    private volatile long knownLength = -1;
     private long position;
     /** Null until it is needed. Holds the bytes from bufferStart to bufferEnd. */
     private byte[] buffer;
     private long bufferStart;
     private long bufferEnd;
 
-    CitiusInputStream(long file, String path, FileSystem.Statistics statistics) throws IOException {
+    CitiusInputStream(long file, String path, FileSystem.Statistics statistics) {
         this.file = file;
         this.release = Native.releaseWith(this, file);
         this.path = path;
-        this.length = Native.length(file);
         this.statistics = statistics;
     }
 
@@ -142,7 +142,7 @@ final class CitiusInputStream extends FSInputStream
         while (target.hasRemaining()) {
             int count = read(position, target);
             if (count < 0) {
-                throw new EOFException(path + " ends at offset " + length + ", before the buffer is full");
+                throw new EOFException(path + " ends at offset " + length() + ", before the buffer is full");
             }
             position += count;
         }
@@ -151,7 +151,7 @@ final class CitiusInputStream extends FSInputStream
     @Override
     public void readVectored(List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate) throws IOException {
         checkOpen();
-        VectoredRead.read(file, length, ranges, allocate, this::count);
+        VectoredRead.read(file, length(), ranges, allocate, this::count);
         Reference.reachabilityFence(this);
     }
 
@@ -159,8 +159,8 @@ final class CitiusInputStream extends FSInputStream
     public synchronized void seek(long position) throws IOException {
         checkOpen();
         checkPosition(position);
-        if (position > length) {
-            throw new EOFException(FSExceptionMessages.CANNOT_SEEK_PAST_EOF + ": " + path + " has " + length + " bytes");
+        if (position > length()) {
+            throw new EOFException(FSExceptionMessages.CANNOT_SEEK_PAST_EOF + ": " + path + " has " + length() + " bytes");
         }
         this.position = position;
     }
@@ -178,7 +178,7 @@ final class CitiusInputStream extends FSInputStream
     @Override
     public synchronized long skip(long count) throws IOException {
         checkOpen();
-        long skipped = Math.max(0, Math.min(count, length - position));
+        long skipped = Math.max(0, Math.min(count, length() - position));
         position += skipped;
         return skipped;
     }
@@ -186,7 +186,7 @@ final class CitiusInputStream extends FSInputStream
     @Override
     public synchronized int available() throws IOException {
         checkOpen();
-        return (int) Math.min(Integer.MAX_VALUE, length - position);
+        return (int) Math.min(Integer.MAX_VALUE, length() - position);
     }
 
     @Override
@@ -217,6 +217,17 @@ final class CitiusInputStream extends FSInputStream
         }
     }
 
+    /**
+     * Asked for as late as possible. Until the client has returned the length or data, it switches to the new version of a
+     * file that is replaced; after that, reads may fail.
+     */
+    private long length() throws IOException {
+        if (knownLength < 0) {
+            knownLength = Native.length(file);
+        }
+        return knownLength;
+    }
+
     private boolean isBuffered() {
         return position >= bufferStart && position < bufferEnd;
     }
@@ -226,11 +237,11 @@ final class CitiusInputStream extends FSInputStream
         if (isBuffered()) {
             return true;
         }
-        if (position >= length) {
+        if (position > 0 && position >= length()) {
             return false;
         }
         if (buffer == null) {
-            buffer = new byte[(int) Math.min(BUFFER_BYTES, length)];
+            buffer = new byte[BUFFER_BYTES];
         }
         // Valid also if the read fails.
         bufferStart = bufferEnd = position;
