@@ -25,6 +25,7 @@ import java.util.concurrent.Future;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
+import org.apache.hadoop.fs.FileAlreadyExistsException;
 import org.apache.hadoop.fs.FileRange;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
@@ -55,7 +56,7 @@ final class FileTests {
     }
 
     /** Runs an action in several threads at the same time, and returns how many of them returned true. */
-    private static int winners(java.util.function.IntFunction<Callable<Boolean>> action) throws Exception {
+    static int winners(java.util.function.IntFunction<Callable<Boolean>> action) throws Exception {
         ExecutorService threads = Executors.newFixedThreadPool(WRITERS);
         try {
             CyclicBarrier start = new CyclicBarrier(WRITERS);
@@ -99,7 +100,7 @@ final class FileTests {
                 try {
                     write(target, new byte[] {(byte) i});
                     return true;
-                } catch (IOException error) {
+                } catch (FileAlreadyExistsException error) {
                     return false;
                 }
             }));

@@ -1,0 +1,80 @@
+package org.citius.tables;
+
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.Executors;
+import org.apache.hadoop.conf.Configuration;
+import org.apache.iceberg.LockManager;
+import org.apache.iceberg.Schema;
+import org.apache.iceberg.Table;
+import org.apache.iceberg.catalog.TableIdentifier;
+import org.apache.iceberg.data.GenericRecord;
+import org.apache.iceberg.data.IcebergGenerics;
+import org.apache.iceberg.data.Record;
+import org.apache.iceberg.data.parquet.GenericParquetWriter;
+import org.apache.iceberg.hadoop.HadoopCatalog;
+import org.apache.iceberg.io.DataWriter;
+import org.apache.iceberg.parquet.Parquet;
+import org.apache.iceberg.types.Types;
+
+/** Iceberg's Hadoop catalog commits by a rename, and then replaces a hint file. */
+final class IcebergTests extends TwoWriters {
+    private static final Schema SCHEMA = new Schema(Types.NestedField.required(1, "id", Types.LongType.get()));
+    private static final TableIdentifier NAME = TableIdentifier.of("numbers");
+
+    private final HadoopCatalog catalog = new HadoopCatalog();
+
+    @Override
+    void create() {
+        catalog.setConf(new Configuration());
+        catalog.initialize("test", Map.of("warehouse", location, "lock-impl", NoLock.class.getName()));
+        catalog.createTable(NAME, SCHEMA);
+    }
+
+    @Override
+    Callable<?> prepare(long id) throws IOException {
+        Table table = catalog.loadTable(NAME);
+        DataWriter<Record> writer = Parquet.writeData(table.io().newOutputFile(table.location() + "/data/" + id + ".parquet"))
+                .forTable(table).createWriterFunc(GenericParquetWriter::create).build();
+        try (writer) {
+            writer.write(GenericRecord.create(SCHEMA).copy("id", id));
+        }
+        return Executors.callable(table.newAppend().appendFile(writer.toDataFile())::commit);
+    }
+
+    @Override
+    List<Long> read() throws IOException {
+        List<Long> ids = new ArrayList<>();
+        try (var rows = IcebergGenerics.read(catalog.loadTable(NAME)).build()) {
+            rows.forEach(row -> ids.add(row.get(0, Long.class)));
+        }
+        return ids;
+    }
+
+    @Override
+    long commitCount() {
+        return catalog.loadTable(NAME).history().size();
+    }
+
+    /** By default a lock keeps the writers of one process apart. Without it they depend on the rename, as two processes do. */
+    public static final class NoLock implements LockManager {
+        @Override
+        public void initialize(Map<String, String> properties) {}
+
+        @Override
+        public boolean acquire(String entity, String owner) {
+            return true;
+        }
+
+        @Override
+        public boolean release(String entity, String owner) {
+            return true;
+        }
+
+        @Override
+        public void close() {}
+    }
+}
