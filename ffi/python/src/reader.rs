@@ -6,11 +6,14 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use crate::memory::MappedFile;
 use crate::process::ProcessOwned;
-use citius_client::{Error, File, FileKey};
+use citius_client::{Error, File, FileKey, Status};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::sync::{Arc, OnceLock};
+
+/// Times that the first read opens a file again because it was replaced.
+const REOPENS_MAX: usize = 8;
 
 /// One version of a file, readable at any offset by any number of threads.
 #[pyclass(frozen, module = "citius._citius")]
@@ -34,25 +37,32 @@ impl Reader {
     /// Runs `action` on the file of this process. Afterwards the version is fixed.
     fn with_file<T: Send>(&self, py: Python<'_>, action: impl FnOnce(&File) -> Result<T, Error> + Send) -> PyResult<T> {
         let file = self.file(py)?;
-        call(py, || {
-            let result = action(&file)?;
-            self.version.get_or_init(|| file.info().version);
-            Ok(result)
-        })
+        self.fix_version(py, &file, action)
     }
 
-    fn file(&self, py: Python<'_>) -> PyResult<File> {
-        if let Some(file) = self.file.lock().get() {
-            return Ok(file.clone());
-        }
-        let client = self.connection.client(py)?;
-        let file = call(py, || client.open(&self.path))?;
-        if let Some(version) = self.version.get()
-            && call(py, || Ok(file.info().version))? != *version
-        {
+    /// Runs `action`, and fails if another version than that of `file` was read before.
+    fn fix_version<T: Send>(
+        &self,
+        py: Python<'_>,
+        file: &File,
+        action: impl FnOnce(&File) -> Result<T, Error> + Send,
+    ) -> PyResult<T> {
+        let (result, version) = call(py, || Ok((action(file)?, file.info().version)))?;
+        if *self.version.get_or_init(|| version) != version {
             let message = format!("{} was replaced after it was opened: open it again", self.path);
             return Err(os_error(libc::ESTALE, message));
         }
+        Ok(result)
+    }
+
+    fn file(&self, py: Python<'_>) -> PyResult<File> {
+        let file = self.file.lock().get().cloned();
+        file.map_or_else(|| self.reopen(py), Ok)
+    }
+
+    fn reopen(&self, py: Python<'_>) -> PyResult<File> {
+        let client = self.connection.client(py)?;
+        let file = call(py, || client.open(&self.path))?;
         *self.file.lock() = ProcessOwned::new(file.clone());
         Ok(file)
     }
@@ -81,12 +91,25 @@ impl Reader {
     /// Reads ranges, each an offset and a length, in parallel. Ranges end at the end of the file.
     #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot borrow a list")]
     fn read_ranges<'py>(&self, py: Python<'py>, ranges: Vec<(u64, u64)>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
-        let size = self.size(py)?;
-        let lengths = ranges.iter().map(|(offset, length)| size.saturating_sub(*offset).min(*length) as usize);
-        new_bytes(py, lengths, |buffers| {
-            let mut parts: Vec<_> = ranges.iter().map(|(offset, _)| *offset).zip(buffers).collect();
-            self.with_file(py, |file| file.readv(&mut parts)).map(drop)
-        })
+        let (mut file, mut reopens) = (self.file(py)?, 0);
+        loop {
+            // The buffers need the length. Once it is known, the Rust client no longer follows a replacement by itself.
+            let size = call(py, || Ok(file.len()))?;
+            let lengths = ranges.iter().map(|(offset, length)| size.saturating_sub(*offset).min(*length) as usize);
+            let mut is_replaced = false;
+            let contents = new_bytes(py, lengths, |buffers| {
+                let mut parts: Vec<_> = ranges.iter().map(|(offset, _)| *offset).zip(buffers).collect();
+                self.fix_version(py, &file, |file| {
+                    file.readv(&mut parts)
+                        .map(drop)
+                        .inspect_err(|error| is_replaced = error.status() == Status::VersionChanged)
+                })
+            });
+            if !is_replaced || self.version.get().is_some() || reopens == REOPENS_MAX {
+                return contents;
+            }
+            (file, reopens) = (self.reopen(py)?, reopens + 1);
+        }
     }
 
     /// Maps the whole file.

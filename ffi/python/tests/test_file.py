@@ -186,3 +186,16 @@ def test_unclosed_files_release_what_they_hold(client, folder):
         client.open(f"{folder}/x").read()
     assert len(os.listdir("/proc/self/fd")) <= before + 5
     assert isinstance(client.open(f"{folder}/x"), citius.File)
+
+
+def test_file_that_is_replaced_before_its_first_read(server, client, folder):
+    """The read once failed with ESTALE, although the program had seen nothing of the old version."""
+    stored = server.home / f"root{folder}/file"
+    stored.write_bytes(b"old")
+    unread, measured = client.open(f"{folder}/file"), client.open(f"{folder}/file")
+    assert measured.size == 3
+    stored.with_name("next").write_bytes(b"new and longer")
+    stored.with_name("next").replace(stored)
+    assert unread.read() == b"new and longer"
+    with pytest.raises(OSError):
+        measured.read()

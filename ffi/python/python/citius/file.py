@@ -5,6 +5,9 @@ import os
 
 from citius import _citius
 
+# The length of a range that ends with its file.
+TO_THE_END = 2**63 - 1
+
 
 class File(io.RawIOBase):
     """A file open for reading or for writing, without a buffer.
@@ -82,7 +85,7 @@ class File(io.RawIOBase):
         return self._read(size)
 
     def readall(self) -> bytes:
-        return self._read(max(0, self.size - self._position))
+        return self._read(TO_THE_END)
 
     def tell(self) -> int:
         self._check_open()

@@ -12,13 +12,11 @@ from fsspec import AbstractFileSystem
 from fsspec.utils import stringify_path
 
 from citius.client import Client
-from citius.file import File
+from citius.file import TO_THE_END, File
 from citius.url import SCHEME, split_url
 
 # Small reads are answered from a buffer of this size.
 BUFFER_BYTES = 64 << 10
-# The length of a range that ends with its file.
-TO_THE_END = 2**63 - 1
 
 
 class CitiusFileSystem(AbstractFileSystem):
