@@ -109,7 +109,7 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, int bufferSize,
             short replication, long blockSize, Progressable progress) throws IOException {
-        return create(path, overwrite, true);
+        return create(path, permission, overwrite, true);
     }
 
     @Override
@@ -118,12 +118,21 @@ public class CitiusFileSystem extends FileSystem {
         if (flags.contains(CreateFlag.APPEND)) {
             throw cannotAppend();
         }
-        return create(path, flags.contains(CreateFlag.OVERWRITE), false);
+        return create(path, permission, flags.contains(CreateFlag.OVERWRITE), false);
     }
 
-    private FSDataOutputStream create(Path path, boolean overwrite, boolean parents) throws IOException {
+    private FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, boolean parents)
+            throws IOException {
         CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents);
         statistics.incrementWriteOps(1);
+        try {
+            if (isChosen(permission, FILE_PERMISSION)) {
+                setPermission(path, masked(permission));
+            }
+        } catch (IOException error) {
+            out.discard();
+            throw error;
+        }
         return new FSDataOutputStream(out, statistics);
     }
 
@@ -223,8 +232,21 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public boolean mkdirs(Path path, FsPermission permission) throws IOException {
         statistics.incrementWriteOps(1);
+        boolean needsPermission = isChosen(permission, DIRECTORY_PERMISSION) && !exists(path);
         Native.mkdirs(client, nameOf(path));
+        if (needsPermission) {
+            setPermission(path, masked(permission));
+        }
         return true;
+    }
+
+    /** Whether the permission of a new path differs from the default. Storing that too would keep every file in the log. */
+    private boolean isChosen(FsPermission permission, FsPermission byDefault) {
+        return permission != null && masked(permission).toShort() != masked(byDefault).toShort();
+    }
+
+    private FsPermission masked(FsPermission permission) {
+        return new FsPermission((short) (permission.toShort() & ~FsPermission.getUMask(getConf()).toShort()));
     }
 
     @Override

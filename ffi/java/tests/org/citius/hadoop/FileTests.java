@@ -161,6 +161,25 @@ final class FileTests {
         }
     }
 
+    @Test
+    void ownerPermissionAndTimesAreStored() throws Exception {
+        Path directory = new Path(FOLDER, "private");
+        fs.mkdirs(directory, new FsPermission("700"));
+        fs.mkdirs(directory, new FsPermission("750"));
+        assertEquals("rwx------", fs.getFileStatus(directory).getPermission().toString());
+
+        Path path = new Path(directory, "file");
+        fs.create(path, new FsPermission("660"), false, 4096, (short) 1, 1 << 20, null).close();
+        fs.setOwner(path, "ada", "staff");
+        fs.setOwner(path, null, "guests");
+        fs.setTimes(path, 1000, 2000);
+        fs.setTimes(path, -1, 3000);
+        var status = fs.listStatus(directory)[0];
+        assertEquals("rw-r----- ada guests", status.getPermission() + " " + status.getOwner() + " " + status.getGroup());
+        assertEquals(1000, status.getModificationTime());
+        assertEquals(3000, status.getAccessTime());
+    }
+
     /** Spark does not start otherwise if its event log is in Citius. */
     @Test
     void permissionCanBeSetWhileAFileIsWritten() throws Exception {

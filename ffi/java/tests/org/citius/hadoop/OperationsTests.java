@@ -19,7 +19,8 @@ final class OperationsTests {
     private static final URI ROOT = URI.create("citius:///");
 
     private static final String NO_APPEND = "Citius cannot append to files";
-    private static final String NO_PERMISSIONS = "Citius stores no permissions yet";
+    private static final String NO_PERMISSIONS = "Citius does not enforce permissions";
+    private static final String NO_DEFAULT_PERMISSIONS = "Citius does not store default permissions";
     private static final String VISIBLE_WHEN_CLOSED = "a file is visible once it is closed";
 
     private OperationsTests() {}
@@ -38,7 +39,7 @@ final class OperationsTests {
 
         @Override
         @Test
-        @Disabled(NO_PERMISSIONS)
+        @Disabled(NO_DEFAULT_PERMISSIONS)
         public void testMkdirsWithUmask() {}
     }
 
