@@ -88,7 +88,7 @@ impl<'a> Retry<'a> {
         let (since, attempts) = self.unreachable_since.get_or_insert_with(|| (Instant::now(), 0));
         *attempts += 1;
         if *attempts >= UNREACHABLE_ATTEMPTS_MIN && since.elapsed() >= self.unreachable_timeout {
-            return Err(error.given_up_after(self.unreachable_timeout));
+            return Err(self.give_up(error, self.unreachable_timeout));
         }
         self.back_off(error)
     }
@@ -114,15 +114,19 @@ impl<'a> Retry<'a> {
 
     fn back_off(&mut self, error: Error) -> Result<(), Error> {
         if !self.backoff.pause() {
-            let error =
-                if error.status() == Status::TimedOut { self.last_error.take().unwrap_or(error) } else { error };
-            return Err(error.given_up_after(self.deadline.allowed()));
+            return Err(self.give_up(error, self.deadline.allowed()));
         }
         add(&self.stats.retries, 1);
         if error.status() != Status::TimedOut {
             self.last_error = Some(error);
         }
         Ok(())
+    }
+
+    /// The final error of the call. The last attempt may have had no time left, so an earlier error replaces its timeout.
+    fn give_up(&mut self, error: Error, allowed: Duration) -> Error {
+        let cause = self.last_error.take().filter(|_| error.status() == Status::TimedOut);
+        cause.unwrap_or(error).given_up_after(allowed)
     }
 
     /// The error to report instead of `error`: if that is only a timeout, the last error that used up the time.

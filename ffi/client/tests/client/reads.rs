@@ -225,6 +225,20 @@ fn a_large_read_of_an_unavailable_store_ends_in_time() {
     assert!(error.to_string().contains("the store is away"), "{error}");
 }
 
+/// Bug: if the last attempt ran out of time, its timeout hid why all others had failed.
+#[test]
+fn a_timeout_after_several_failures_reports_their_cause() {
+    let server = Server::start(1, "elsewhere");
+    server.put("/f", pattern(100), BLOCK);
+    let timeout = Duration::from_secs(1);
+    let config = Config { timeout, transfer_timeout: 2 * timeout, ..config(Local::Never) };
+    let file = connect(&server, config).open("/f").unwrap();
+    let away = InjectedFault::Fail(Failure::new(Status::Unavailable, "the store is away"));
+    server.inject(Kind::Load, [away.clone(), away, InjectedFault::Delay(5 * timeout)]);
+    let error = file.load().unwrap_err();
+    assert!(error.to_string().contains("the store is away"), "{error}");
+}
+
 #[test]
 fn refetches_corrupt_data_once() {
     let server = Server::start(1, "elsewhere");
