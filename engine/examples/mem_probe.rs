@@ -20,7 +20,7 @@ const BLOCK_BYTES: usize = BLOCK_BYTES_DEFAULT as usize;
 const POOL_BYTES: u64 = 3 * BLOCK_BYTES as u64;
 
 fn main() {
-    for backing in [Backing::Hugetlb, Backing::Thp, Backing::Small] {
+    for backing in [Backing::Hugetlb, Backing::Thp, Backing::Collapsed, Backing::Small] {
         let uring = Uring::new(256).expect("io_uring");
         let began = Instant::now();
         match PagePool::start(uring.handle(), BackingChoice::Only(backing), POOL_BYTES, 1) {

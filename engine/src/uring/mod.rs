@@ -284,22 +284,23 @@ impl UringHandle {
         self.detach(&entry, Guard { fd: Some(fd.into_owner()), memory, ..Guard::default() }, Box::new(done))
     }
 
-    /// Makes `len` bytes at `start` present and writable, on a kernel thread. `done` gets an error unless all of them
-    /// are.
+    /// Calls madvise(2) for `len` bytes at `start`, on a kernel thread, and passes the result to `done`.
     ///
     /// # Safety
-    /// The bytes must be part of one mapping of a shared file that lives as long as a clone of `memory`.
+    /// The bytes must be part of one mapping of a shared file that lives as long as a clone of `memory`. The advice must
+    /// not change their content.
     ///
     /// # Errors
     /// If the operation is refused; `done` is then dropped without a call.
-    pub(crate) unsafe fn populate_then(
+    pub(crate) unsafe fn madvise_then(
         &self,
+        advice: i32,
         start: *const u8,
         len: usize,
         memory: Owner,
         done: impl FnOnce(io::Result<u32>) + 'static,
     ) -> io::Result<()> {
-        let entry = opcode::Madvise::new(start.cast(), len as libc::off_t, libc::MADV_POPULATE_WRITE).build();
+        let entry = opcode::Madvise::new(start.cast(), len as libc::off_t, advice).build();
         self.detach(&entry, Guard { memory: Some(memory), ..Guard::default() }, Box::new(done))
     }
 

@@ -4,7 +4,11 @@ use super::mapping::Mapping;
 use super::memfd::Memfd;
 use citius_wire::units::PAGE_BYTES;
 use core::fmt;
+use rustix::fs::{FallocateFlags, fallocate};
 use std::fs;
+
+/// From `linux/mman.h`; the crate libc has it only for glibc.
+pub(super) const MADV_COLLAPSE: i32 = 25;
 
 /// The kind of page behind a block, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +18,9 @@ pub enum Backing {
     Hugetlb,
     /// Shared memory that the kernel backs with transparent 2 MiB pages where possible.
     Thp,
+    /// Transparent 2 MiB pages that are requested one by one, with `MADV_COLLAPSE` (Linux 6.1). Most systems give none to
+    /// shared memory by themselves.
+    Collapsed,
     /// Ordinary 4 KiB pages.
     Small,
 }
@@ -34,6 +41,7 @@ impl Backing {
         match self {
             Self::Hugetlb => "hugetlb",
             Self::Thp => "thp",
+            Self::Collapsed => "thp-collapsed",
             Self::Small => "small",
         }
     }
@@ -59,18 +67,30 @@ pub(super) fn hugepages_total() -> usize {
     fs::read_to_string("/proc/sys/vm/nr_hugepages").ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
-/// Whether shared memory gets transparent hugepages on this machine. Allocates one page and checks its kind.
+/// Whether a backing gets transparent hugepages on this machine. Allocates one page and checks its kind.
 ///
 /// The kernel's setting is not enough: it may be on although the kernel was built without support, or memory may be too
 /// fragmented.
-pub(super) fn is_thp_granted() -> bool {
-    let Ok(memfd) = Memfd::create(Backing::Thp, "citius-probe", PAGE_BYTES) else { return false };
+pub(super) fn is_thp_granted(backing: Backing) -> bool {
+    let Ok(memfd) = Memfd::create(backing, "citius-probe", PAGE_BYTES) else { return false };
     let Ok(map) = Mapping::writable(&memfd) else { return false };
     // SAFETY: the page is mapped for as long as `map` lives.
-    let populated = unsafe { libc::madvise(map.start().as_ptr().cast(), PAGE_BYTES, libc::MADV_POPULATE_WRITE) } == 0;
-    populated
-        && fs::read_to_string("/proc/self/smaps")
-            .is_ok_and(|smaps| maps_a_hugepage(&smaps, map.start().as_ptr() as usize))
+    let advise = |advice| unsafe { libc::madvise(map.start().as_ptr().cast(), PAGE_BYTES, advice) } == 0;
+    let collapse =
+        || !is_thp_turned_off() && fallocate(&memfd, FallocateFlags::empty(), 0, 1).is_ok() && advise(MADV_COLLAPSE);
+    (backing != Backing::Collapsed || collapse())
+        && advise(libc::MADV_POPULATE_WRITE)
+        && is_hugepage_at(map.start().as_ptr())
+}
+
+/// `MADV_COLLAPSE` ignores this setting, but the administrator has had a reason for it.
+fn is_thp_turned_off() -> bool {
+    fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").is_ok_and(|text| text.contains("[never]"))
+}
+
+/// Whether the shared mapping that starts at an address has a transparent hugepage.
+pub(super) fn is_hugepage_at(start: *const u8) -> bool {
+    fs::read_to_string("/proc/self/smaps").is_ok_and(|smaps| maps_a_hugepage(&smaps, start.addr()))
 }
 
 /// Whether smaps shows that a hugepage backs the shared mapping at `address`.

@@ -1,6 +1,6 @@
 //! A memfd whose pages are allocated and freed one by one. A kernel thread allocates each page before it is touched.
 
-use super::backing::Backing;
+use super::backing::{Backing, MADV_COLLAPSE};
 use super::changes::Changes;
 use super::error::MemError;
 use super::mapping::Mapping;
@@ -45,6 +45,12 @@ enum Method {
     /// MADV_POPULATE_WRITE, for all other backings. fallocate does not see the mapping's advice, so it would allocate
     /// small pages, and the first touch would then cost 512 faults for each 2 MiB.
     Populate,
+    /// Allocates the first 4 KiB of this page, because the kernel does not collapse an empty range. Continues with the next
+    /// page, and after the last with `Collapse`.
+    Seed(u32),
+    /// Turns the pages into hugepages, which takes half the time of populating them. Continues with `Populate`, which
+    /// gives 4 KiB pages to those for which the kernel has no hugepage.
+    Collapse,
 }
 
 impl Extent {
@@ -143,7 +149,8 @@ impl Extent {
         self.parts_mut().pages.begin_change(run.clone());
         let method = match self.pool.backing() {
             Backing::Hugetlb => Method::Allocate,
-            Backing::Thp | Backing::Small => Method::Populate,
+            Backing::Collapsed if self.parts().map.is_some() => Method::Seed(run.start),
+            Backing::Thp | Backing::Collapsed | Backing::Small => Method::Populate,
         };
         let allocation = Allocation { run: run.clone(), method, owner, failure: Rc::clone(failure), count: 1 };
         self.start(allocation).map_err(|source| {
@@ -153,18 +160,26 @@ impl Extent {
     }
 
     fn start(self: &Rc<Self>, allocation: Allocation) -> io::Result<()> {
-        let bytes = bytes_of(&allocation.run);
+        let bytes = match allocation.method {
+            Method::Seed(page) => {
+                let start = u64::from(page) * PAGE_BYTES as u64;
+                start..start + 1
+            }
+            _ => bytes_of(&allocation.run),
+        };
         let extent = Rc::clone(self);
         let memory: Owner = Rc::new((Rc::clone(self), Rc::clone(&allocation.owner)));
         let method = allocation.method;
         let done = move |result| extent.allocated(allocation, result);
         let parts = self.parts();
         match (method, &parts.map) {
-            (Method::Populate, Some(map)) => {
+            (Method::Populate | Method::Collapse, Some(map)) => {
+                let advice = if matches!(method, Method::Collapse) { MADV_COLLAPSE } else { libc::MADV_POPULATE_WRITE };
                 let len = (bytes.end - bytes.start) as usize;
                 // SAFETY: the run lies within the mapping, which lives as long as the extent, which `memory` holds.
                 unsafe {
-                    self.pool.uring().populate_then(map.start().as_ptr().add(bytes.start as usize), len, memory, done)
+                    let start = map.start().as_ptr().add(bytes.start as usize);
+                    self.pool.uring().madvise_then(advice, start, len, memory, done)
                 }
             }
             _ => {
@@ -177,6 +192,16 @@ impl Extent {
     /// Handles the result of an allocation.
     fn allocated(self: &Rc<Self>, mut allocation: Allocation, result: io::Result<u32>) {
         let run = allocation.run.clone();
+        // The steps towards hugepages may fail: only the last step decides whether there is memory.
+        let next = match allocation.method {
+            Method::Seed(page) if page + 1 < run.end => Some(Method::Seed(page + 1)),
+            Method::Seed(_) => Some(Method::Collapse),
+            Method::Collapse => Some(Method::Populate),
+            Method::Allocate | Method::Populate => None,
+        };
+        if let Some(method) = next {
+            return self.resume(Allocation { method, ..allocation });
+        }
         let Err(error) = result else {
             self.parts_mut().pages.finish_change(run, true);
             self.changes.notify();
@@ -193,15 +218,19 @@ impl Extent {
             if error.raw_os_error() == Some(libc::EINVAL) {
                 allocation.method = Method::Allocate;
             }
-            if self.start(allocation).is_err() {
-                self.roll_back(run);
-            }
-            return;
+            return self.resume(allocation);
         }
         let pages = run.end - run.start;
         tracing::warn!(pages, %error, "the system refused pages that this shard was granted");
         *allocation.failure.borrow_mut() = Some(MemError::PagesLost { pages, source: error });
         self.roll_back(run);
+    }
+
+    fn resume(self: &Rc<Self>, allocation: Allocation) {
+        let run = allocation.run.clone();
+        if self.start(allocation).is_err() {
+            self.roll_back(run);
+        }
     }
 
     /// Frees the whole run of a failed allocation, because it is unknown which of its pages were allocated.

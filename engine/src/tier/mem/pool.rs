@@ -333,7 +333,7 @@ impl HugepageCounts {
         let needed = self.total - self.available.min(self.total) + wanted as usize * shards.max(1) as usize;
         let what = match backing {
             Backing::Hugetlb => format!("only {got} of {wanted} hugepages were free, so the memory tier is smaller"),
-            Backing::Thp => {
+            Backing::Thp | Backing::Collapsed => {
                 "no hugepage pool, so memory is backed by transparent hugepages where the kernel can".to_owned()
             }
             Backing::Small => "no hugepages, so memory is backed by 4 KiB pages".to_owned(),
@@ -355,10 +355,9 @@ fn choose_backing(choice: BackingChoice, wanted: u32) -> Result<(Backing, u32, O
             return Err(MemError::System { call: "reserving hugepages", source: refused });
         }
     }
-    if choice == BackingChoice::Only(Backing::Thp) || (is_allowed(Backing::Thp) && is_thp_granted()) {
-        return Ok((Backing::Thp, wanted, None));
-    }
-    Ok((Backing::Small, wanted, None))
+    let is_chosen =
+        |backing: &Backing| choice == BackingChoice::Only(*backing) || is_allowed(*backing) && is_thp_granted(*backing);
+    Ok(([Backing::Thp, Backing::Collapsed].into_iter().find(is_chosen).unwrap_or(Backing::Small), wanted, None))
 }
 
 fn reserve_hugepages(wanted: u32) -> std::io::Result<(HugepageReservation, u32)> {

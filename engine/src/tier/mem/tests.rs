@@ -22,7 +22,7 @@ static HUGEPAGES_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
 /// Runs `test` with a pool of `pages` pages of each available backing, and checks that all pages are returned.
 fn on_each_backing(pages: u32, test: impl Fn(&Uring, &PagePool)) {
     let _guard = HUGEPAGES_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    for backing in [Backing::Hugetlb, Backing::Thp, Backing::Small] {
+    for backing in [Backing::Hugetlb, Backing::Thp, Backing::Collapsed, Backing::Small] {
         let uring = Uring::new(64).unwrap();
         let bytes = u64::from(pages) * PAGE_BYTES as u64;
         match PagePool::start(uring.handle(), BackingChoice::Only(backing), bytes, 1) {
@@ -109,6 +109,17 @@ fn best_backing_is_granted_and_explained() {
         Some(note) => assert!(note.contains("sysctl vm.nr_hugepages="), "{note}"),
         None => assert_eq!((grant.backing, grant.pages), (Backing::Hugetlb, 32)),
     }
+}
+
+#[test]
+fn collapsed_pages_are_zeroed_hugepages_where_the_kernel_grants_them() {
+    let uring = Uring::new(8).unwrap();
+    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Collapsed), 16 << 20, 1).unwrap();
+    let block = BlockMem::new(&pool, 8 * PAGE_BYTES).unwrap();
+    block_on(&uring, block.allocate(0..8 * PAGE_BYTES)).unwrap();
+    let span = block.span(0..8 * PAGE_BYTES);
+    assert!(copied(&span) == vec![0; 8 * PAGE_BYTES]);
+    assert!(backing::is_hugepage_at(span.as_ptr()) || !backing::is_thp_granted(Backing::Collapsed));
 }
 
 #[test]
