@@ -359,9 +359,20 @@ impl Writer {
 
     fn record_failure<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         result.map_err(|error| {
-            let error = error.with_path(&self.path);
+            // An aborted write may first show as a missing directory or ring.
+            let abort = if error.status() == Status::NotFound { self.abort_reason() } else { None };
+            let error = abort
+                .map(|abort| Error::new(Status::Aborted, format!("{abort} ({error})")))
+                .unwrap_or(error)
+                .with_path(&self.path);
             self.failed.get_or_insert(error).clone()
         })
+    }
+
+    /// Asks the master whether it has aborted this write.
+    fn abort_reason(&self) -> Option<Error> {
+        let renewed = self.client.execute(Operation::Renew { file: self.created.file }, Deadline::after(ABORT_TIMEOUT));
+        renewed.err().filter(|error| error.status() == Status::Aborted)
     }
 }
 

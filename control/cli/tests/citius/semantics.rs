@@ -213,6 +213,17 @@ fn delete_aborts_a_write_in_progress() {
     fixture.wait_no_temporary_files();
 }
 
+/// The close once failed with `NotFound`, because the worker missed the directory before it asked the master.
+#[test]
+fn deleting_its_directory_aborts_a_small_write() {
+    let fixture = Fixture::new();
+    let client = fixture.client(Local::Auto);
+    let mut writer = client.create("/data/d/f", CreateOptions { parents: true, ..CreateOptions::default() }).unwrap();
+    writer.append(b"x").unwrap();
+    client.delete("/data/d", true).unwrap();
+    assert_eq!(error_status(writer.close()), Status::Aborted);
+}
+
 #[test]
 fn rename_aborts_a_write_in_progress() {
     let fixture = Fixture::new();
