@@ -39,6 +39,11 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
+        if path.is_root() {
+            let text =
+                "/ is always mounted: mount below it, or choose its under-store with --root when you start a new home";
+            return Err(Failure::new(Status::AlreadyExists, text));
+        }
         if self.mounts.is_full() {
             let text = format!("there are {MOUNTS_MAX} mounts, which is the limit: remove one with `citius mount rm`");
             return Err(Failure::new(Status::NoSpace, text));

@@ -255,3 +255,9 @@ fn a_full_worker_table_replaces_the_longest_gone_worker() {
     assert!(workers.iter().all(|worker| worker.member.worker != WorkerId(7)));
     assert!(workers.iter().any(|worker| worker.member.worker == WorkerId(5) && !worker.live));
 }
+
+/// The refusal once advised `citius mount rm /`, which is refused too.
+#[test]
+fn mounting_at_the_root_names_the_flag_for_it() {
+    assert!(Fixture::new().by(ALICE, mount_add("/")).unwrap_err().message.contains("--root"));
+}
