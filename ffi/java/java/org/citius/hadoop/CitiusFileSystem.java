@@ -125,13 +125,8 @@ public class CitiusFileSystem extends FileSystem {
             throws IOException {
         CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents);
         statistics.incrementWriteOps(1);
-        try {
-            if (isChosen(permission, FILE_PERMISSION)) {
-                setPermission(path, masked(permission));
-            }
-        } catch (IOException error) {
-            out.discard();
-            throw error;
+        if (isChosen(permission, FILE_PERMISSION)) {
+            out.setMode(masked(permission).toShort());
         }
         return new FSDataOutputStream(out, statistics);
     }

@@ -112,6 +112,16 @@ final class CitiusOutputStream extends OutputStream {
         }
     }
 
+    /** Sets the permission bits of the new file, or discards it if that fails. */
+    void setMode(int mode) throws IOException {
+        try {
+            Native.setMode(client, stagingPath, mode);
+        } catch (IOException error) {
+            discard();
+            throw error;
+        }
+    }
+
     /** Discards the file, unless it was closed. */
     synchronized void discard() {
         isClosed = true;
