@@ -48,8 +48,8 @@ enum Method {
     /// Allocates the first 4 KiB of this page, because the kernel does not collapse an empty range. Continues with the next
     /// page, and after the last with `Collapse`.
     Seed(u32),
-    /// Turns the pages into hugepages, which takes half the time of populating them. Continues with `Populate`, which
-    /// gives 4 KiB pages to those for which the kernel has no hugepage.
+    /// Turns the pages into hugepages. Continues with `Populate`, which gives 4 KiB pages to those for
+    /// which the kernel has no hugepage.
     Collapse,
 }
 
