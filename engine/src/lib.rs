@@ -21,6 +21,7 @@
 //! | `inbox` | message queue from other threads to a shard |
 
 mod agent;
+pub mod cache;
 mod driver;
 mod error;
 mod executor;

@@ -24,13 +24,14 @@ use citius_wire::{Counters, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, W
 use crate::service::Service;
 
 /// The fields of [`Counters`] that are gauges: their values can decrease.
-const GAUGES: [&str; 6] = [
+const GAUGES: [&str; 7] = [
     "memory_capacity_bytes",
     "memory_used_bytes",
     "memory_pinned_bytes",
     "memory_mapped_bytes",
     "blocks",
     "connections",
+    "waiting_writers",
 ];
 
 /// Renders all metrics.

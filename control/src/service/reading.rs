@@ -184,7 +184,14 @@ impl Service {
             user: CAPABILITY_USER.to_owned(),
             expires_ms,
         };
-        Ok(Opened { info, place, epoch, capability: self.sign(&right)?, expires_ms })
+        Ok(Opened {
+            info,
+            place,
+            epoch,
+            capability: self.sign(&right)?,
+            expires_ms,
+            read_type: citius_wire::ReadType::Cache,
+        })
     }
 
     /// Signs a capability with the newest key.

@@ -9,7 +9,9 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use citius_wire::{Counters, FileKey, Heartbeat, Incarnation, MountId, MountTraffic, Ring, Task, Work, WorkerId};
+use citius_wire::{
+    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, Ring, Task, Work, WorkerId,
+};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
@@ -32,26 +34,23 @@ struct WorkerEntry {
     incarnation: Incarnation,
     seen_at: Instant,
     counters: Counters,
+    cache: CacheUsage,
+    view_version: u64,
     traffic: Vec<MountTraffic>,
     queue: VecDeque<Work>,
-    /// The files of the queued tasks, which prevent duplicates.
-    queued: HashSet<FileKey>,
+    /// The content of the queue, which prevents duplicates.
+    queued: HashSet<Work>,
     /// The number of the first task in the queue; `None` until the worker has reported how many it has done.
     next_number: Option<u64>,
 }
 
 /// The last contact with a worker.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LastSeen {
     pub(crate) ago: Duration,
     pub(crate) counters: Counters,
-}
-
-const fn file_of(work: &Work) -> FileKey {
-    match *work {
-        Work::Rekey { from, .. } => from,
-        Work::Drop { file } => file,
-    }
+    pub(crate) devices: Vec<DeviceUsage>,
+    pub(crate) view_version: u64,
 }
 
 impl WorkerEntry {
@@ -59,7 +58,9 @@ impl WorkerEntry {
         Self {
             incarnation,
             seen_at: now,
+            view_version: 0,
             counters: Counters::default(),
+            cache: CacheUsage::default(),
             traffic: Vec::new(),
             queue: VecDeque::new(),
             queued: HashSet::new(),
@@ -68,7 +69,7 @@ impl WorkerEntry {
     }
 
     fn push(&mut self, work: Work) {
-        if self.queue.len() < TASKS_MAX && self.queued.insert(file_of(&work)) {
+        if self.queue.len() < TASKS_MAX && self.queued.insert(work.clone()) {
             self.queue.push_back(work);
         }
     }
@@ -79,7 +80,7 @@ impl WorkerEntry {
         while first <= task_done
             && let Some(work) = self.queue.pop_front()
         {
-            self.queued.remove(&file_of(&work));
+            self.queued.remove(&work);
             first += 1;
         }
         // The worker may report more tasks than it was given, by an earlier master: numbering continues from its count.
@@ -113,6 +114,8 @@ impl WorkerRegistry {
         let mut workers = self.workers.lock();
         let Some(entry) = workers.get_mut(&heartbeat.worker) else { return Vec::new() };
         entry.counters = heartbeat.counters;
+        entry.cache.clone_from(&heartbeat.cache);
+        entry.view_version = heartbeat.view_version;
         entry.traffic.clone_from(&heartbeat.traffic);
         // Completed tasks are removed first, so that new work for the same files can be queued.
         entry.acknowledge(heartbeat.task_done);
@@ -134,7 +137,12 @@ impl WorkerRegistry {
     pub(crate) fn last_seen(&self, worker: WorkerId, incarnation: Incarnation, now: Instant) -> Option<LastSeen> {
         let workers = self.workers.lock();
         let entry = workers.get(&worker).filter(|entry| entry.incarnation == incarnation)?;
-        Some(LastSeen { ago: now.saturating_duration_since(entry.seen_at), counters: entry.counters })
+        Some(LastSeen {
+            ago: now.saturating_duration_since(entry.seen_at),
+            counters: entry.counters,
+            devices: entry.cache.devices.clone(),
+            view_version: entry.view_version,
+        })
     }
 
     /// The traffic of all workers with each mount, since each worker started.
@@ -163,6 +171,7 @@ impl WorkerRegistry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use citius_wire::FileKey;
 
     fn heartbeat(task_done: u64) -> Heartbeat {
         Heartbeat {
@@ -171,6 +180,7 @@ mod tests {
             view_version: 0,
             task_done,
             counters: Counters::default(),
+            cache: CacheUsage::default(),
             traffic: Vec::new(),
             dirty: Vec::new(),
             leaving: false,

@@ -3,10 +3,11 @@
 use std::time::Instant;
 
 use citius_wire::{
-    BreakerState, ClusterId, ClusterInfo, Counters, Failure, MountId, MountInfo, MountTraffic, Status, WorkerInfo,
+    BreakerState, ClusterId, ClusterInfo, Failure, MountId, MountInfo, MountTraffic, Status, WorkerInfo,
 };
 
 use super::mounts::Mounted;
+use super::registry::LastSeen;
 use super::{RELEASE, Service};
 use crate::sync::CacheFigures;
 
@@ -43,8 +44,8 @@ impl Service {
             .map(|worker| {
                 let (id, incarnation) = (worker.member.worker, worker.member.incarnation);
                 let last_seen = self.registry.last_seen(id, incarnation, now);
-                let silence = last_seen.map_or(now - self.started, |last_seen| last_seen.ago);
-                let mut counters = last_seen.map_or_else(Counters::default, |last_seen| last_seen.counters);
+                let LastSeen { ago, mut counters, devices, view_version } =
+                    last_seen.unwrap_or_else(|| LastSeen { ago: now - self.started, ..LastSeen::default() });
                 // Until the first heartbeat, only the registration tells the memory of the worker.
                 if counters.memory_capacity_bytes == 0 {
                     counters.memory_capacity_bytes = worker.memory_bytes;
@@ -56,8 +57,10 @@ impl Service {
                     shards: worker.member.shards,
                     backing: worker.backing,
                     live: worker.live,
-                    seen_ms_ago: millis(silence),
+                    seen_ms_ago: millis(ago),
                     counters,
+                    devices,
+                    view_version,
                 }
             })
             .collect();
@@ -66,6 +69,7 @@ impl Service {
             cluster,
             release: RELEASE.to_owned(),
             epoch,
+            view_version: self.state(|state| state.view_version()),
             rpc_address: self.addresses.rpc.clone(),
             http_address: self.addresses.http.clone(),
             uptime_ms: millis(self.started.elapsed()),

@@ -104,6 +104,7 @@ impl Service {
                 })
                 .collect(),
             keys: state.keys().to_vec(),
+            rules: Vec::new(),
         })
     }
 }

@@ -133,6 +133,7 @@ pub(crate) fn heartbeat(worker: u64, incarnation: u64) -> Heartbeat {
         view_version: 0,
         task_done: 0,
         counters: Default::default(),
+        cache: citius_wire::CacheUsage::default(),
         traffic: vec![],
         dirty: vec![],
         leaving: false,

@@ -168,8 +168,13 @@ impl Node {
 
     /// Sends heartbeats until the worker leaves. Registers again if the master does not know this worker (any more).
     pub(crate) async fn run_heartbeats(&self, mut interval: Duration) {
+        let mut version_reported = self.view().version;
         while !self.is_leaving.load(Ordering::Relaxed) {
-            sleep(interval).await;
+            // A new view is confirmed at once: `citius pin` waits until all workers have its rule.
+            if self.view().version == version_reported {
+                sleep(interval).await;
+            }
+            version_reported = self.view().version;
             match self.send_heartbeat(false).await {
                 Ok(()) => {}
                 Err(failure) if failure.status == Status::NotFound => match self.register().await {
@@ -219,6 +224,7 @@ impl Node {
             view_version: self.view().version,
             task_done: self.task_done.load(Ordering::Relaxed),
             counters: self.counters().await,
+            cache: citius_wire::CacheUsage::default(),
             traffic: self.traffic(),
             dirty: self.dirty_files().await,
             leaving: is_leaving,
@@ -242,6 +248,7 @@ impl Node {
         }
         let is_sent = match task.work {
             Work::Rekey { from, to } => self.broadcast(|| ShardMessage::Rekey { from, to }),
+            Work::Free { .. } => true,
             Work::Drop { file } => {
                 self.publisher.forget(file);
                 self.broadcast(|| ShardMessage::Drop { file })

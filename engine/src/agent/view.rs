@@ -4,7 +4,7 @@
 //! that it got last, so serving requests needs no lock.
 
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
-use citius_wire::{ClusterView, Failure, MacKey, MountId, MountSecret, Ring, Status};
+use citius_wire::{CacheRule, ClusterView, Failure, MacKey, MountId, MountSecret, Ring, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -26,6 +26,9 @@ pub(crate) struct View {
     pub(crate) ring: Ring,
     /// Keys that sign capabilities, newest first.
     pub(crate) keys: Vec<MacKey>,
+    /// Pins and quotas.
+    #[allow(dead_code, reason = "the cache does not apply rules yet")]
+    pub(crate) rules: Vec<CacheRule>,
     mounts: HashMap<MountId, Mounted>,
     under_stores: Registry,
 }
@@ -54,6 +57,7 @@ impl View {
             version: cluster.version,
             ring: cluster.ring,
             keys: cluster.keys,
+            rules: cluster.rules,
             mounts,
             under_stores: self.under_stores,
         }
@@ -101,7 +105,13 @@ mod tests {
     fn view_of(uri: &str, generation: u64) -> ClusterView {
         let mount =
             MountSecret { mount: MountId(1), uri: uri.to_owned(), options: Vec::new(), read_only: false, generation };
-        ClusterView { version: generation + 1, ring: Ring::default(), mounts: vec![mount], keys: Vec::new() }
+        ClusterView {
+            version: generation + 1,
+            ring: Ring::default(),
+            mounts: vec![mount],
+            keys: Vec::new(),
+            rules: Vec::new(),
+        }
     }
 
     /// Setting options to their old values must open the store again, because they may name a file whose content has

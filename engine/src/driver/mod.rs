@@ -370,6 +370,8 @@ impl Shard {
                 memory_bytes: u64::from(stat.bytes_valid),
                 complete: stat.state != BlockState::Filling,
                 dirty: stat.is_dirty,
+                cached_bytes: u64::from(stat.bytes_valid),
+                ..ResidentBlock::default()
             })
             .collect();
         blocks.sort_unstable_by_key(|block| block.index);
@@ -402,6 +404,7 @@ impl Shard {
             wrong_epochs: totals.wrong_epochs.get(),
             refetched_sectors: totals.refetched_sectors.get(),
             maps: totals.maps.get(),
+            ..Counters::default()
         }
     }
 }

@@ -361,7 +361,7 @@ mod tests {
     fn too_long_reply_becomes_a_failure() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut outbox = Outbox::default();
-        let block = ResidentBlock { index: 0, memory_bytes: 1, complete: true, dirty: false };
+        let block = ResidentBlock::default();
         outbox.reply(Kind::Resident, 5, &ResidentReply { blocks: vec![block; 300_000] });
         outbox.reply(Kind::Seal, 6, &Done {});
         assert_eq!(outbox.send(ours.as_fd()).unwrap(), Progress::Empty);

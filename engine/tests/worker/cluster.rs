@@ -65,7 +65,13 @@ impl Cluster {
             generation: 0,
         };
         std::fs::create_dir(folder.path().join("data")).unwrap();
-        let view = ClusterView { version: 1, ring: Ring::default(), mounts: vec![secret(MOUNT)], keys: vec![KEY] };
+        let view = ClusterView {
+            version: 1,
+            ring: Ring::default(),
+            mounts: vec![secret(MOUNT)],
+            keys: vec![KEY],
+            rules: Vec::new(),
+        };
         let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new() }));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let master = listener.local_addr().unwrap().to_string();

@@ -1,5 +1,6 @@
 //! Messages between the agent of a worker and a master, and the counters of a shard.
 
+use crate::cache::{CacheRule, CacheUsage};
 use crate::capability::MacKey;
 use crate::codec::Request;
 use crate::frame::Kind;
@@ -51,6 +52,8 @@ pub struct ClusterView {
     pub mounts: Vec<MountSecret>,
     /// The keys with which capabilities are signed, newest first.
     pub keys: Vec<MacKey>,
+    /// Pins and quotas, sorted by mount and path.
+    pub rules: Vec<CacheRule>,
 }
 
 /// A mount with the secrets that a worker needs to open its under-store.
@@ -89,6 +92,8 @@ pub struct Heartbeat {
     pub task_done: u64,
     /// The sum of its shards' counters.
     pub counters: Counters,
+    /// The use of its disk tiers, pins and quotas.
+    pub cache: CacheUsage,
     /// Its requests to the under-store of each mount since it started.
     pub traffic: Vec<MountTraffic>,
     /// Unpersisted files whose blocks it has held for more than a minute: at most [`DIRTY_FILES_MAX`], and the rest in
@@ -125,7 +130,7 @@ pub struct Task {
 }
 
 /// Changes to cached blocks that the master orders.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
     /// The file is persisted: mark its blocks as clean and move them to its new key.
     Rekey {
@@ -138,6 +143,13 @@ pub enum Work {
     Drop {
         /// Its key.
         file: FileKey,
+    },
+    /// Pinned files were deleted, renamed or unmounted: drop the clean blocks at or below their path, pinned or not.
+    Free {
+        /// The mount.
+        mount: MountId,
+        /// The path in its under-store; empty for the whole mount.
+        path: String,
     },
 }
 
@@ -177,12 +189,16 @@ counters! {
     blocks,
     /// Gauge: open connections.
     connections,
+    /// Gauge: writers that wait for memory.
+    waiting_writers,
     /// Requests answered.
     requests,
     /// Requests that failed.
     failures,
     /// Reads answered from memory only.
     hits,
+    /// Reads that waited for a disk tier, but not for an under-store.
+    disk_hits,
     /// Reads that waited for an under-store.
     misses,
     /// Bytes sent to readers.
@@ -193,6 +209,8 @@ counters! {
     fetched_bytes,
     /// Bytes fetched from the former owners of blocks that this worker has owned since it joined.
     moved_bytes,
+    /// Bytes moved from disk tiers to memory.
+    promoted_bytes,
     /// Blocks evicted.
     evictions,
     /// Requests refused with `WrongEpoch` and the new ring.

@@ -126,6 +126,8 @@ pub enum ReadMode {
     /// Fetches nothing: data that is not cached is `NotFound`. A worker reads from the former owner of a block this
     /// way.
     Resident = 4,
+    /// Like `Cache`, but also moves a block that is on disk to memory at once.
+    Promote = 5,
 }
 
 /// Answers [`Read`]. The payload contains the bytes from `offset` on.
@@ -322,12 +324,18 @@ pub struct Resident {
 }
 
 /// One block that this shard has cached, completely or in part.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResidentBlock {
     /// The index of the block.
     pub index: u32,
     /// Valid bytes in memory.
     pub memory_bytes: u64,
+    /// Valid bytes on disk.
+    pub disk_bytes: u64,
+    /// The name of the disk tier that holds them; empty if none does.
+    pub disk_tier: String,
+    /// Bytes that are valid in any tier, each counted once.
+    pub cached_bytes: u64,
     /// Whether all its bytes are valid.
     pub complete: bool,
     /// Whether it is not yet in the under-store.
@@ -397,6 +405,28 @@ pub struct MapWrite {
 impl Request for MapWrite {
     const KIND: Kind = Kind::MapWrite;
     type Reply = Done;
+}
+
+/// Asks which blocks the worker wants its clients to unmap. A long poll: the reply comes when that list has another version
+/// than `seen`. Unix socket only.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct Recall {
+    /// The version of the last reply; 0 at first.
+    pub seen: u64,
+}
+
+/// Answers [`Recall`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Recalled {
+    /// The version of this list.
+    pub version: u64,
+    /// The inode numbers of the memfds to unmap.
+    pub inodes: Vec<u64>,
+}
+
+impl Request for Recall {
+    const KIND: Kind = Kind::Recall;
+    type Reply = Recalled;
 }
 
 /// Requests the counters of a shard.

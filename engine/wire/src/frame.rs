@@ -27,7 +27,7 @@ pub const PRELUDE_BYTES: usize = 32;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"CTIU");
 /// The version of the frame format and of all messages. A peer with another version is refused with an error that names
 /// both.
-pub const PROTOCOL_VERSION: u8 = 5;
+pub const PROTOCOL_VERSION: u8 = 6;
 /// Headers are padded to a multiple of this.
 pub const HEADER_ALIGN: usize = 16;
 /// The longest header; listing pages and batches of operations are the longest ones.
@@ -85,11 +85,13 @@ pub enum Kind {
     Warm = 30,
     /// Has the under-store fill a new file with a copy of another one.
     StageCopy = 31,
+    /// Waits until the worker wants its clients to unmap other blocks (Unix socket only).
+    Recall = 32,
 }
 
 impl Kind {
     /// Every kind, for tests and tables.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Hello,
         Self::Batch,
         Self::List,
@@ -111,6 +113,7 @@ impl Kind {
         Self::Counters,
         Self::Warm,
         Self::StageCopy,
+        Self::Recall,
     ];
 
     const fn from_byte(byte: u8) -> Option<Self> {

@@ -18,6 +18,7 @@
 //! | `data` | messages between a client and a shard |
 //! | `meta` | messages between a client and a master |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
+//! | `cache` | read types, pins and quotas, and the use of disk tiers |
 //! | `traffic` | requests, latencies and failures of the under-store of each mount |
 //! | `checkup` | results of `citius mount check` |
 //!
@@ -26,6 +27,7 @@
 #![forbid(unsafe_code)]
 
 mod attributes;
+mod cache;
 mod capability;
 mod checkup;
 mod cluster;
@@ -45,6 +47,9 @@ mod traffic;
 pub mod units;
 
 pub use attributes::Attributes;
+pub use cache::{
+    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, ReadType, RuleUsage, is_at_or_below,
+};
 pub use capability::{Access, CAPABILITY_BYTES_MAX, MAC_BYTES, MacKey, Origin, Right, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};
 pub use cluster::{
@@ -53,8 +58,8 @@ pub use cluster::{
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
     Attach, Attached, CountersRequest, Detach, Done, Free, Freed, Hello, Load, Map, MapMode, MapWrite, Mapped, Publish,
-    Published, Read, ReadMode, ReadReply, ReadReplyView, Resident, ResidentBlock, ResidentReply, Seal, Stage,
-    StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Welcome, Write,
+    Published, Read, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply,
+    Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Welcome, Write,
 };
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, HELLO_FRAME_BYTES_MAX, Kind, MAGIC,

@@ -5,6 +5,7 @@
 //! client and serial, so a retry after a lost reply returns the result of the first attempt.
 
 use crate::attributes::Attributes;
+use crate::cache::{CacheRuleInfo, DeviceUsage, ReadType};
 use crate::capability::{Redacted, WriteType};
 use crate::checkup::MountCheckup;
 use crate::cluster::Counters;
@@ -214,6 +215,22 @@ pub enum Operation {
         /// The attributes to change.
         attributes: Box<Attributes>,
     },
+    /// Pins or unpins a file or directory. Returns [`Outcome::Done`].
+    SetPinned {
+        /// The path.
+        path: String,
+        /// Whether it is pinned from now on.
+        is_pinned: bool,
+    },
+    /// Sets or removes the cache quota of a directory. Returns [`Outcome::Done`].
+    SetQuota {
+        /// The path.
+        path: String,
+        /// The most bytes that its files may take in the cache; `None` for no limit.
+        quota_bytes: Option<u64>,
+    },
+    /// Lists all pins and quotas. Returns [`Outcome::CacheRules`].
+    CacheRules,
 }
 
 impl Operation {
@@ -224,19 +241,21 @@ impl Operation {
             Self::Stat { .. }
                 | Self::Open { .. }
                 | Self::MountList
+                | Self::CacheRules
                 | Self::MountCheck { .. }
                 | Self::Cluster
                 | Self::Ring { .. }
         )
     }
 
-    /// Whether it needs the role of an administrator: it changes mounts, or reports what a worker has published.
+    /// Whether it needs the role of an administrator: it changes mounts or quotas, or reports what a worker has published.
     pub const fn is_administrative(&self) -> bool {
         matches!(
             self,
             Self::MountAdd { .. }
                 | Self::MountRemove { .. }
                 | Self::MountSet { .. }
+                | Self::SetQuota { .. }
                 | Self::StageStarted { .. }
                 | Self::PublishIntent { .. }
                 | Self::PublishDone { .. }
@@ -265,6 +284,9 @@ impl fmt::Debug for Operation {
             Self::MountCheck { path, .. } => ("MountCheck", path),
             Self::MountSet { path, .. } => ("MountSet", path),
             Self::SetAttributes { path, .. } => ("SetAttributes", path),
+            Self::SetPinned { path, .. } => ("SetPinned", path),
+            Self::SetQuota { path, .. } => ("SetQuota", path),
+            Self::CacheRules => return f.write_str("CacheRules"),
             Self::MountList => return f.write_str("MountList"),
             Self::Cluster => return f.write_str("Cluster"),
             Self::Ring { epoch } => ("Ring", epoch),
@@ -309,6 +331,8 @@ pub enum Outcome {
     },
     /// The results of a mount check.
     Checkup(Box<MountCheckup>),
+    /// All pins and quotas, sorted by path.
+    CacheRules(Vec<CacheRuleInfo>),
 }
 
 /// The type of a directory entry.
@@ -374,6 +398,8 @@ pub struct Opened {
     pub capability: Vec<u8>,
     /// When the capability expires, in milliseconds since 1970 by the master's clock.
     pub expires_ms: u64,
+    /// The read type of its mount.
+    pub read_type: ReadType,
 }
 
 impl fmt::Debug for Opened {
@@ -384,6 +410,7 @@ impl fmt::Debug for Opened {
             .field("epoch", &self.epoch)
             .field("capability", &Redacted(&self.capability))
             .field("expires_ms", &self.expires_ms)
+            .field("read_type", &self.read_type)
             .finish()
     }
 }
@@ -450,6 +477,8 @@ pub struct ClusterInfo {
     pub release: String,
     /// The epoch of the current ring.
     pub epoch: Epoch,
+    /// The version of the current [`ClusterView`](crate::ClusterView).
+    pub view_version: u64,
     /// `HOST:PORT` of the master's metadata RPC.
     pub rpc_address: String,
     /// `HOST:PORT` of the master's HTTP server.
@@ -487,6 +516,10 @@ pub struct WorkerInfo {
     pub seen_ms_ago: u64,
     /// The sum of its shards' counters.
     pub counters: Counters,
+    /// The devices of its disk tiers, fastest tier first.
+    pub devices: Vec<DeviceUsage>,
+    /// The version of the [`ClusterView`](crate::ClusterView) in its last heartbeat.
+    pub view_version: u64,
 }
 
 /// Lists a directory. The reply is a stream of [`ListPage`]s.

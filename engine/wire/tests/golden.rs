@@ -30,7 +30,7 @@ fn request<R: citius_wire::Request>(request: &R) -> Vec<u8> {
 }
 
 const READ: &str = "
-435449550512000020000000aa478161
+43544955061200002000000047ab4dff
 00000000000000008877665544332211
 00000000000000000000000000000003
 00000000100000080706050403020101
@@ -46,7 +46,7 @@ fn read_request_has_golden_bytes() {
 }
 
 const READ_REPLY: &str = "
-43544955051201002000000001ae2ad2
+435449550612010020000000ec42e64c
 00300000000000008877665544332211
 00000000222211114444333366665555
 0020000000000000ecffffff03000000
@@ -65,7 +65,7 @@ fn read_reply_has_golden_bytes() {
 }
 
 const HELLO: &str = "
-435449550501000040000000304f3ad9
+4354495506010000400000008e13958c
 00000000000000008877665544332211
 00000000000000000000000000000001
 02030405060708090a0b0c0d0e0f1011
@@ -82,7 +82,7 @@ fn hello_has_golden_bytes() {
 }
 
 const BATCH: &str = "
-4354495505020000c00000004b9467a7
+4354495506020000c00000001c7edd55
 00000000000000008877665544332211
 00000000000000002f646174612f6120
 622fc3bc2f646174612f6e6577008c00
@@ -132,15 +132,16 @@ fn every_message_matches_its_golden_file() {
 
 /// The steps of a mount check had another layout in version 1. For a while their version did not differ, so such a
 /// reply was reported as malformed, or misread. The `Map` message of version 2 and the answer to `Register` of version 3 had
-/// one field less. The `Map` message of version 4 had a flag instead of a mode. All are now refused by their version, with
-/// an error that says what to do.
+/// one field less. The `Map` message of version 4 had a flag instead of a mode, and the heartbeat of version 5 no disk tiers.
+/// All are now refused by their version, with an error that says what to do.
 #[test]
 fn refuses_frames_of_earlier_versions() {
     let reply = include_bytes!("golden/version-1/batch.answer.frame").as_slice();
     let map = include_bytes!("golden/version-2/map.ask.frame").as_slice();
     let registered = include_bytes!("golden/version-3/register.answer.frame").as_slice();
     let map_with_flag = include_bytes!("golden/version-4/map.ask.frame").as_slice();
-    for (version, old) in [(1, reply), (2, map), (3, registered), (4, map_with_flag)] {
+    let heartbeat = include_bytes!("golden/version-5/heartbeat.ask.frame").as_slice();
+    for (version, old) in [(1, reply), (2, map), (3, registered), (4, map_with_flag), (5, heartbeat)] {
         let error = received(old).next_head().unwrap_err();
         assert_eq!(error, FrameError::Version(version));
         assert!(error.to_string().contains("run the same release on both"), "{error}");

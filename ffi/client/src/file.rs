@@ -53,8 +53,8 @@ pub(crate) struct FileState {
     sequence: SequenceDetector,
 }
 
-/// A block in the memory of a worker, completely or in part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A block in the cache of a worker, completely or in part.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockResidence {
     /// The worker that holds it.
     pub worker: WorkerId,

@@ -53,6 +53,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Staged => either::<Staged>(head),
         Kind::Warm => either::<Warm>(head),
         Kind::StageCopy => either::<StageCopy>(head),
+        Kind::Recall => either::<Recall>(head),
     }
 }
 
@@ -118,8 +119,13 @@ pub(crate) fn received(bytes: &[u8]) -> FrameBuffer {
 /// A sample of every message, with every variant of its enums.
 pub(crate) fn samples() -> Vec<Sample> {
     let mut s = Samples { encoder: Encoder::default(), all: Vec::new() };
+    master_samples(&mut s);
+    shard_samples(&mut s);
+    s.all
+}
+
+fn master_samples(s: &mut Samples) {
     let file = FileKey(*b"0123456789abcdef");
-    let handle = Handle(3);
 
     s.ask("hello", &hello(), &[]);
     s.answer::<Hello>(
@@ -152,6 +158,7 @@ pub(crate) fn samples() -> Vec<Sample> {
             view_version: 4,
             task_done: 2,
             counters: counters(),
+            cache: cache_usage(),
             traffic: vec![traffic()],
             dirty: vec![file],
             leaving: true,
@@ -165,12 +172,18 @@ pub(crate) fn samples() -> Vec<Sample> {
             tasks: vec![
                 Task { number: 3, work: Work::Rekey { from: file, to: FileKey([1; 16]) } },
                 Task { number: 4, work: Work::Drop { file } },
+                Task { number: 5, work: Work::Free { mount: MountId(1), path: "a b".into() } },
             ],
             now_ms: NOW_MS,
         }),
         &[],
     );
     s.answer::<Heartbeat>("heartbeat.nothing", Ok(HeartbeatReply { view: None, tasks: vec![], now_ms: NOW_MS }), &[]);
+}
+
+fn shard_samples(s: &mut Samples) {
+    let file = FileKey(*b"0123456789abcdef");
+    let handle = Handle(3);
 
     s.ask("attach", &Attach { capability: capability() }, &[]);
     s.answer::<Attach>("attach", Ok(Attached { handle }), &[]);
@@ -181,6 +194,7 @@ pub(crate) fn samples() -> Vec<Sample> {
         ("read.no_cache", ReadMode::NoCache),
         ("read.refetch", ReadMode::Refetch),
         ("read.resident", ReadMode::Resident),
+        ("read.promote", ReadMode::Promote),
     ] {
         s.ask(name, &Read { mode, ..read() }, &[]);
     }
@@ -209,8 +223,16 @@ pub(crate) fn samples() -> Vec<Sample> {
         "resident",
         Ok(ResidentReply {
             blocks: vec![
-                ResidentBlock { index: 0, memory_bytes: 64 << 20, complete: true, dirty: false },
-                ResidentBlock { index: 7, memory_bytes: 32 << 10, complete: false, dirty: true },
+                ResidentBlock {
+                    index: 0,
+                    memory_bytes: 2 << 20,
+                    disk_bytes: 63 << 20,
+                    disk_tier: "ssd".into(),
+                    cached_bytes: 64 << 20,
+                    complete: true,
+                    dirty: false,
+                },
+                ResidentBlock { index: 7, memory_bytes: 32 << 10, dirty: true, ..ResidentBlock::default() },
             ],
         }),
         &[],
@@ -221,7 +243,8 @@ pub(crate) fn samples() -> Vec<Sample> {
     s.answer::<MapWrite>("map_write", Ok(Done {}), &[]);
     s.ask("counters", &CountersRequest {}, &[]);
     s.answer::<CountersRequest>("counters", Ok(counters()), &[]);
-    s.all
+    s.ask("recall", &Recall { seen: 4 }, &[]);
+    s.answer::<Recall>("recall", Ok(Recalled { version: 5, inodes: vec![7, 1 << 40] }), &[]);
 }
 
 pub(crate) fn hello() -> Hello {
@@ -312,7 +335,25 @@ fn view() -> ClusterView {
         read_only: true,
         generation: 4,
     };
-    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys: vec![key(), MacKey([1; 32])] }
+    let rules = vec![CacheRule { mount: MountId(1), path: "a b".into(), is_pinned: true, quota_bytes: Some(1 << 40) }];
+    ClusterView { version: 5, ring: ring(), mounts: vec![mount], keys: vec![key(), MacKey([1; 32])], rules }
+}
+
+fn cache_usage() -> CacheUsage {
+    let device = DeviceUsage {
+        tier: "ssd".into(),
+        path: "/nvme0".into(),
+        capacity_bytes: 1 << 40,
+        used_bytes: 1 << 30,
+        blocks: 16,
+        read_bytes: 5,
+        written_bytes: 6,
+        failure: Some("I/O error".into()),
+    };
+    CacheUsage {
+        devices: vec![device],
+        rules: vec![RuleUsage { mount: MountId(1), path: "a b".into(), used_bytes: 7 }],
+    }
 }
 
 fn counters() -> Counters {
@@ -389,6 +430,7 @@ fn cluster_info() -> ClusterInfo {
         cluster: ClusterId([4; 16]),
         release: "0.1.0".into(),
         epoch: Epoch(9),
+        view_version: 5,
         rpc_address: "127.0.0.1:7001".into(),
         http_address: "127.0.0.1:7003".into(),
         uptime_ms: 12,
@@ -402,6 +444,8 @@ fn cluster_info() -> ClusterInfo {
             backing: "thp".into(),
             live: true,
             seen_ms_ago: 10,
+            devices: cache_usage().devices,
+            view_version: 4,
             counters: counters(),
         }],
         mounts: vec![mount_info()],
@@ -425,6 +469,9 @@ pub(crate) fn operations() -> Vec<Operation> {
             block_bytes: 0,
         },
         Operation::SetAttributes { path: path(), attributes: attributes() },
+        Operation::SetPinned { path: path(), is_pinned: true },
+        Operation::SetQuota { path: path(), quota_bytes: Some(1 << 40) },
+        Operation::CacheRules,
         Operation::Renew { file },
         Operation::Complete { file, length: 5 },
         Operation::Abort { file },
@@ -481,6 +528,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             epoch: Epoch(9),
             capability: capability(),
             expires_ms: 1_900_000_000_000,
+            read_type: ReadType::CachePromote,
         })),
         Outcome::Created(Box::new(Created {
             file: FileKey([6; 16]),
@@ -499,5 +547,12 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Intent { replaces: None },
         Outcome::Persisted { file: FileKey([6; 16]) },
         Outcome::Checkup(Box::new(checkup())),
+        Outcome::CacheRules(vec![CacheRuleInfo {
+            mount: MountId(1),
+            path: "/data/a b".into(),
+            is_pinned: true,
+            quota_bytes: None,
+            used_bytes: 7,
+        }]),
     ]
 }

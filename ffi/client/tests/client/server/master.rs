@@ -57,6 +57,7 @@ impl State {
                     place: stored.place,
                     epoch,
                     expires_ms: right.expires_ms,
+                    read_type: citius_wire::ReadType::Cache,
                     capability: right.sign(&KEY),
                 })))
             }

@@ -515,7 +515,7 @@ impl Session<'_> {
         let ring = self.state.ring();
         let is_owned = |index: &u32| self.check_owner(&ring, right.place, *index).is_ok();
         let count = block_count(right.length, right.block_bytes) as u32;
-        let block = |index| ResidentBlock { index, memory_bytes: 1, complete: false, dirty: false };
+        let block = |index| ResidentBlock { index, memory_bytes: 1, ..ResidentBlock::default() };
         Ok(ResidentReply { blocks: (0..count).filter(is_owned).map(block).collect() })
     }
 

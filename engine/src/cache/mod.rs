@@ -1,0 +1,3 @@
+//! The decisions of a worker's cache.
+
+pub mod policy;

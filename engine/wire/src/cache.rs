@@ -1,0 +1,164 @@
+//! Control of the cache: read types, pins and quotas, and the use of the cache that workers report.
+
+use crate::data::ReadMode;
+use crate::ids::MountId;
+use crate::path::PATH_BYTES_MAX;
+use core::str::FromStr;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The most paths with a pin or a quota. Every view and every heartbeat names all of them.
+pub const CACHE_RULES_MAX: usize = 512;
+
+const _: () = assert!(CACHE_RULES_MAX * PATH_BYTES_MAX <= crate::frame::HEADER_BYTES_MAX / 2);
+
+/// What reading a file does to the cache. An open may choose it; otherwise the mount does.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[repr(u8)]
+pub enum ReadType {
+    /// Misses go to memory. A block on disk moves to memory once it is read much, mapped or loaded.
+    #[default]
+    Cache = 1,
+    /// Like `Cache`, but a block on disk moves to memory at its first read.
+    CachePromote = 2,
+    /// Cached bytes are served from where they are. Nothing is cached or moved.
+    NoCache = 3,
+}
+
+impl ReadType {
+    /// All read types, in the order of the documentation.
+    pub const ALL: [Self; 3] = [Self::Cache, Self::CachePromote, Self::NoCache];
+
+    /// The mount option that sets the read type. It is for the master, and never reaches the under-store.
+    pub const MOUNT_OPTION: &str = "read_type";
+
+    /// The name used by the command line, the documentation and status output.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Cache => "cache",
+            Self::CachePromote => "cache-promote",
+            Self::NoCache => "no-cache",
+        }
+    }
+
+    /// The mode of the reads that a client sends for it.
+    pub const fn mode(self) -> ReadMode {
+        match self {
+            Self::Cache => ReadMode::Cache,
+            Self::CachePromote => ReadMode::Promote,
+            Self::NoCache => ReadMode::NoCache,
+        }
+    }
+}
+
+/// Also accepts Alluxio's spelling, such as `NO_CACHE`.
+impl FromStr for ReadType {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let name = name.replace('_', "-");
+        // The error omits the name: values of mount options are treated as secrets.
+        let found = Self::ALL.into_iter().find(|read_type| read_type.name().eq_ignore_ascii_case(&name));
+        found.ok_or_else(|| format!("unknown read type: use one of {}", Self::ALL.map(Self::name).join(", ")))
+    }
+}
+
+/// The pin and the quota of a path, as workers see them.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CacheRule {
+    /// The mount.
+    pub mount: MountId,
+    /// The path in its under-store, as in [`Right::path`](crate::Right::path); empty for the whole mount.
+    pub path: String,
+    /// Whether the blocks of the covered files never leave the cache.
+    pub is_pinned: bool,
+    /// The most bytes that the covered files may take, in all tiers of all workers together.
+    pub quota_bytes: Option<u64>,
+}
+
+impl CacheRule {
+    /// Whether a path is that of the rule, or lies below it.
+    pub fn covers(&self, mount: MountId, path: &str) -> bool {
+        mount == self.mount && is_at_or_below(path, &self.path)
+    }
+}
+
+/// Whether a path of an under-store is `top` or lies below it. An empty `top` is the root.
+pub fn is_at_or_below(path: &str, top: &str) -> bool {
+    path.strip_prefix(top).is_some_and(|rest| top.is_empty() || rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The pin and the quota of a path, as users see them.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CacheRuleInfo {
+    /// The mount. The rule does not cover other mounts below its path.
+    pub mount: MountId,
+    /// The path in the namespace.
+    pub path: String,
+    /// See [`CacheRule::is_pinned`].
+    pub is_pinned: bool,
+    /// See [`CacheRule::quota_bytes`].
+    pub quota_bytes: Option<u64>,
+    /// The bytes that the covered files take in all tiers, by the last heartbeats of the live workers.
+    pub used_bytes: u64,
+}
+
+/// The use of one worker's cache. That of its memory is in [`Counters`](crate::Counters).
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct CacheUsage {
+    /// The devices of its disk tiers, fastest tier first.
+    pub devices: Vec<DeviceUsage>,
+    /// The bytes that each rule covers.
+    pub rules: Vec<RuleUsage>,
+}
+
+/// One device of a disk tier.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeviceUsage {
+    /// The name of its tier.
+    pub tier: String,
+    /// Its folder on the worker's machine.
+    pub path: String,
+    /// The bytes that it may hold.
+    pub capacity_bytes: u64,
+    /// The bytes that it holds.
+    pub used_bytes: u64,
+    /// The blocks that it holds, completely or in part.
+    pub blocks: u64,
+    /// Bytes read from it since the worker started.
+    pub read_bytes: u64,
+    /// Bytes written to it since the worker started.
+    pub written_bytes: u64,
+    /// Why it was taken out of use, if it was.
+    pub failure: Option<String>,
+}
+
+/// The bytes that a [`CacheRule`] covers on one worker.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct RuleUsage {
+    /// The mount of the rule.
+    pub mount: MountId,
+    /// The path of the rule.
+    pub path: String,
+    /// The bytes in all tiers.
+    pub used_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rule_covers_whole_names_of_its_mount() {
+        let rule = |path: &str| CacheRule { mount: MountId(1), path: path.into(), is_pinned: true, quota_bytes: None };
+        let covered = ["a/b", "a/b/c", "a/bc", "a", ""].map(|path| rule("a/b").covers(MountId(1), path));
+        assert_eq!(covered, [true, true, false, false, false]);
+        assert!(rule("").covers(MountId(1), "a") && !rule("").covers(MountId(2), "a"));
+    }
+
+    #[test]
+    fn read_types_parse_in_both_spellings() {
+        assert_eq!(ReadType::ALL.map(|read_type| read_type.name().parse()), ReadType::ALL.map(Ok));
+        assert_eq!("CACHE_PROMOTE".parse(), Ok(ReadType::CachePromote));
+        assert!("none".parse::<ReadType>().unwrap_err().contains("cache, cache-promote, no-cache"));
+    }
+}
