@@ -55,7 +55,9 @@ impl Summary {
                 self.failures.push(last);
                 let rest = if self.is_cut_short { "; the others were not tried, because nothing answers" } else { "" };
                 let message = format!("{} {verb}, {} failed{rest}", counted(self.succeeded, "file"), self.failed);
-                Err(CliError::partial(message).with_previous(self.failures))
+                let is_outage = self.succeeded == 0 && self.failures.iter().any(CliError::is_unavailable);
+                let error = if is_outage { CliError::unavailable(message) } else { CliError::partial(message) };
+                Err(error.with_previous(self.failures))
             }
         }
     }
@@ -153,6 +155,7 @@ mod tests {
             assert_eq!((*tried.lock().unwrap(), summary.succeeded, summary.failed), (1, 0, 1));
             let said = summary.finish(&QUIET, "copied", 0).unwrap_err();
             assert!(said.message().contains("the others were not tried"), "{}", said.message());
+            assert!(said.is_unavailable(), "nothing was copied, so the result is not partial");
         }
     }
 
