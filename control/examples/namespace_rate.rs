@@ -82,6 +82,7 @@ fn main() {
     });
 
     let mut bytes = Vec::new();
+    rate("freeze", files, || drop(state.freeze().unwrap()));
     rate("snapshot", files, || state.snapshot(&mut bytes).unwrap());
     println!("a snapshot has {} bytes a file", bytes.len() as u64 / files);
     drop(state);

@@ -33,7 +33,7 @@ pub(crate) struct Snapshots<M> {
     first_error: Arc<FirstError>,
     /// The header of a snapshot that was written but not yet reported to openraft.
     unreported: Mutex<Option<SnapshotHeader>>,
-    /// Whether the machine is being frozen, which takes a second for a million names.
+    /// Whether the machine is being frozen.
     is_freezing: AtomicBool,
 }
 

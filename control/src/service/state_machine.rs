@@ -23,11 +23,9 @@ impl Machine for StateMachine {
         Ok(self.state.apply(&command, at.time_ms))
     }
 
-    /// Serialises the state to memory. Commands wait for this one pass over the state, not for the disk.
     fn snapshot(&self) -> SnapshotWriter {
-        let mut bytes = Vec::new();
-        let written = self.state.snapshot(&mut bytes);
-        Box::new(move |out| written.and_then(|()| out.write_all(&bytes)))
+        let frozen = self.state.freeze();
+        Box::new(move |out| frozen?.write_to(out))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {

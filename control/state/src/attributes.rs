@@ -5,6 +5,7 @@
 
 use super::State;
 use super::command::Reply;
+use super::cow::CowMap;
 use super::write::claimed_failure;
 use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -22,8 +23,8 @@ pub(super) struct AttributeEntry {
 }
 
 /// All attributes. Paths are relative to their mounts. No mount has an empty map, and no entry is empty.
-#[derive(Default)]
-pub(super) struct AttributeTable(BTreeMap<MountId, BTreeMap<String, AttributeEntry>>);
+#[derive(Clone, Default)]
+pub(super) struct AttributeTable(BTreeMap<MountId, CowMap<AttributeEntry>>);
 
 impl AttributeTable {
     pub(super) fn iter(&self) -> impl Iterator<Item = (MountId, &String, &AttributeEntry)> {
@@ -53,7 +54,7 @@ impl AttributeTable {
     pub(super) fn remove_tree(&mut self, mount: MountId, path: &str) -> Vec<(String, AttributeEntry)> {
         let Some(entries) = self.0.get_mut(&mount) else { return Vec::new() };
         // `0` is the character after `/`.
-        let mut removed: Vec<_> = entries.extract_if(format!("{path}/")..format!("{path}0"), |_, _| true).collect();
+        let mut removed = entries.remove_range(&format!("{path}/")..&format!("{path}0"));
         removed.extend(self.remove(mount, path).map(|entry| (path.to_owned(), entry)));
         removed
     }
@@ -85,7 +86,7 @@ impl AttributeTable {
     }
 
     fn len(&self) -> usize {
-        self.0.values().map(BTreeMap::len).sum()
+        self.0.values().map(CowMap::len).sum()
     }
 }
 

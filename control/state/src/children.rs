@@ -16,7 +16,7 @@ const RUN_MAX: usize = 512;
 const RUN_MERGE_MAX: usize = RUN_MAX / 4;
 
 /// Slots in order of their names.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Children {
     runs: Vec<Vec<u32>>,
 }

@@ -14,6 +14,7 @@
 //! intent, the publisher may be changing the under-store, so other operations on the name wait until the intent is
 //! settled.
 
+use super::cow::CowVec;
 use super::namespace::Inode;
 use citius_wire::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Ring, WorkerId, WriteType, units};
 use core::num::NonZeroU32;
@@ -198,7 +199,7 @@ impl FileSlot {
 /// All written files, with indices by key, by lease and by intent.
 #[derive(Default)]
 pub(super) struct Files {
-    slots: Vec<Option<WrittenFile>>,
+    slots: CowVec<Option<WrittenFile>>,
     free: Vec<FileSlot>,
     by_key: HashTable<FileSlot>,
     hasher: DefaultHashBuilder,
@@ -211,6 +212,11 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn get(&self, slot: FileSlot) -> &WrittenFile {
         self.slots[slot.index()].as_ref().expect("a linked slot holds a file")
+    }
+
+    /// The files as they are now, for a snapshot.
+    pub(super) fn freeze(&self) -> FrozenFiles {
+        FrozenFiles(self.slots.clone())
     }
 
     pub(super) fn find(&self, key: FileKey) -> Option<FileSlot> {
@@ -331,8 +337,17 @@ impl Files {
     }
 }
 
+/// The files at one moment, without their indices.
+pub(super) struct FrozenFiles(CowVec<Option<WrittenFile>>);
+
+impl FrozenFiles {
+    pub(super) fn get(&self, slot: FileSlot) -> &WrittenFile {
+        self.0[slot.index()].as_ref().expect("a linked slot holds a file")
+    }
+}
+
 /// The outcomes of the last [`WRITE_OUTCOMES_MAX`] writes, for callers that missed the reply and ask again.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct WriteOutcomes {
     by_key: HashMap<FileKey, WriteOutcome>,
     /// Oldest first.

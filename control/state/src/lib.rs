@@ -13,6 +13,7 @@
 //! | `files` | written files, orphaned uploads, outcomes of writes |
 //! | `workers`, `mounts`, `intents`, `sessions` | one table each |
 //! | `snapshot` | the binary form of the state |
+//! | `frozen`, `cow` | snapshots that are written while commands go on |
 //!
 //! The state holds what must be known before an under-store is asked: files being written, complete files that exist
 //! only in memory, names that are about to change, mounts, and workers. It reads no clock, draws no random numbers and
@@ -30,7 +31,9 @@ mod attributes;
 mod children;
 mod cluster;
 mod command;
+mod cow;
 mod files;
+mod frozen;
 mod intents;
 mod mounts;
 mod name_changes;
@@ -52,6 +55,7 @@ pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
     WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, WriteOutcome, WrittenFile,
 };
+pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};

@@ -1,4 +1,4 @@
-//! The names of inodes, packed into one string.
+//! The names of inodes, packed into one string for each chunk of slots. Chunks are copied on write, as in `cow`.
 //!
 //! ```text
 //! spans[slot] = offset << 8 | length        text = "…alphabetagamma…"
@@ -9,31 +9,65 @@
 //! string is wasted.
 
 use citius_wire::NAME_BYTES_MAX;
+use std::sync::Arc;
 
-/// The string is not rebuilt while it has fewer dead bytes than this.
-const COMPACT_BYTES_MIN: usize = 64 << 10;
+/// Slots in a chunk.
+const CHUNK_SLOTS: u32 = 4096;
+/// A string is not rebuilt while it has fewer dead bytes than this.
+const COMPACT_BYTES_MIN: usize = 16 << 10;
 
 const LENGTH_BITS: u32 = 8;
 const _: () = assert!(NAME_BYTES_MAX < 1 << LENGTH_BITS);
 
 /// Names by slot.
-#[derive(Default)]
-pub(super) struct Names {
+#[derive(Clone, Default)]
+pub(super) struct Names(Vec<Arc<Chunk>>);
+
+impl Names {
+    /// The name of `slot`; empty if it has none.
+    pub(super) fn get(&self, slot: u32) -> &str {
+        self.0[(slot / CHUNK_SLOTS) as usize].get(slot % CHUNK_SLOTS)
+    }
+
+    /// Sets the name of `slot`, which must not have one.
+    pub(super) fn set(&mut self, slot: u32, name: &str) {
+        self.chunk_mut(slot).set(slot % CHUNK_SLOTS, name);
+    }
+
+    /// Clears the name of `slot`.
+    pub(super) fn clear(&mut self, slot: u32) {
+        self.chunk_mut(slot).clear(slot % CHUNK_SLOTS);
+    }
+
+    /// Checks that the counts of live and dead bytes add up.
+    pub(super) fn validate(&self) {
+        self.0.iter().for_each(|chunk| chunk.validate());
+    }
+
+    fn chunk_mut(&mut self, slot: u32) -> &mut Chunk {
+        let number = (slot / CHUNK_SLOTS) as usize;
+        if number >= self.0.len() {
+            self.0.resize_with(number + 1, Arc::default);
+        }
+        Arc::make_mut(&mut self.0[number])
+    }
+}
+
+#[derive(Clone, Default)]
+struct Chunk {
     text: String,
     spans: Vec<u64>,
     dead_bytes: usize,
 }
 
-impl Names {
-    /// The name of `slot`; empty if it has none.
-    pub(super) fn get(&self, slot: u32) -> &str {
+impl Chunk {
+    fn get(&self, slot: u32) -> &str {
         let span = self.spans[slot as usize];
         let start = (span >> LENGTH_BITS) as usize;
         &self.text[start..start + length(span)]
     }
 
-    /// Sets the name of `slot`, which must not have one.
-    pub(super) fn set(&mut self, slot: u32, name: &str) {
+    fn set(&mut self, slot: u32, name: &str) {
         assert!(name.len() <= NAME_BYTES_MAX, "valid paths have no longer names");
         let slot = slot as usize;
         if slot >= self.spans.len() {
@@ -44,8 +78,7 @@ impl Names {
         self.text.push_str(name);
     }
 
-    /// Clears the name of `slot`.
-    pub(super) fn clear(&mut self, slot: u32) {
+    fn clear(&mut self, slot: u32) {
         self.dead_bytes += length(std::mem::take(&mut self.spans[slot as usize]));
         if self.dead_bytes > COMPACT_BYTES_MIN.max(self.text.len() / 2) {
             self.compact();
@@ -63,8 +96,7 @@ impl Names {
         self.dead_bytes = 0;
     }
 
-    /// Checks that the counts of live and dead bytes add up.
-    pub(super) fn validate(&self) {
+    fn validate(&self) {
         let live: usize = self.spans.iter().map(|span| length(*span)).sum();
         assert_eq!(live + self.dead_bytes, self.text.len(), "every byte is live or dead");
     }
@@ -80,7 +112,7 @@ mod tests {
 
     #[test]
     fn names_survive_compaction() {
-        let mut names = Names::default();
+        let mut names = Chunk::default();
         let name = |slot: u32| format!("{slot}-ü-{}", "x".repeat(slot as usize % 200));
         for slot in 0..4_000 {
             names.set(slot, &name(slot));

@@ -15,6 +15,7 @@
 //! first. This order is part of the state, because inodes must be the same on every replica.
 
 use super::children::Children;
+use super::cow::CowVec;
 use super::files::FileSlot;
 use super::intents::Claim;
 use super::names::Names;
@@ -74,6 +75,7 @@ impl Links {
     }
 }
 
+#[derive(Clone, Default)]
 struct Node {
     generation: u32,
     /// The parent's slot. The root and free slots have their own.
@@ -107,7 +109,7 @@ pub(super) struct Step {
 
 /// The tree.
 pub(super) struct Namespace {
-    nodes: Vec<Node>,
+    nodes: CowVec<Node>,
     names: Names,
     /// Slots by parent and name. The order depends on a random seed and is never used.
     table: HashTable<u32>,
@@ -122,7 +124,7 @@ impl Namespace {
         let mut names = Names::default();
         names.set(ROOT, "");
         Self {
-            nodes: vec![Node { generation: 0, parent: ROOT, visible: 0, links: Links::default(), children: None }],
+            nodes: CowVec::from_iter([Node::default()]),
             names,
             table: HashTable::new(),
             hasher: DefaultHashBuilder::default(),
@@ -377,29 +379,12 @@ impl Namespace {
         }
     }
 
-    /// All nodes, in order of their slots.
-    pub(super) fn stored_nodes(&self) -> impl Iterator<Item = StoredNode<'_>> {
-        self.nodes
-            .iter()
-            .enumerate()
-            .map(|(i, node)| (i as u32, node))
-            .filter(|(slot, node)| *slot == ROOT || node.parent != *slot)
-            .map(|(slot, node)| StoredNode {
-                slot,
-                generation: node.generation,
-                parent: node.parent,
-                name: self.names.get(slot),
-                links: node.links,
-            })
+    /// The tree as it is now, for a snapshot.
+    pub(super) fn freeze(&self) -> FrozenNamespace {
+        FrozenNamespace { nodes: self.nodes.clone(), names: self.names.clone(), free: self.free.clone() }
     }
 
-    /// Free slots with their generations; the last one is reused next.
-    pub(super) fn free_slots(&self) -> impl Iterator<Item = (u32, u32)> {
-        self.free.iter().map(|slot| (*slot, self.nodes[*slot as usize].generation))
-    }
-
-    /// Builds a tree from what [`Namespace::stored_nodes`] and [`Namespace::free_slots`] returned; `None` if they do
-    /// not describe a valid tree.
+    /// Builds a tree from the nodes and free slots of a [`FrozenNamespace`]; `None` if they do not describe a valid tree.
     pub(super) fn restore(stored: &[StoredNode<'_>], free: &[(u32, u32)]) -> Option<Self> {
         let total = stored.len() + free.len();
         if !stored.iter().any(|node| node.slot == ROOT) {
@@ -422,7 +407,7 @@ impl Namespace {
         }
         for node in stored {
             let is_root = node.slot == ROOT;
-            let parent_lives = tree.nodes.get(node.parent as usize).is_some();
+            let parent_lives = (node.parent as usize) < total;
             if is_root != node.name.is_empty() || is_root != (node.parent == node.slot) || !parent_lives {
                 return None;
             }
@@ -473,5 +458,35 @@ impl Namespace {
             let node = &self.nodes[*slot as usize];
             assert!(node.parent == *slot && node.links.is_empty() && node.children.is_none() && node.visible == 0);
         }
+    }
+}
+
+/// The tree at one moment, without its hash table.
+pub(super) struct FrozenNamespace {
+    nodes: CowVec<Node>,
+    names: Names,
+    free: Vec<u32>,
+}
+
+impl FrozenNamespace {
+    /// All nodes, in order of their slots.
+    pub(super) fn stored_nodes(&self) -> impl Iterator<Item = StoredNode<'_>> {
+        self.nodes
+            .iter()
+            .enumerate()
+            .map(|(i, node)| (i as u32, node))
+            .filter(|(slot, node)| *slot == ROOT || node.parent != *slot)
+            .map(|(slot, node)| StoredNode {
+                slot,
+                generation: node.generation,
+                parent: node.parent,
+                name: self.names.get(slot),
+                links: node.links,
+            })
+    }
+
+    /// Free slots with their generations; the last one is reused next.
+    pub(super) fn free_slots(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.free.iter().map(|slot| (*slot, self.nodes[*slot as usize].generation))
     }
 }

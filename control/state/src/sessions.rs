@@ -10,6 +10,7 @@ use super::command::{Caller, Reply};
 use citius_wire::{ClientId, Failure, OPERATIONS_MAX, Serial, Status};
 use lru::LruCache;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Limit for the answers recorded for one client: one batch.
 pub const ANSWERS_PER_CLIENT_MAX: usize = 4096;
@@ -25,7 +26,7 @@ const _: () = assert!(ANSWERS_MAX > ANSWERS_PER_CLIENT_MAX, "recording an answer
 pub type Answer = Result<Reply, Failure>;
 
 /// The answers of one client, by serial.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Session {
     pub(super) answers: VecDeque<(Serial, Answer)>,
     /// The highest serial whose answer was dropped.
@@ -34,7 +35,8 @@ pub(super) struct Session {
 
 /// All sessions, ordered by their last activity in the log.
 pub(super) struct Sessions {
-    by_client: LruCache<ClientId, Session>,
+    /// A session is copied when it is changed while a snapshot has it too.
+    by_client: LruCache<ClientId, Arc<Session>>,
     answers_count: usize,
 }
 
@@ -65,7 +67,7 @@ impl Sessions {
 
     /// Records the answer to an operation that has none yet.
     pub(super) fn record(&mut self, caller: Caller, answer: Answer) {
-        let session = self.by_client.get_or_insert_mut(caller.client, Session::default);
+        let session = Arc::make_mut(self.by_client.get_or_insert_mut(caller.client, Arc::default));
         match session.search(caller.serial) {
             Ok(_) => unreachable!("an operation is answered only once"),
             Err(i) => session.answers.insert(i, (caller.serial, answer)),
@@ -85,7 +87,7 @@ impl Sessions {
 
     /// Replaces a recorded answer, or removes it if `answer` is `None`. Does nothing if the answer was dropped.
     pub(super) fn replace_answer(&mut self, caller: Caller, answer: Option<Answer>) {
-        let Some(session) = self.by_client.peek_mut(&caller.client) else { return };
+        let Some(session) = self.by_client.peek_mut(&caller.client).map(Arc::make_mut) else { return };
         let Ok(i) = session.search(caller.serial) else { return };
         match answer {
             Some(answer) => session.answers[i].1 = answer,
@@ -97,7 +99,7 @@ impl Sessions {
     }
 
     /// All sessions, the least recently active first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&ClientId, &Session)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&ClientId, &Arc<Session>)> {
         self.by_client.iter().rev()
     }
 
@@ -109,7 +111,7 @@ impl Sessions {
             session.floor == Serial(0) || session.answers.iter().all(|(serial, _)| *serial > session.floor);
         self.answers_count += session.answers.len();
         let in_bounds = session.answers.len() <= ANSWERS_PER_CLIENT_MAX;
-        self.by_client.put(client, session).is_none() && sorted && above_floor && in_bounds
+        self.by_client.put(client, Arc::new(session)).is_none() && sorted && above_floor && in_bounds
     }
 
     pub(super) fn validate(&self) {

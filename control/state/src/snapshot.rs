@@ -16,7 +16,8 @@
 
 use super::attributes::AttributeEntry;
 use super::command::{MountOptions, PriorVersions, Reply};
-use super::files::{FileSlot, OrphanedUpload, Phase, WriteOutcome, WrittenFile};
+use super::files::{FileSlot, FrozenFiles, OrphanedUpload, Phase, WriteOutcome, WrittenFile};
+use super::frozen::Frozen;
 use super::intents::{Claim, Intent, IntentId, Intents};
 use super::mounts::{Mount, Mounts};
 use super::namespace::{Inode, Links, Namespace, StoredNode};
@@ -28,6 +29,7 @@ use citius_wire::{
 };
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
 const VERSION: u32 = 4;
@@ -128,6 +130,20 @@ impl State {
     /// # Errors
     /// The errors of `to`.
     pub fn snapshot(&self, to: &mut dyn Write) -> io::Result<()> {
+        self.freeze()?.write_to(to)
+    }
+
+    /// Takes a snapshot that can be written later, while commands go on. Does not visit names, files, attributes or answers.
+    ///
+    /// # Errors
+    /// If a table cannot be serialised.
+    pub fn freeze(&self) -> io::Result<Frozen> {
+        let mut frozen = Frozen::new();
+        self.freeze_into(&mut frozen)?;
+        Ok(frozen)
+    }
+
+    fn freeze_into(&self, to: &mut Frozen) -> io::Result<()> {
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&MAGIC);
         header[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -146,16 +162,16 @@ impl State {
         write_all(to, self.workers().cloned(), |worker| member_bytes(&worker.member), Section::Workers)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
-        write_all(
-            to,
-            self.namespace.stored_nodes().map(|node| self.node_record(&node)),
-            NodeRecord::bytes,
-            Section::Nodes,
-        )?;
-        write_all(to, self.namespace.free_slots(), |_| 0, Section::Free)?;
+        let (namespace, files) = (self.namespace.freeze(), self.files.freeze());
+        to.defer(move |to| {
+            let nodes = namespace.stored_nodes().map(|node| node_record(&files, &node));
+            write_all(to, nodes, NodeRecord::bytes, Section::Nodes)?;
+            write_all(to, namespace.free_slots(), |_| 0, Section::Free)
+        });
         let uploads = self.orphaned_uploads().map(|(key, upload)| (key, upload.clone()));
         write_all(to, uploads, |(_, upload)| upload.store_path.len() + upload.record.len(), Section::OrphanedUploads)?;
-        write_all(to, self.write_outcomes.iter(), |_| 0, Section::WriteOutcomes)?;
+        let outcomes = self.write_outcomes.clone();
+        to.defer(move |to| write_all(to, outcomes.iter(), |_| 0, Section::WriteOutcomes));
         write_all(
             to,
             self.intents().cloned(),
@@ -170,9 +186,13 @@ impl State {
             |(.., versions)| version_bytes(&versions.source) + version_bytes(&versions.target),
             Section::IntentsBegun,
         )?;
-        let attributes = self.attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
-        write_all(to, attributes, |(_, path, _)| path.len(), Section::Attributes)?;
-        write_all(to, self.session_records(), SessionRecord::bytes, Section::Sessions)?;
+        let attributes = self.attributes.clone();
+        to.defer(move |to| {
+            let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
+            write_all(to, entries, |(_, path, _)| path.len(), Section::Attributes)
+        });
+        let sessions: Vec<_> = self.sessions.iter().map(|(client, session)| (*client, Arc::clone(session))).collect();
+        to.defer(move |to| write_all(to, session_records(&sessions), SessionRecord::bytes, Section::Sessions));
         write_section(to, &Section::End)
     }
 
@@ -201,37 +221,31 @@ impl State {
         }
         contents.build()
     }
+}
 
-    fn node_record(&self, node: &StoredNode<'_>) -> NodeRecord {
-        let file = |slot: Option<FileSlot>| slot.map(|slot| Box::new(FileRecord::of(self.files.get(slot))));
-        NodeRecord {
-            slot: node.slot,
-            generation: node.generation,
-            parent: node.parent,
-            name: node.name.to_owned(),
-            file: file(node.links.file),
-            writer: file(node.links.writer),
-            mount: node.links.mount,
-            claim: node.links.claim,
-        }
+fn node_record(files: &FrozenFiles, node: &StoredNode<'_>) -> NodeRecord {
+    let file = |slot: Option<FileSlot>| slot.map(|slot| Box::new(FileRecord::of(files.get(slot))));
+    NodeRecord {
+        slot: node.slot,
+        generation: node.generation,
+        parent: node.parent,
+        name: node.name.to_owned(),
+        file: file(node.links.file),
+        writer: file(node.links.writer),
+        mount: node.links.mount,
+        claim: node.links.claim,
     }
+}
 
-    fn session_records(&self) -> impl Iterator<Item = SessionRecord> {
-        self.sessions.iter().flat_map(|(client, session)| {
-            let count = session.answers.len().div_ceil(SECTION_ANSWERS_MAX).max(1);
-            (0..count).map(move |i| SessionRecord {
-                client: *client,
-                floor: session.floor,
-                answers: session
-                    .answers
-                    .iter()
-                    .skip(i * SECTION_ANSWERS_MAX)
-                    .take(SECTION_ANSWERS_MAX)
-                    .cloned()
-                    .collect(),
-            })
+fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item = SessionRecord> {
+    sessions.iter().flat_map(|(client, session)| {
+        let count = session.answers.len().div_ceil(SECTION_ANSWERS_MAX).max(1);
+        (0..count).map(move |i| SessionRecord {
+            client: *client,
+            floor: session.floor,
+            answers: session.answers.iter().skip(i * SECTION_ANSWERS_MAX).take(SECTION_ANSWERS_MAX).cloned().collect(),
         })
-    }
+    })
 }
 
 /// The content of the sections read so far.

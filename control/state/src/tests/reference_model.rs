@@ -73,8 +73,9 @@ fn apply(tree: &mut Namespace, model: &mut PathMap, step: &Step) {
             }
         }
         Step::Restore => {
-            let stored: Vec<StoredNode<'_>> = tree.stored_nodes().collect();
-            let free: Vec<_> = tree.free_slots().collect();
+            let frozen = tree.freeze();
+            let stored: Vec<StoredNode<'_>> = frozen.stored_nodes().collect();
+            let free: Vec<_> = frozen.free_slots().collect();
             let restored = Namespace::restore(&stored, &free).unwrap();
             *tree = restored;
         }

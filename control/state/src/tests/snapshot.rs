@@ -140,6 +140,35 @@ fn snapshots_of_earlier_versions_are_readable() {
     }
 }
 
+/// Regression: the whole state was serialised while commands waited, for a second with a million names.
+#[test]
+fn freezing_serialises_no_names_files_attributes_or_answers() {
+    let mut fixture = Fixture::new();
+    let serialised_bytes = |state: &State| state.freeze().unwrap().serialised.len();
+    let when_empty = serialised_bytes(&fixture.state);
+    for number in 1..8 {
+        fixture.file(key(number), &format!("/dir/{number}"));
+        fixture.done(chmod(&format!("/dir/{number}"), 0o600));
+    }
+    assert_eq!(serialised_bytes(&fixture.state), when_empty);
+}
+
+#[test]
+fn later_commands_do_not_change_a_frozen_state() {
+    let mut state = fixture_with_everything().state;
+    let mut taken = Vec::new();
+    for (caller, change) in later_commands() {
+        taken.push((state.freeze().unwrap(), snapshot_of(&state)));
+        let _ = state.apply(&Command { caller, change }, 2_000_000);
+        state.validate();
+    }
+    for (frozen, expected) in taken {
+        let mut bytes = Vec::new();
+        frozen.write_to(&mut bytes).unwrap();
+        assert!(bytes == expected);
+    }
+}
+
 #[test]
 fn damaged_snapshots_are_refused() {
     let bytes = snapshot_of(&fixture_with_everything().state);

@@ -1,0 +1,198 @@
+//! Copy-on-write collections, for the tables that can have millions of entries.
+//!
+//! Their items are in counted chunks. A clone copies one pointer for each chunk, and a chunk is copied when it is changed
+//! while a clone has it too. So a snapshot is written from a clone while commands go on, and costs only the memory of the
+//! chunks that they change meanwhile.
+
+use core::ops::{Index, IndexMut, Range};
+use std::sync::Arc;
+
+/// Items in a full chunk. Few in tests, so that small states have several chunks.
+const CHUNK_ITEMS: usize = if cfg!(test) { 4 } else { 256 };
+
+/// A vector that only grows.
+#[derive(Clone, Default)]
+pub(super) struct CowVec<T> {
+    /// The last chunk is padded with defaults.
+    chunks: Vec<Arc<[T; CHUNK_ITEMS]>>,
+    len: usize,
+}
+
+impl<T: Clone + Default> CowVec<T> {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn push(&mut self, item: T) {
+        let index = self.len;
+        if index.is_multiple_of(CHUNK_ITEMS) {
+            self.chunks.push(Arc::new(std::array::from_fn(|_| T::default())));
+        }
+        self.len += 1;
+        self[index] = item;
+    }
+
+    pub(super) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        (index < self.len).then(|| &mut self[index])
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).take(self.len)
+    }
+}
+
+impl<T> Index<usize> for CowVec<T> {
+    type Output = T;
+
+    fn index(&self, index: usize) -> &T {
+        debug_assert!(index < self.len);
+        &self.chunks[index / CHUNK_ITEMS][index % CHUNK_ITEMS]
+    }
+}
+
+impl<T: Clone> IndexMut<usize> for CowVec<T> {
+    fn index_mut(&mut self, index: usize) -> &mut T {
+        debug_assert!(index < self.len);
+        &mut Arc::make_mut(&mut self.chunks[index / CHUNK_ITEMS])[index % CHUNK_ITEMS]
+    }
+}
+
+impl<T: Clone + Default> FromIterator<T> for CowVec<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let mut vector = Self::default();
+        items.into_iter().for_each(|item| vector.push(item));
+        vector
+    }
+}
+
+/// A map that is ordered by its keys.
+#[derive(Clone, Default)]
+pub(super) struct CowMap<V> {
+    /// No chunk is empty.
+    chunks: Vec<Arc<Vec<(String, V)>>>,
+    len: usize,
+}
+
+impl<V: Clone> CowMap<V> {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(String, V)> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&V> {
+        let chunk = self.chunks.get(self.chunk_of(key))?;
+        Some(&chunk[search(chunk, key).ok()?].1)
+    }
+
+    pub(super) fn insert(&mut self, key: String, value: V) {
+        let number = self.chunk_of(&key);
+        if self.chunks.is_empty() {
+            self.chunks.push(Arc::default());
+        }
+        let chunk = Arc::make_mut(&mut self.chunks[number]);
+        match search(chunk, &key) {
+            Ok(at) => chunk[at].1 = value,
+            Err(at) => {
+                chunk.insert(at, (key, value));
+                self.len += 1;
+            }
+        }
+        if chunk.len() >= CHUNK_ITEMS {
+            let upper = chunk.split_off(CHUNK_ITEMS / 2);
+            chunk.shrink_to_fit();
+            self.chunks.insert(number + 1, Arc::new(upper));
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &str) -> Option<V> {
+        let number = self.chunk_of(key);
+        let at = search(self.chunks.get(number)?, key).ok()?;
+        self.drain(number, at..at + 1).pop().map(|(_, value)| value)
+    }
+
+    /// Removes and returns the entries in a range of keys.
+    pub(super) fn remove_range(&mut self, keys: Range<&str>) -> Vec<(String, V)> {
+        let mut parts = Vec::new();
+        // Backwards, because a chunk that becomes empty is removed.
+        for number in (self.chunk_of(keys.start)..self.chunks.len().min(self.chunk_of(keys.end) + 1)).rev() {
+            let position = |key| search(&self.chunks[number], key).unwrap_or_else(|at| at);
+            parts.push(self.drain(number, position(keys.start)..position(keys.end)));
+        }
+        parts.into_iter().rev().flatten().collect()
+    }
+
+    fn drain(&mut self, number: usize, positions: Range<usize>) -> Vec<(String, V)> {
+        self.len -= positions.len();
+        let chunk = Arc::make_mut(&mut self.chunks[number]);
+        let removed = chunk.drain(positions).collect();
+        chunk.shrink_to(2 * chunk.len());
+        if chunk.is_empty() {
+            self.chunks.remove(number);
+        }
+        removed
+    }
+
+    /// The number of the chunk that has a key, or would get it.
+    fn chunk_of(&self, key: &str) -> usize {
+        self.chunks.partition_point(|chunk| chunk[0].0.as_str() <= key).saturating_sub(1)
+    }
+}
+
+fn search<V>(chunk: &[(String, V)], key: &str) -> Result<usize, usize> {
+    chunk.binary_search_by(|(other, _)| other.as_str().cmp(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn a_change_copies_one_chunk_and_leaves_the_clone_alone() {
+        let mut vector: CowVec<u32> = (0..101).collect();
+        let clone = vector.clone();
+        vector[50] = 0;
+        assert_eq!(vector.chunks.iter().filter(|chunk| Arc::strong_count(chunk) == 1).count(), 1);
+        vector.push(7);
+        assert_eq!((vector[50], vector[101], vector.len()), (0, 7, 102));
+        assert!(clone.iter().copied().eq(0..101));
+    }
+
+    proptest! {
+        #[test]
+        fn the_map_and_its_clones_behave_like_btree_maps(
+            steps in prop::collection::vec((0..12_u8, 0..60_u8, 0..60_u8), 0..100),
+        ) {
+            let (mut map, mut model, mut clones) = (CowMap::default(), BTreeMap::new(), Vec::new());
+            for (action, key, value) in steps {
+                let key = key.to_string();
+                prop_assert_eq!(map.get(&key), model.get(&key));
+                match action {
+                    0 => {
+                        let end = value.to_string().max(key.clone());
+                        let removed = map.remove_range(&key..&end);
+                        prop_assert!(removed.into_iter().eq(model.extract_if(key..end, |_, _| true)));
+                    }
+                    1..4 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
+                    _ => {
+                        map.insert(key.clone(), value);
+                        model.insert(key, value);
+                    }
+                }
+                clones.push((map.clone(), model.clone()));
+            }
+            for (map, model) in clones {
+                prop_assert_eq!(map.len(), model.len());
+                prop_assert!(map.iter().cloned().eq(model));
+            }
+        }
+    }
+}
