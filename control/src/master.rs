@@ -28,8 +28,8 @@ use crate::raft::{self, Raft, private};
 use crate::rpc::{self, RpcServer};
 use crate::schedule;
 use crate::service::{
-    Addresses, FaultHook, HOME_ROOT, Service, ServiceConfig, StateMachine, folder_of, open_checked, redacted_uri,
-    resolve_home_root, store_spec,
+    Addresses, FaultHook, HOME_ROOT, Service, ServiceConfig, StateMachine, folder_of, open_checked, read_type_of,
+    redacted_uri, resolve_home_root, store_spec,
 };
 use crate::state::{Change, MountOptions, MountSpec};
 use crate::sync::{CACHE_ENTRIES_DEFAULT, SyncInterval};
@@ -354,6 +354,7 @@ fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountSpec, Error>
     let sync_interval_ms =
         spec.sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(resolve_home_root(&uri, home_root)));
     SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
+    read_type_of(&spec.options).map_err(Error::Refused)?;
     Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })
 }
 

@@ -5,6 +5,8 @@
 mod attributes;
 #[path = "master/batches.rs"]
 mod batches;
+#[path = "master/cache_control.rs"]
+mod cache_control;
 #[path = "master/client.rs"]
 mod client;
 #[path = "master/frames.rs"]

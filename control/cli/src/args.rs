@@ -1,5 +1,9 @@
 //! Command-line arguments: every command and flag with its help text. `command/` and `serve/` implement the commands.
 
+mod cache_control;
+
+pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
+
 use crate::error::CliError;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -111,7 +115,7 @@ pub(crate) enum Command {
     ///
     /// The parent directory must exist, unless --parents is given.
     Mkdir(MkdirArgs),
-    /// Show metadata of files and directories, and which blocks are cached.
+    /// Show metadata of files and directories, and which blocks are cached in which tier.
     ///
     /// A cached block is complete, partial (some of its ranges are cached) or dirty (not yet in the under-store).
     Stat(StatArgs),
@@ -128,12 +132,29 @@ pub(crate) enum Command {
     /// The files are fetched from their under-store into the memory of the workers, so that later reads do not wait for
     /// the under-store. The command returns when all files are loaded.
     Load(LoadArgs),
-    /// Free the memory of cached files.
+    /// Load files and keep them in the cache.
     ///
-    /// The files stay in their under-store and are fetched again when they are read. Data that exists only in Citius
-    /// stays in memory.
+    /// Pinned blocks stay in memory as long as anything else can be evicted, then move to a disk tier, and never leave the
+    /// cache. The pin of a directory also covers files that are added later, once they are cached.
+    Pin(PinArgs),
+    /// Remove pins.
+    ///
+    /// The files stay cached until they are evicted or freed.
+    Unpin(UnpinArgs),
+    /// Set, list and remove limits on the cache that directories use.
+    ///
+    /// A quota keeps one directory from evicting the files of all others. It does not limit what can be read or written.
+    #[command(subcommand)]
+    #[command(before_help = "Examples:
+  citius quota set /data/logs 20GiB
+  citius quota ls")]
+    Quota(QuotaCommand),
+    /// Drop files from the cache, in all tiers.
+    ///
+    /// The files stay in their under-store and are fetched again when they are read. Pinned files, and data that exists
+    /// only in Citius, stay cached.
     Free(FreeArgs),
-    /// Show the state of the cluster: workers, memory, mounts and warnings.
+    /// Show the state of the cluster: workers, tiers, mounts and warnings.
     ///
     /// It also shows the hit ratio of each worker, and the requests and bytes of each under-store.
     #[command(before_help = "Examples:
@@ -258,6 +279,8 @@ pub(crate) struct CatArgs {
     /// Files to print.
     #[arg(value_name = "PATH", required = true)]
     pub(crate) paths: Vec<String>,
+    #[command(flatten)]
+    pub(crate) read: ReadFlags,
 }
 
 #[derive(Args, Debug)]
@@ -313,6 +336,8 @@ pub(crate) struct CpArgs {
     /// mount by the under-store itself if it can. Neither are cached until they are read.
     #[arg(long, value_enum)]
     pub(crate) write_type: Option<WriteTypeFlag>,
+    #[command(flatten)]
+    pub(crate) read: ReadFlags,
     /// Number of files to copy in parallel.
     #[arg(long, short, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) jobs: u16,
@@ -435,6 +460,7 @@ pub(crate) struct MountAddArgs {
     /// Option of the under-store, such as aws_region=eu-central-1. Can be repeated.
     ///
     /// A value of @FILE is read from that file. docs/mount-options.md lists all options.
+    /// Every mount takes read_type=cache, cache-promote or no-cache.
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
     /// Refuse writes to this mount.

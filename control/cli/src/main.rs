@@ -75,12 +75,7 @@ fn main() -> ExitCode {
 }
 
 /// Connects to the cluster that the global options name.
-fn connect(global: &args::GlobalArgs) -> Result<Client, CliError> {
-    connect_with(global, Config { timeout: global.timeout, ..Config::default() })
-}
-
-/// Connects with a client configuration other than the default.
-fn connect_with(global: &args::GlobalArgs, config: Config) -> Result<Client, CliError> {
+fn connect(global: &args::GlobalArgs, config: Config) -> Result<Client, CliError> {
     let (master, token_file) = (global.master.clone(), global.token_file.clone());
     if let Some(master) = &master {
         check_address("--master", master)?;

@@ -1,7 +1,7 @@
 //! `/metrics`, in the Prometheus text format.
 //!
 //! All names begin with `citius_`. The values of labels are bounded: `worker` by the ring, `mount` by the mounts, `kind` and
-//! `operation` by the protocol. Paths, files and clients are never labels.
+//! `operation` by the protocol, `tier` and `device` by the flags of workers. Files and clients are never labels.
 //!
 //! | name | content |
 //! |---|---|
@@ -13,13 +13,15 @@
 //! | `citius_master_inodes`, `_intents`, `_publications`, `_remains`, `_tasks` | sizes of the state, and pending work |
 //! | `citius_ring_epoch`, `citius_workers_live` | the ring |
 //! | `citius_worker_*{worker}` | all fields of [`Counters`], from heartbeats |
+//! | `citius_tier_*{worker,tier}` | capacity and use of each tier, memory included |
+//! | `citius_device_*{worker,tier,device}` | capacity, use, traffic and failure of each device of a disk tier |
 //! | `citius_mount_*{mount}` | traffic of workers and master with an under-store: requests, bytes, retries, limit, breaker |
 //! | `citius_mount_failures_total{mount,kind}` | failed requests |
 //! | `citius_mount_request_seconds{mount,operation}` | a histogram of response times |
 
 use std::fmt::Write;
 
-use citius_wire::{Counters, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, WorkerInfo};
+use citius_wire::{Counters, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo};
 
 use crate::service::Service;
 
@@ -100,6 +102,9 @@ pub(super) fn text(service: &Service) -> String {
     metrics.gauge("citius_workers_live", "Workers in the ring", live);
 
     metrics.workers(&cluster.workers);
+    let live_workers: Vec<_> = cluster.workers.iter().filter(|worker| worker.live).collect();
+    metrics.tiers(&live_workers);
+    metrics.devices(&live_workers);
     metrics.mounts(&cluster.mounts);
     metrics.text
 }
@@ -134,6 +139,40 @@ impl MetricsPage {
         for worker in workers {
             self.line(format_args!("citius_worker_live{{worker=\"{}\"}} {}", worker.worker, u8::from(worker.live)));
         }
+    }
+
+    fn tiers(&mut self, workers: &[&WorkerInfo]) {
+        let mut by_tier = |name: &str, help: &str, read: fn(TierUsage<'_>) -> u64| {
+            self.head(name, help, "gauge");
+            for worker in workers {
+                for tier in worker.tiers() {
+                    let labels = format!("worker=\"{}\",tier=\"{}\"", worker.worker, escaped(tier.name));
+                    self.line(format_args!("{name}{{{labels}}} {}", read(tier)));
+                }
+            }
+        };
+        by_tier("citius_tier_capacity_bytes", "Size of a tier, without failed devices", |tier| tier.capacity_bytes);
+        by_tier("citius_tier_used_bytes", "Bytes in a tier", |tier| tier.used_bytes);
+    }
+
+    fn devices(&mut self, workers: &[&WorkerInfo]) {
+        let mut by_device = |field: &str, help: &str, kind: &str, read: fn(&DeviceUsage) -> u64| {
+            let name = format!("citius_device_{field}");
+            self.head(&name, help, kind);
+            for worker in workers {
+                for device in &worker.devices {
+                    let (tier, path) = (escaped(&device.tier), escaped(&device.path));
+                    let labels = format!("worker=\"{}\",tier=\"{tier}\",device=\"{path}\"", worker.worker);
+                    self.line(format_args!("{name}{{{labels}}} {}", read(device)));
+                }
+            }
+        };
+        by_device("capacity_bytes", "Bytes that a device may hold", "gauge", |it| it.capacity_bytes);
+        by_device("used_bytes", "Bytes on a device", "gauge", |it| it.used_bytes);
+        by_device("blocks", "Blocks on a device", "gauge", |it| it.blocks);
+        by_device("read_bytes_total", "Bytes read from a device", "counter", |it| it.read_bytes);
+        by_device("written_bytes_total", "Bytes written to a device", "counter", |it| it.written_bytes);
+        by_device("failed", "1 if a device was taken out of use", "gauge", |it| u64::from(it.failure.is_some()));
     }
 
     fn mounts(&mut self, mounts: &[MountInfo]) {

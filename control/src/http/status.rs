@@ -1,6 +1,6 @@
 //! `/api/v1/status`: the cluster as JSON. Field names are those of the wire types.
 
-use citius_wire::{ClusterInfo, MountInfo, WorkerInfo};
+use citius_wire::{ClusterInfo, DeviceUsage, MountInfo, WorkerInfo};
 use serde_json::{Map, Value, json};
 
 /// Renders the cluster as JSON.
@@ -33,6 +33,20 @@ fn worker(worker: &WorkerInfo) -> Value {
         "live": worker.live,
         "seen_ms_ago": worker.seen_ms_ago,
         "counters": counters,
+        "devices": worker.devices.iter().map(device).collect::<Vec<_>>(),
+    })
+}
+
+fn device(device: &DeviceUsage) -> Value {
+    json!({
+        "tier": device.tier,
+        "path": device.path,
+        "capacity_bytes": device.capacity_bytes,
+        "used_bytes": device.used_bytes,
+        "blocks": device.blocks,
+        "read_bytes": device.read_bytes,
+        "written_bytes": device.written_bytes,
+        "failure": device.failure,
     })
 }
 

@@ -331,7 +331,8 @@ impl<'a> Dispatcher<'a> {
         if !self.shared.service.try_answer(batch, now_ms, &mut self.results) {
             let batch = head.read::<Batch>()?;
             if self.peer.role == Role::Client && batch.operations.iter().any(Operation::is_administrative) {
-                let message = "a client token does not change mounts: use the file token in the home of the master";
+                let message =
+                    "a client token does not change mounts or quotas: use the file token in the home of the master";
                 let failure = Failure::new(Status::PermissionDenied, message);
                 self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);
             } else {

@@ -95,6 +95,8 @@ impl Class {
             | Operation::Mkdir { .. }
             | Operation::Delete { .. }
             | Operation::SetAttributes { .. }
+            | Operation::SetPinned { .. }
+            | Operation::SetQuota { .. }
             | Operation::Rename { .. } => Self::Name,
             Operation::MountAdd { .. } | Operation::MountRemove { .. } | Operation::MountSet { .. } => Self::Mount,
             other if other.is_mutation() => Self::File,
@@ -332,6 +334,12 @@ impl Service {
             Operation::SetAttributes { path: _, attributes } => {
                 self.prepare_set_attributes(&lock_requests[0].path, attributes).await
             }
+            Operation::SetPinned { path: _, is_pinned } => {
+                self.prepare_set_pinned(&lock_requests[0].path, *is_pinned).await
+            }
+            Operation::SetQuota { path: _, quota_bytes } => {
+                self.prepare_set_quota(&lock_requests[0].path, *quota_bytes).await
+            }
             other => self.prepare_file(other),
         };
         prepared.map(Some)
@@ -413,7 +421,9 @@ fn directory_required_by(operation: &Operation) -> Option<NamespacePath> {
         | Operation::Put { path, parents: false, .. }
         | Operation::Mkdir { path, parents: false } => path,
         Operation::Rename { to, .. } => to,
-        Operation::SetAttributes { path, .. } => return NamespacePath::parse(path).ok(),
+        Operation::SetAttributes { path, .. }
+        | Operation::SetPinned { path, .. }
+        | Operation::SetQuota { path, .. } => return NamespacePath::parse(path).ok(),
         _ => return None,
     };
     NamespacePath::parse(path).ok()?.parent()
@@ -426,7 +436,9 @@ fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> 
         Operation::Create { path, .. }
         | Operation::Put { path, .. }
         | Operation::Mkdir { path, .. }
-        | Operation::SetAttributes { path, .. } => {
+        | Operation::SetAttributes { path, .. }
+        | Operation::SetPinned { path, .. }
+        | Operation::SetQuota { path, .. } => {
             vec![request(path, LockScope::Name)?]
         }
         Operation::Delete { path, .. } => vec![request(path, LockScope::Tree)?],

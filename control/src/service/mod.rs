@@ -8,6 +8,7 @@
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | owner, mode and times |
+//! | `cache_rules` | pins and quotas |
 //! | `batch` | batches of operations, executed in groups that share one log entry |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
 //! | `join` | a bounded join of futures |
@@ -27,6 +28,7 @@
 mod attributes;
 mod batch;
 mod batch_cache;
+mod cache_rules;
 mod checkup;
 mod failure;
 mod fault;
@@ -48,7 +50,9 @@ mod writing;
 pub use checkup::check_under_store;
 pub use fault::{FaultHook, FaultPoint};
 pub(crate) use listing::PageSink;
-pub(crate) use mounts::{HOME_ROOT, REOPEN_INTERVAL, folder_of, open_checked, resolve_home_root, store_spec};
+pub(crate) use mounts::{
+    HOME_ROOT, REOPEN_INTERVAL, folder_of, open_checked, read_type_of, resolve_home_root, store_spec,
+};
 pub(crate) use report::redacted_uri;
 pub(crate) use state_machine::StateMachine;
 
@@ -57,7 +61,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use citius_understore::{Registry, Staged, UnderStore};
-use citius_wire::{ClusterId, Failure, MountId, NamespacePath, Status, Welcome, Work, WorkerId};
+use citius_wire::{ClusterId, Failure, MountId, NamespacePath, Ring, Status, Welcome, Work, WorkerId};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -237,11 +241,16 @@ impl Service {
         match effect {
             Effect::Forget { file, ring } => self.registry.assign(&ring, &Work::Drop { file }),
             Effect::Rekey { from, to, ring } => self.registry.assign(&ring, &Work::Rekey { from, to }),
+            Effect::Free { mount, path } => self.registry.assign(&self.current_ring(), &Work::Free { mount, path }),
             Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
             Effect::View => self.update_mounts(None),
             // The writer learns this from the failure of its next request.
             Effect::Aborted { .. } => {}
         }
+    }
+
+    fn current_ring(&self) -> Arc<Ring> {
+        self.state(|state| Arc::clone(state.ring()))
     }
 
     /// Updates the mount table from the state, and opens new mounts in the background.

@@ -7,7 +7,7 @@ use citius_understore::MountSpec as StoreSpec;
 use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status};
 
 use super::locks::{LockRequest, LockScope};
-use super::mounts::{check_duplicate_options, folder_of, mount_spec, open_checked, store_spec};
+use super::mounts::{check_options, folder_of, mount_spec, open_checked, store_spec};
 use super::resolve::PathEntry;
 use super::{LOCK_TIMEOUT, Service};
 use crate::state::{Caller, Change, MountOptions, Overlay, Reply};
@@ -130,7 +130,7 @@ impl Service {
                 None => merged.push((name, value)),
             }
         }
-        check_duplicate_options(&merged)?;
+        check_options(&merged)?;
         Ok((store_spec(&uri, &merged, mount.read_only), MountOptions(merged)))
     }
 

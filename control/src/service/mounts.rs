@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use citius_understore::{MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
-use citius_wire::{Failure, MountId, NamespacePath, Secret, Status};
+use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
@@ -42,6 +42,7 @@ pub(crate) struct Mounted {
     pub(crate) id: MountId,
     pub(crate) path: NamespacePath,
     pub(crate) read_only: bool,
+    pub(crate) read_type: ReadType,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
     /// The URI without secrets.
@@ -71,7 +72,25 @@ pub(crate) struct MountTable {
 
 /// The mount specification that the under-store crate takes.
 pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
-    StoreSpec { uri: uri.to_owned(), options: options.iter().cloned().collect(), read_only }
+    StoreSpec { uri: uri.to_owned(), options: store_options(options).collect(), read_only }
+}
+
+/// The options of a mount that are for its under-store.
+pub(super) fn store_options(options: &[(String, Secret)]) -> impl Iterator<Item = (String, Secret)> {
+    options.iter().filter(|(name, _)| !is_read_type(name)).cloned()
+}
+
+/// The read type that the options of a mount set, if any.
+///
+/// # Errors
+/// `InvalidArgument` for an unknown one.
+pub(crate) fn read_type_of(options: &[(String, Secret)]) -> Result<Option<ReadType>, Failure> {
+    let parsed = options.iter().find(|(name, _)| is_read_type(name)).map(|(_, value)| value.expose().parse());
+    parsed.transpose().map_err(|message: String| Failure::new(Status::InvalidArgument, message))
+}
+
+fn is_read_type(option: &str) -> bool {
+    option.eq_ignore_ascii_case(ReadType::MOUNT_OPTION)
 }
 
 /// Opens a store and checks that it works. `previous_traffic` is that of the store it replaces, if there is one.
@@ -123,17 +142,21 @@ impl Mounted {
     /// Creates a mount of the state, not open yet. `previous` is the same mount with its earlier options.
     ///
     /// # Errors
-    /// If its sync interval is invalid, which the state does not allow.
+    /// If its sync interval or read type is invalid. Both are checked before they are logged.
     fn new(under_stores: Registry, uri: &str, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
         let spec = store_spec(uri, &mount.options.0, mount.read_only);
+        let read_type = read_type_of(&mount.options.0)?;
+        let mut options_shown = under_stores.redacted_options(&spec);
+        options_shown.extend(read_type.map(|it| (ReadType::MOUNT_OPTION.to_owned(), it.name().to_owned())));
         Ok(Self {
             id: mount.id,
             path: mount.path.clone(),
             read_only: mount.read_only,
+            read_type: read_type.unwrap_or_default(),
             interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
             sync_interval_ms: mount.sync_interval_ms,
             uri_shown: redact(uri),
-            options_shown: under_stores.redacted_options(&spec).into_iter().collect(),
+            options_shown: options_shown.into_iter().collect(),
             under_stores,
             spec,
             generation: mount.generation,
@@ -312,8 +335,9 @@ impl MountTable {
     }
 }
 
-/// Refuses duplicate options.
-pub(crate) fn check_duplicate_options(options: &[(String, Secret)]) -> Result<(), Failure> {
+/// Refuses duplicate options and an unknown read type. The under-store checks the rest.
+pub(crate) fn check_options(options: &[(String, Secret)]) -> Result<(), Failure> {
+    read_type_of(options)?;
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -335,7 +359,7 @@ pub(crate) fn mount_spec(
     read_only: bool,
     sync_interval_ms: Option<i64>,
 ) -> Result<MountSpec, Failure> {
-    check_duplicate_options(&options)?;
+    check_options(&options)?;
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
     SyncInterval::from_ms(sync_interval_ms)?;

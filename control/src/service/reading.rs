@@ -129,6 +129,7 @@ impl Service {
                 let path = NamespacePath::parse(path)?;
                 Ok(Outcome::Checkup(Box::new(self.check_mount(&path, *may_write).await?)))
             }
+            Operation::CacheRules => Ok(Outcome::CacheRules(self.cache_rule_infos())),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),
@@ -190,7 +191,7 @@ impl Service {
             epoch,
             capability: self.sign(&right)?,
             expires_ms,
-            read_type: citius_wire::ReadType::Cache,
+            read_type: resolved.mounted.read_type,
         })
     }
 

@@ -69,7 +69,9 @@ impl WorkerEntry {
     }
 
     fn push(&mut self, work: Work) {
-        if self.queue.len() < TASKS_MAX && self.queued.insert(work.clone()) {
+        // A path may have got a new file since the worker freed it.
+        let can_repeat = matches!(work, Work::Free { .. });
+        if self.queue.len() < TASKS_MAX && (can_repeat || self.queued.insert(work.clone())) {
             self.queue.push_back(work);
         }
     }
@@ -151,6 +153,18 @@ impl WorkerRegistry {
         for traffic in self.workers.lock().values().flat_map(|entry| &entry.traffic) {
             let start = MountTraffic { mount: traffic.mount, ..MountTraffic::default() };
             sums.entry(traffic.mount).or_insert(start).add(traffic);
+        }
+        sums
+    }
+
+    /// The bytes that the members of a ring hold for each pin and quota, by mount and path.
+    pub(crate) fn bytes_by_rule(&self, ring: &Ring) -> HashMap<(MountId, String), u64> {
+        let workers = self.workers.lock();
+        let entries = ring.members.iter().filter_map(|member| workers.get(&member.worker));
+        let mut sums = HashMap::new();
+        for usage in entries.flat_map(|entry| &entry.cache.rules) {
+            let sum = sums.entry((usage.mount, usage.path.clone())).or_default();
+            *sum = usage.used_bytes.saturating_add(*sum);
         }
         sums
     }

@@ -89,6 +89,7 @@ impl Service {
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
+        warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
         for mounted in self.mounts.all() {
             if mounted.open().is_none() {
                 let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
@@ -147,6 +148,17 @@ impl Service {
             traffic: Box::new(traffic),
         }
     }
+}
+
+fn device_warnings(worker: &WorkerInfo) -> impl Iterator<Item = String> {
+    worker.devices.iter().filter_map(|device| {
+        let (path, tier, reason) = (&device.path, &device.tier, device.failure.as_ref()?);
+        Some(format!(
+            "{path} (tier {tier}) of the worker at {} has failed and is not used: {reason}; repair or replace the device, \
+             then restart the worker",
+            worker.data_address
+        ))
+    })
 }
 
 fn millis(duration: std::time::Duration) -> u64 {

@@ -8,6 +8,7 @@ use citius_wire::{
 };
 
 use super::Service;
+use super::mounts::store_options;
 use super::registry::TASK_NUMBER_MAX;
 use crate::state::{Change, State, WorkerIncarnation, WriteOutcome};
 
@@ -98,13 +99,13 @@ impl Service {
                 .map(|mount| MountSecret {
                     mount: mount.id,
                     uri: self.mounts.uri(mount).to_owned(),
-                    options: mount.options.0.clone(),
+                    options: store_options(&mount.options.0).collect(),
                     read_only: mount.read_only,
                     generation: mount.generation,
                 })
                 .collect(),
             keys: state.keys().to_vec(),
-            rules: Vec::new(),
+            rules: state.cache_rules().collect(),
         })
     }
 }

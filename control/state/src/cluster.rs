@@ -65,6 +65,9 @@ impl State {
             };
             return Err(Failure::new(Status::FileBusy, text));
         }
+        if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
+            self.remove_rules(outer, self.store_path(outer, &path), effects);
+        }
         Ok(Reply::Mount(self.insert_mount(path, spec, effects)))
     }
 
@@ -121,6 +124,7 @@ impl State {
         }
         self.mounts.by_id.remove(&id);
         self.attributes.remove_mount(id);
+        self.remove_rules(id, "", effects);
         self.namespace.relink(inode, |links| links.mount = None);
         self.bump_view_version(effects);
         Ok(Reply::Done)
@@ -172,7 +176,7 @@ impl State {
         }
     }
 
-    fn bump_view_version(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn bump_view_version(&mut self, effects: &mut Vec<Effect>) {
         self.view_version += 1;
         effects.push(Effect::View);
     }

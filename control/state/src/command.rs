@@ -178,6 +178,20 @@ pub enum Change {
         /// The real modification time of the file or directory, in milliseconds since 1970.
         content_modified_ms: u64,
     },
+    /// Pins or unpins a path. Returns [`Reply::Done`].
+    SetPinned {
+        /// The path.
+        path: String,
+        /// Whether it is pinned from now on.
+        is_pinned: bool,
+    },
+    /// Sets or removes the cache quota of a path. Returns [`Reply::Done`].
+    SetQuota {
+        /// The path.
+        path: String,
+        /// The quota; `None` removes it.
+        quota_bytes: Option<u64>,
+    },
 }
 
 /// The parameters of a new write.
@@ -331,7 +345,15 @@ pub enum Effect {
     },
     /// An aborted write has left data in an under-store; see [`super::State::orphaned_uploads`].
     OrphanedUpload(FileKey),
-    /// The ring or the mounts changed; see [`super::State::view_version`].
+    /// Pinned files are gone: all workers must drop the clean blocks at and below a path. If this is lost, the blocks stay
+    /// as long as a pin covers the path.
+    Free {
+        /// The mount.
+        mount: MountId,
+        /// The path in its under-store.
+        path: String,
+    },
+    /// The ring, the mounts, or pins and quotas changed; see [`super::State::view_version`].
     View,
 }
 

@@ -8,6 +8,7 @@
 //! | `write` | commands for writes, from create to the end |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode and times that users set |
+//! | `cache_rules` | pins and quotas |
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
@@ -28,6 +29,7 @@
 //! - The ring of a file's epoch is kept as long as the file.
 
 mod attributes;
+mod cache_rules;
 mod children;
 mod cluster;
 mod command;
@@ -64,6 +66,7 @@ pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use workers::Worker;
 
 use attributes::AttributeTable;
+use cache_rules::RuleTable;
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status, WriteType};
 use files::{Files, WriteOutcomes};
 use intents::Intents;
@@ -91,6 +94,7 @@ pub struct State {
     write_outcomes: WriteOutcomes,
     intents: Intents,
     attributes: AttributeTable,
+    rules: RuleTable,
     sessions: Sessions,
     view_version: u64,
 }
@@ -114,6 +118,7 @@ impl State {
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
             attributes: AttributeTable::default(),
+            rules: RuleTable::default(),
             sessions: Sessions::new(),
             view_version: 0,
         }
@@ -183,6 +188,8 @@ impl State {
             Change::SetAttributes { path, mount, attributes, content_modified_ms } => {
                 self.set_attributes(path, *mount, attributes, *content_modified_ms)?
             }
+            Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
+            Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
         };
         Ok(Applied { reply, effects })
     }
@@ -199,6 +206,7 @@ impl State {
         self.write_outcomes.validate();
         self.intents.validate();
         self.attributes.validate();
+        self.rules.validate();
         self.sessions.validate();
         self.validate_links();
 
@@ -207,6 +215,7 @@ impl State {
             assert_eq!(found as u64, files, "files placed by epoch {}", ring.epoch);
         }
         assert!(self.attributes.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
+        assert!(self.rules.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
         assert!(self.orphaned_uploads.len() + self.files.writes_count() <= WRITES_MAX);
         for (key, upload) in &self.orphaned_uploads {
             assert!(self.files.find(*key).is_none(), "an aborted file is not in the table");

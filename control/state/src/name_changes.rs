@@ -307,6 +307,7 @@ impl State {
             self.namespace.relocate(inode, to);
         }
         if result.is_ok() {
+            self.update_rules(&intent, effects);
             match intent.action {
                 Action::Mkdir { .. } => {}
                 Action::Put { .. } => self.attributes.content_changed(intent.mount, &intent.store_path),

@@ -10,11 +10,12 @@
 //! their keys, sessions and outcomes of writes from old to new, inodes by slot, and free slots in the order of their
 //! reuse.
 //!
-//! Versions 2 to 4 each add one kind of section. An older snapshot is read as a state without it.
+//! Versions 2 to 5 only add kinds of sections. An older snapshot is read as a state without them.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
 use super::attributes::AttributeEntry;
+use super::cache_rules::Rule;
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::files::{FileSlot, FrozenFiles, OrphanedUpload, Phase, WriteOutcome, WrittenFile};
 use super::frozen::Frozen;
@@ -32,7 +33,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 /// The oldest version that this release reads.
 const VERSION_MIN: u32 = 1;
 const HEADER_BYTES: usize = 16;
@@ -66,6 +67,8 @@ enum Section {
     IntentsBegun(Vec<(IntentId, u64, PriorVersions)>),
     /// Since version 4.
     Attributes(Vec<(MountId, String, AttributeEntry)>),
+    /// Pins and quotas; since version 5.
+    Rules(Vec<(MountId, String, Rule)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -186,6 +189,8 @@ impl State {
             |(.., versions)| version_bytes(&versions.source) + version_bytes(&versions.target),
             Section::IntentsBegun,
         )?;
+        let rules = self.rules.iter().map(|(mount, path, rule)| (mount, path.to_owned(), rule));
+        write_all(to, rules, |(_, path, _)| path.len(), Section::Rules)?;
         let attributes = self.attributes.clone();
         to.defer(move |to| {
             let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
@@ -263,6 +268,7 @@ struct Contents {
     intents: Vec<Intent>,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     attributes: Vec<(MountId, String, AttributeEntry)>,
+    rules: Vec<(MountId, String, Rule)>,
     sessions: Vec<SessionRecord>,
 }
 
@@ -286,6 +292,7 @@ impl Contents {
             Section::Intents(items) => self.intents.extend(items),
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
             Section::Attributes(items) => self.attributes.extend(items),
+            Section::Rules(items) => self.rules.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
             Section::End => return Ok(false),
         }
@@ -328,6 +335,10 @@ impl Contents {
         for (mount, path, entry) in self.attributes {
             state.mount(mount).ok_or_else(|| invalid("attributes belong to no mount"))?;
             state.attributes.insert(mount, path, entry);
+        }
+        for (mount, path, rule) in self.rules {
+            state.mount(mount).ok_or_else(|| invalid("a pin or quota belongs to no mount"))?;
+            state.rules.set(mount, path, rule);
         }
         restore_names(&mut state, self.nodes, &self.free)?;
         restore_sessions(&mut state, self.sessions)?;

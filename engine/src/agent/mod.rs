@@ -168,7 +168,7 @@ impl Node {
 
     /// Sends heartbeats until the worker leaves. Registers again if the master does not know this worker (any more).
     pub(crate) async fn run_heartbeats(&self, mut interval: Duration) {
-        let mut version_reported = self.view().version;
+        let mut version_reported = 0;
         while !self.is_leaving.load(Ordering::Relaxed) {
             // A new view is confirmed at once: `citius pin` waits until all workers have its rule.
             if self.view().version == version_reported {

@@ -2,9 +2,13 @@
 
 use crate::data::ReadMode;
 use crate::ids::MountId;
+use crate::meta::WorkerInfo;
 use crate::path::PATH_BYTES_MAX;
 use core::str::FromStr;
 use rkyv::{Archive, Deserialize, Serialize};
+
+/// The name of the memory tier. Users name the disk tiers.
+pub const MEMORY_TIER: &str = "mem";
 
 /// The most paths with a pin or a quota. Every view and every heartbeat names all of them.
 pub const CACHE_RULES_MAX: usize = 512;
@@ -130,6 +134,37 @@ pub struct DeviceUsage {
     pub written_bytes: u64,
     /// Why it was taken out of use, if it was.
     pub failure: Option<String>,
+}
+
+/// One tier of a worker: its memory, or the sum of the working devices of a disk tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TierUsage<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// The bytes that it may hold.
+    pub capacity_bytes: u64,
+    /// The bytes that it holds.
+    pub used_bytes: u64,
+}
+
+impl WorkerInfo {
+    /// Its tiers, fastest first.
+    pub fn tiers(&self) -> impl Iterator<Item = TierUsage<'_>> {
+        let memory = TierUsage {
+            name: MEMORY_TIER,
+            capacity_bytes: self.counters.memory_capacity_bytes,
+            used_bytes: self.counters.memory_used_bytes,
+        };
+        let disks = self.devices.chunk_by(|one, other| one.tier == other.tier).map(|devices| {
+            let working = || devices.iter().filter(|device| device.failure.is_none());
+            TierUsage {
+                name: &devices[0].tier,
+                capacity_bytes: working().map(|device| device.capacity_bytes).fold(0, u64::saturating_add),
+                used_bytes: working().map(|device| device.used_bytes).fold(0, u64::saturating_add),
+            }
+        });
+        core::iter::once(memory).chain(disks)
+    }
 }
 
 /// The bytes that a [`CacheRule`] covers on one worker.

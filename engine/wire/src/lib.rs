@@ -48,7 +48,8 @@ pub mod units;
 
 pub use attributes::Attributes;
 pub use cache::{
-    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, ReadType, RuleUsage, is_at_or_below,
+    CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
+    is_at_or_below,
 };
 pub use capability::{Access, CAPABILITY_BYTES_MAX, MAC_BYTES, MacKey, Origin, Right, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};

@@ -1,5 +1,6 @@
 //! The configuration of a client, and internal limits that programs cannot change.
 
+use citius_wire::ReadType;
 use core::time::Duration;
 
 /// Requests in flight on one connection. Their frames together fit any socket buffer, so client and worker never wait
@@ -65,9 +66,9 @@ pub struct Config {
     /// Whether to map blocks of local workers into this process. Default: true. Otherwise their data is read and
     /// written through the Unix socket.
     pub map: bool,
-    /// Whether workers cache the data that a read fetches from the under-store. Default: true. If false, reads do not
-    /// map blocks either, since mapping a block caches it.
-    pub cache: bool,
+    /// The read type of the files that this client opens, unless [`Client::open_with`](crate::Client::open_with) names one.
+    /// Default: `None`, which is that of each file's mount.
+    pub read_type: Option<ReadType>,
     /// Number of blocks that stay mapped, not counting those held by a [`View`](crate::View). Default: 256; at least 1.
     pub mapped_blocks_max: usize,
     /// Number of blocks to map ahead of a sequential reader. Default: 3.
@@ -85,7 +86,7 @@ impl Default for Config {
             connect_timeout: Duration::from_secs(5),
             local: Local::Auto,
             map: true,
-            cache: true,
+            read_type: None,
             mapped_blocks_max: 256,
             readahead_blocks: 3,
             connections_max: 64,

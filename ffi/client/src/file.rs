@@ -25,7 +25,7 @@ use crate::stats::add;
 use crate::version::{Version, version_changed};
 use crate::view::{View, Views};
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{FileInfo, NamespacePath, ReadMode, ResidentBlock, Status, WorkerId};
+use citius_wire::{FileInfo, NamespacePath, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
 use core::fmt;
 use core::ops::Range;
 use core::sync::atomic::Ordering;
@@ -103,6 +103,19 @@ impl Client {
     pub fn open(&self, path: &str) -> Result<File, Error> {
         let path = parse_path(path)?;
         Ok(File::from_version(&self.0, Version::open(&self.0, &path, self.0.deadline())?))
+    }
+
+    /// Like [`Client::open`], with a read type instead of that of the configuration or the mount.
+    ///
+    /// With [`ReadType::NoCache`] reads go through a socket, since mapping a block caches it. [`File::load`], [`File::view`]
+    /// and [`File::map`] cache with every read type.
+    ///
+    /// # Errors
+    /// As [`Client::open`].
+    pub fn open_with(&self, path: &str, read_type: ReadType) -> Result<File, Error> {
+        let mut version = Version::open(&self.0, &parse_path(path)?, self.0.deadline())?;
+        version.read_type = read_type;
+        Ok(File::from_version(&self.0, version))
     }
 }
 
@@ -232,8 +245,8 @@ impl File {
         )
     }
 
-    /// Drops the file's clean blocks from the memory of all workers, and unmaps them in this client. Returns the number
-    /// of bytes dropped.
+    /// Drops the file's clean blocks from all tiers of all workers, unless it is pinned, and unmaps them in this client.
+    /// Returns the number of bytes dropped.
     ///
     /// # Errors
     /// As [`File::read_at`].
@@ -253,7 +266,7 @@ impl File {
         )
     }
 
-    /// The blocks that are in the memory of workers, completely or in part, sorted by block index.
+    /// The blocks that workers have in any tier, completely or in part, sorted by block index.
     ///
     /// # Errors
     /// As [`File::read_at`].
@@ -310,7 +323,8 @@ impl File {
 }
 
 /// Replaces a version of which nothing was returned yet. The caller holds `version_lock`.
-fn replace_version(version: &Version, next: Version) {
+fn replace_version(version: &Version, mut next: Version) {
+    next.read_type = version.read_type;
     let is_first = version.replacement.set(Box::new(next)).is_ok();
     assert!(is_first, "only the holder of `version_lock` sets it");
 }
@@ -499,8 +513,7 @@ impl FileState {
         let mode = match self.read_mapped(version, &mut span, budget)? {
             MappedRead::Done => return Ok(()),
             MappedRead::Corrupt => ReadMode::Refetch,
-            MappedRead::Unmapped if client.config.cache => ReadMode::Cache,
-            MappedRead::Unmapped => ReadMode::NoCache,
+            MappedRead::Unmapped => version.read_type.mode(),
         };
         let (mut offset, mut rest) = (span.offset, span.buffer);
         while !rest.is_empty() {

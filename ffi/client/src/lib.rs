@@ -23,6 +23,7 @@
 //! | `client` | [`Client`], the state that its parts share, calls to the master |
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
 //! | `namespace`, `listing` | stat, mkdir, delete, rename, mounts, batches; directory listings, page by page |
+//! | `cache_rules` | pins and quotas |
 //! | `file`, `version` | an open file; one version of it, with the capability to read it |
 //! | `file_map` | a whole file as one piece of memory |
 //! | `mapped_reads`, `mapping`, `copy`, `blocks`, `view` | reads through shared memory: when to map, the mapping, copying out of it, the cache of mapped blocks, zero-copy views |
@@ -44,6 +45,7 @@
 mod access_pattern;
 mod block_writer;
 mod blocks;
+mod cache_rules;
 mod checksum;
 mod client;
 mod config;
@@ -92,9 +94,9 @@ pub use writer::{CreateOptions, Writer, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
-    Attributes, CheckedAbility, CheckedStep, ClusterInfo, EntryKind, ExitCode, FileInfo, FileKey, MountCheckup,
-    MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ResidentBlock, Secret,
-    Status, StepResult, Token, WorkerInfo, WriteType,
+    Attributes, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode, FileInfo,
+    FileKey, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
+    Persistence, ReadType, ResidentBlock, Secret, Status, StepResult, TierUsage, Token, WorkerInfo, WriteType,
     units::{block_count, block_length},
 };
 

@@ -15,7 +15,7 @@ use crate::stats::add;
 use crate::version::Version;
 use crate::view::View;
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{MapMode, Mapped, ReadMode, Status};
+use citius_wire::{MapMode, Mapped, ReadMode, ReadType, Status};
 use core::fmt;
 use rustix::fd::OwnedFd;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl FileState {
         span: &mut BlockSpan<'_>,
         budget: &mut TimeBudget,
     ) -> Result<MappedRead, Error> {
-        if !self.client.config.map || !self.client.config.cache {
+        if !self.client.config.map || version.read_type == ReadType::NoCache {
             return Ok(MappedRead::Unmapped);
         }
         let Some(slot) = version.slots.get_or_make(span.index, &self.client.blocks) else {

@@ -222,14 +222,14 @@ impl Client {
         self.0.execute(operation, self.0.deadline()).map_err(|error| error.with_path(path))
     }
 
-    fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
+    pub(crate) fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
         match self.execute(operation, path)? {
             Outcome::Done => Ok(()),
             _ => Err(self.unexpected_outcome()),
         }
     }
 
-    fn unexpected_outcome(&self) -> Error {
+    pub(crate) fn unexpected_outcome(&self) -> Error {
         self.0.protocol_error("its reply does not fit the operation")
     }
 }
@@ -324,6 +324,8 @@ fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::Delete { path, .. }
         | Operation::Rename { from: path, .. }
         | Operation::SetAttributes { path, .. }
+        | Operation::SetPinned { path, .. }
+        | Operation::SetQuota { path, .. }
         | Operation::MountAdd { path, .. }
         | Operation::MountRemove { path }
         | Operation::MountSet { path, .. }

@@ -17,7 +17,7 @@ use crate::namespace::parse_path;
 use crate::routes::Routes;
 use crate::shard_requests::ReadRequest;
 use crate::version::{Version, open_operation, parse_opened};
-use citius_wire::{Attach, Detach, ExitCode, Handle, Owner, ReadMode};
+use citius_wire::{Attach, Detach, ExitCode, Handle, Owner};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -131,7 +131,6 @@ fn read_group(
     files: &mut [SmallFile],
     deadline: Deadline,
 ) -> Result<(), Fault> {
-    let mode = if client.config.cache { ReadMode::Cache } else { ReadMode::NoCache };
     let mut files: Vec<&mut SmallFile> = files.iter_mut().collect();
     exchange(
         connection,
@@ -152,9 +151,11 @@ fn read_group(
         &mut attached,
         deadline,
         |connection, (handle, file)| {
+            let mode = file.version.read_type.mode();
             ReadRequest::new(&client.stats, &file.version, 0, &mut file.content, mode).queue(connection, *handle);
         },
         |connection, (_, file), deadline| {
+            let mode = file.version.read_type.mode();
             ReadRequest::new(&client.stats, &file.version, 0, &mut file.content, mode).receive(connection, deadline)?;
             file.is_read = true;
             Ok(())

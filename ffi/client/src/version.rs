@@ -8,7 +8,8 @@ use crate::routes::Routes;
 use crate::stats::add;
 use citius_wire::units::{block_count, block_length, is_block_bytes};
 use citius_wire::{
-    EntryKind, Epoch, FileInfo, FileKey, NamespacePath, Opened, Operation, Outcome, Persistence, Place, Status,
+    EntryKind, Epoch, FileInfo, FileKey, NamespacePath, Opened, Operation, Outcome, Persistence, Place, ReadType,
+    Status,
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct Version {
     pub(crate) path: NamespacePath,
     pub(crate) info: FileInfo,
+    /// The read type of the open, or else of the client, or else of the mount.
+    pub(crate) read_type: ReadType,
     pub(crate) slots: SlotTable,
     /// Whether bytes of this version were returned. From then on, reads return this version or fail.
     pub(crate) is_pinned: AtomicBool,
@@ -58,6 +61,7 @@ impl Version {
             path: path.clone(),
             slots: SlotTable::new(opened.info.version, block_count),
             info: opened.info,
+            read_type: client.config.read_type.unwrap_or(opened.read_type),
             is_pinned: AtomicBool::new(false),
             replacement: OnceLock::new(),
             place: opened.place,

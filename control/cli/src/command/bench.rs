@@ -4,7 +4,7 @@
 //! measures the `raw` rows, because the other results mean little without this baseline.
 
 use crate::args::{BenchArgs, GlobalArgs};
-use crate::connect_with;
+use crate::connect;
 use crate::error::CliError;
 use crate::output::{human_bytes, human_nanos, json_line, table};
 use citius_client::{Client, Config, CreateOptions, File, Local, Operation, WriteType};
@@ -75,8 +75,7 @@ fn measure(client: &Client, global: &GlobalArgs, args: &BenchArgs, dir: &str) ->
 
     client.open(&path)?.free()?;
     rows.push(sequential_read("cold read", &client.open(&path)?, args.bytes)?);
-    let tcp_client =
-        connect_with(global, Config { local: Local::Never, timeout: global.timeout, ..Config::default() })?;
+    let tcp_client = connect(global, Config { local: Local::Never, timeout: global.timeout, ..Config::default() })?;
     let over_tcp = tcp_client.open(&path)?;
     rows.push(sequential_read("warm read, tcp", &over_tcp, args.bytes)?);
     rows.push(small_reads("warm 4 KiB, tcp", &over_tcp, args)?);

@@ -1,7 +1,7 @@
 //! `citius mount check`: tests an under-store and shows what it supports.
 
 use crate::args::{GlobalArgs, MountCheckArgs};
-use crate::connect_with;
+use crate::connect;
 use crate::error::CliError;
 use crate::output::{escape_unprintable, json_line, table};
 use crate::serve::mounts::{absolute_uri, parse_options};
@@ -44,7 +44,7 @@ fn check_mount(global: &GlobalArgs, args: &MountCheckArgs) -> Result<MountChecku
             args.target
         )));
     }
-    let client = connect_with(global, Config { timeout: global.timeout.max(CHECK_TIMEOUT_MIN), ..Config::default() })?;
+    let client = connect(global, Config { timeout: global.timeout.max(CHECK_TIMEOUT_MIN), ..Config::default() })?;
     Ok(client.mount_check(&args.target, args.write)?)
 }
 

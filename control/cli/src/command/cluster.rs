@@ -4,7 +4,7 @@ use super::mount;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::{escape_unprintable, human_bytes, json_line, table};
-use citius_client::{Client, ClusterInfo, WorkerInfo};
+use citius_client::{Client, ClusterInfo, DeviceUsage, MEMORY_TIER, WorkerInfo};
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 
@@ -35,7 +35,8 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
     }
     let workers = cluster.workers.iter().map(|worker| {
         let counters = &worker.counters;
-        let reads = counters.hits + counters.misses;
+        let hits = counters.hits + counters.disk_hits;
+        let reads = hits + counters.misses;
         vec![
             worker.worker.to_string(),
             worker.data_address.clone(),
@@ -47,7 +48,7 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
             worker.shards.to_string(),
             worker.backing.clone(),
             format!("{} of {}", human_bytes(counters.memory_used_bytes), human_bytes(counters.memory_capacity_bytes)),
-            if reads == 0 { "-".to_owned() } else { format!("{:.1}%", 100.0 * counters.hits as f64 / reads as f64) },
+            if reads == 0 { "-".to_owned() } else { format!("{:.1}%", 100.0 * hits as f64 / reads as f64) },
         ]
     });
     writeln!(out)?;
@@ -56,8 +57,32 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
         "{}",
         table(&["worker", "address", "state", ">shards", "memory type", ">memory used", ">hit ratio"], workers)
     )?;
+    print_devices(&cluster.workers, out)?;
     writeln!(out)?;
     write!(out, "{}", mount::as_table(&cluster.mounts))
+}
+
+/// Prints the devices of the live workers, if they have any. The warnings say why a device has failed.
+fn print_devices(workers: &[WorkerInfo], out: &mut impl Write) -> io::Result<()> {
+    let mut rows = Vec::new();
+    for worker in workers.iter().filter(|worker| worker.live) {
+        rows.extend(worker.devices.iter().map(|device| {
+            vec![
+                worker.worker.to_string(),
+                escape_unprintable(&device.tier),
+                escape_unprintable(&device.path),
+                if device.failure.is_some() { "FAILED" } else { "ok" }.to_owned(),
+                format!("{} of {}", human_bytes(device.used_bytes), human_bytes(device.capacity_bytes)),
+                device.blocks.to_string(),
+                human_bytes(device.read_bytes),
+                human_bytes(device.written_bytes),
+            ]
+        }));
+    }
+    if rows.is_empty() {
+        return Ok(());
+    }
+    write!(out, "\n{}", table(&["worker", "tier", "device", "state", ">used", ">blocks", ">read", ">written"], rows))
 }
 
 fn to_json(cluster: &ClusterInfo) -> Value {
@@ -78,6 +103,11 @@ fn to_json(cluster: &ClusterInfo) -> Value {
 fn worker_json(worker: &WorkerInfo) -> Value {
     let counters: Map<String, Value> =
         worker.counters.each().map(|(name, value)| (name.to_owned(), Value::from(value))).collect();
+    let mut tiers: Value = worker
+        .tiers()
+        .map(|tier| (tier.name, json!({ "capacity_bytes": tier.capacity_bytes, "used_bytes": tier.used_bytes })))
+        .collect();
+    tiers[MEMORY_TIER]["pinned_bytes"] = json!(worker.counters.memory_pinned_bytes);
     json!({
         "id": worker.worker.to_string(),
         "incarnation": worker.incarnation.0,
@@ -86,11 +116,21 @@ fn worker_json(worker: &WorkerInfo) -> Value {
         "seen_ms_ago": worker.seen_ms_ago,
         "shards": worker.shards,
         "backing": worker.backing,
-        "tiers": { "mem": {
-            "capacity_bytes": worker.counters.memory_capacity_bytes,
-            "used_bytes": worker.counters.memory_used_bytes,
-            "pinned_bytes": worker.counters.memory_pinned_bytes,
-        } },
+        "tiers": tiers,
+        "devices": worker.devices.iter().map(device_json).collect::<Vec<_>>(),
         "counters": counters,
+    })
+}
+
+fn device_json(device: &DeviceUsage) -> Value {
+    json!({
+        "tier": device.tier,
+        "path": device.path,
+        "capacity_bytes": device.capacity_bytes,
+        "used_bytes": device.used_bytes,
+        "blocks": device.blocks,
+        "read_bytes": device.read_bytes,
+        "written_bytes": device.written_bytes,
+        "failure": device.failure,
     })
 }

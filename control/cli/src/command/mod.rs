@@ -9,16 +9,19 @@ mod interrupt;
 mod list;
 mod mount;
 mod namespace;
+mod pin;
 mod pool;
 mod print;
 mod progress;
+mod quota;
 mod stat;
 mod walk;
 
-use crate::args::{Cli, Command, MountCommand};
+use crate::args::{Cli, Command, GlobalArgs, MountCommand};
 use crate::connect;
 use crate::error::CliError;
-use crate::output::{counted, escape_unprintable};
+use crate::output::{counted, eprint_line, escape_unprintable};
+use citius_client::{Config, MountInfo};
 
 /// Runs any command but `local`, `master` and `worker`.
 pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
@@ -26,7 +29,12 @@ pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
     if let Command::Mount(MountCommand::Check(args)) = &cli.command {
         return check::run(global, args);
     }
-    let client = connect(global)?;
+    let read_type = match &cli.command {
+        Command::Cat(args) => args.read.read_type,
+        Command::Cp(args) => args.read.read_type,
+        _ => None,
+    };
+    let client = connect(global, Config { timeout: global.timeout, read_type, ..Config::default() })?;
     match &cli.command {
         Command::Local(_) | Command::Master(_) | Command::Worker(_) => unreachable!("main runs these"),
         Command::Ls(args) => list::run(&client, global, args),
@@ -39,10 +47,29 @@ pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Mkdir(args) => namespace::mkdir(&client, args),
         Command::Stat(args) => stat::run(&client, global, args),
         Command::Mount(command) => mount::run(&client, global, command),
+        Command::Pin(args) => pin::pin(&client, global, args),
+        Command::Unpin(args) => pin::unpin(&client, args),
+        Command::Quota(command) => quota::run(&client, global, command),
         Command::Load(args) => cache::load(&client, global, args),
         Command::Free(args) => cache::free(&client, global, args),
         Command::Cluster => cluster::run(&client, global),
         Command::Bench(args) => bench::run(&client, global, args),
+    }
+}
+
+/// Whether a path lies inside a directory, at any depth.
+fn is_below(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir.trim_end_matches('/')).is_some_and(|rest| rest.len() > 1 && rest.starts_with('/'))
+}
+
+/// Warns that a `rule`, which is a pin or a quota, does not cover the mounts below its directory.
+fn warn_of_mounts_below(global: &GlobalArgs, mounts: &[MountInfo], dir: &str, rule: &str) {
+    if global.json || global.quiet {
+        return;
+    }
+    for mount in mounts.iter().filter(|mount| is_below(&mount.path, dir)) {
+        let path = escape_unprintable(&mount.path);
+        eprint_line!("warning: the {rule} does not cover {path}, which is another mount and needs a {rule} of its own");
     }
 }
 

@@ -45,6 +45,8 @@ impl From<WalkError> for CliError {
 pub(crate) struct Walk<'a> {
     client: &'a Client,
     first: Option<WalkEntry>,
+    /// Whether it lists the mounts below the first path too.
+    can_enter_mounts: bool,
     /// Directories from the first path down to the current one, with their remaining entries.
     open: Vec<(String, Listing)>,
 }
@@ -53,7 +55,12 @@ impl<'a> Walk<'a> {
     /// Starts at `path`, which is also the first entry.
     pub(crate) fn new(client: &'a Client, path: &str) -> Result<Self, CliError> {
         let info = client.stat(path)?;
-        Ok(Self { client, first: Some(WalkEntry { path: info.path.clone(), info }), open: Vec::new() })
+        Ok(Self {
+            client,
+            first: Some(WalkEntry { path: info.path.clone(), info }),
+            can_enter_mounts: true,
+            open: Vec::new(),
+        })
     }
 
     fn enter(&mut self, entry: &WalkEntry) -> Result<(), CliError> {
@@ -84,6 +91,7 @@ impl Iterator for Walk<'_> {
                     self.open.pop();
                     return Some(Err(WalkError::Failed(error.into())));
                 }
+                Some(Ok(info)) if info.is_mount && !self.can_enter_mounts => {}
                 Some(Ok(info)) => {
                     let entry = WalkEntry { path: format!("{}/{}", dir.trim_end_matches('/'), info.path), info };
                     return Some(self.enter(&entry).map(|()| entry).map_err(WalkError::from));
@@ -99,10 +107,28 @@ pub(crate) fn files<'a>(
     client: &'a Client,
     paths: &'a [String],
 ) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
+    list_files(client, paths, true)
+}
+
+/// Like [`files`], without the files of other mounts below the paths.
+pub(crate) fn files_of_same_mount<'a>(
+    client: &'a Client,
+    paths: &'a [String],
+) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
+    list_files(client, paths, false)
+}
+
+fn list_files<'a>(
+    client: &'a Client,
+    paths: &'a [String],
+    can_enter_mounts: bool,
+) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
     paths
         .iter()
-        .flat_map(|path| match Walk::new(client, path) {
-            Ok(walk) => Box::new(walk) as Box<dyn Iterator<Item = Result<WalkEntry, WalkError>>>,
+        .flat_map(move |path| match Walk::new(client, path) {
+            Ok(walk) => {
+                Box::new(Walk { can_enter_mounts, ..walk }) as Box<dyn Iterator<Item = Result<WalkEntry, WalkError>>>
+            }
             Err(error) => Box::new(std::iter::once(Err(error.into()))),
         })
         .filter(|entry| !matches!(entry, Ok(entry) if entry.info.kind == EntryKind::Directory))

@@ -2,7 +2,7 @@
 
 use crate::bucket::Prefix;
 use crate::support::{Process, files_below, noise, poll, put, random};
-use citius_client::{Client, Config, CreateOptions, File, Local, Persistence, Status, WriteType};
+use citius_client::{Client, Config, CreateOptions, File, Local, Persistence, ReadType, Status, WriteType};
 use citius_testbed::servers::Ports;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -121,7 +121,12 @@ fn workers_leave_while_files_are_read() {
     std::thread::scope(|scope| {
         let read_all = || {
             // Each read goes to the disk.
-            let config = Config { local: Local::Never, timeout: TIMEOUT, cache: false, ..Config::default() };
+            let config = Config {
+                local: Local::Never,
+                timeout: TIMEOUT,
+                read_type: Some(ReadType::NoCache),
+                ..Config::default()
+            };
             let client = cluster.master.client_with(config);
             let mut rounds = 0;
             while rounds == 0 || !is_over.load(Ordering::Acquire) {

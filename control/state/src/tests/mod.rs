@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod attributes;
+mod cache_rules;
 mod cluster;
 mod names;
 mod random;
@@ -86,6 +87,14 @@ fn set_attributes(path: &str, attributes: Attributes) -> Change {
 
 fn chmod(path: &str, mode: u32) -> Change {
     set_attributes(path, Attributes { mode: Some(mode), ..Attributes::default() })
+}
+
+fn pin(path: &str, is_pinned: bool) -> Change {
+    Change::SetPinned { path: path.to_owned(), is_pinned }
+}
+
+fn quota(path: &str, quota_bytes: Option<u64>) -> Change {
+    Change::SetQuota { path: path.to_owned(), quota_bytes }
 }
 
 fn create(file: FileKey, path: &str, write_type: WriteType) -> Create {

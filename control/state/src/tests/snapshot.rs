@@ -15,6 +15,14 @@ fn golden(name: &str, written: &[u8]) -> Vec<u8> {
 
 /// A state with every kind of content.
 fn fixture_with_everything() -> Fixture {
+    let mut fixture = fixture_of_version_4();
+    fixture.done(pin("/w", true));
+    fixture.done(quota("/data", Some(1 << 40)));
+    fixture
+}
+
+/// The same, restricted to what version 4 could store.
+fn fixture_of_version_4() -> Fixture {
     let mut fixture = fixture_of_version_3();
     let attributes = Attributes { owner: Some("ada".to_owned()), modified_ms: Some(7), ..Attributes::default() };
     fixture.done(set_attributes("/w/4", attributes));
@@ -120,7 +128,7 @@ fn a_restored_state_behaves_like_the_original() {
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-4.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-5.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
@@ -133,6 +141,7 @@ fn snapshots_of_earlier_versions_are_readable() {
         ("snapshot-1.bin", fixture_of_version_1()),
         ("snapshot-2.bin", fixture_of_version_2()),
         ("snapshot-3.bin", fixture_of_version_3()),
+        ("snapshot-4.bin", fixture_of_version_4()),
     ] {
         let mut restored = State::restore(&mut golden(name, &[]).as_slice()).unwrap();
         restored.validate();
@@ -246,6 +255,8 @@ fn golden_commands_of_mounts_are_read_and_written() {
         ("mount-add.command", alice, mount_add("/data")),
         ("mount-set.command", alice, mount_set("/data", "x")),
         ("set-attributes.command", alice, chmod("/data", 0o750)),
+        ("set-pinned.command", alice, pin("/data", true)),
+        ("set-quota.command", alice, quota("/data", Some(1 << 40))),
     ] {
         let command = Command { caller, change };
         let golden = golden(name, &command.encode());

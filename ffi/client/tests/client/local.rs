@@ -3,7 +3,7 @@
 
 use crate::server::{InjectedFault, MEMORY_BYTES, Server};
 use crate::{BLOCK, config, connect, pattern};
-use citius_client::{Client, Config, File, Local, Status};
+use citius_client::{Client, Config, File, Local, ReadType, Status};
 use citius_wire::{Epoch, Failure, Kind, Persistence};
 use std::time::Duration;
 
@@ -168,7 +168,10 @@ fn reads_by_the_socket_if_mapping_or_caching_is_off() {
     let server = Server::start(1, "x");
     let bytes = pattern(BLOCK as usize);
     server.put("/f", bytes.clone(), BLOCK);
-    for off in [Config { map: false, ..config(Local::Always) }, Config { cache: false, ..config(Local::Always) }] {
+    for off in [
+        Config { map: false, ..config(Local::Always) },
+        Config { read_type: Some(ReadType::NoCache), ..config(Local::Always) },
+    ] {
         let client = connect(&server, off);
         let file = client.open("/f").unwrap();
         check(&file, &bytes, 0, bytes.len());
