@@ -9,6 +9,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `ratios` | the ratios, one function each, with their goals |
+//! | `policies` | hit ratios of the eviction policies on traces, beside the optimum |
 //! | `raw` | the baselines: memcpy, a blocking TCP server, an echo server, one GET, the log alone |
 //! | `citius` | the Citius side: the real program in a separate process, and its client |
 //! | `context` | settings shared by all ratios: rounds, cores, kind of page |
@@ -27,6 +28,7 @@ mod cpu;
 mod measure;
 mod memory;
 mod offsets;
+mod policies;
 mod pool;
 mod ratios;
 mod raw;
@@ -53,6 +55,8 @@ struct Cli {
 enum Command {
     /// Measure the ratios and print name, citius, baseline, ratio, unit and goal of each.
     Ratios(RatiosArgs),
+    /// Replay traces through the eviction policies, and print their hit ratios by cache size beside the optimum.
+    Policies(policies::PoliciesArgs),
     /// Run the server of a baseline until standard input ends.
     #[command(hide = true)]
     Serve(raw::Serve),
@@ -86,6 +90,7 @@ struct RatiosArgs {
 fn main() -> Result<()> {
     match Cli::parse().command {
         Command::Ratios(args) => ratios(&args),
+        Command::Policies(args) => policies::run(&args),
         Command::Serve(serve) => raw::serve(&serve),
     }
 }

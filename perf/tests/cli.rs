@@ -69,3 +69,19 @@ fn a_baseline_server_ends_with_its_standard_input() {
     assert!(server.wait().unwrap().success());
     assert!(matches!(stream.read(&mut [0]), Ok(0) | Err(_)), "the connection is gone with it");
 }
+
+#[test]
+fn no_policy_beats_the_optimum_and_every_curve_is_plotted() {
+    let plot = tempfile::NamedTempFile::new().unwrap();
+    let output = program().args(["policies", "--blocks", "100", "--svg"]).arg(plot.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
+    let values = |row: &str| row.split('|').filter_map(|cell| cell.trim().parse().ok()).collect::<Vec<f64>>();
+    for trace in rows.split_inclusive(|row| row.contains("optimum")) {
+        let best = values(trace.last().unwrap());
+        assert!(best[0] > 0.0, "{text}");
+        assert!(trace.iter().all(|row| values(row).iter().zip(&best).all(|(hits, best)| hits <= best)), "{text}");
+    }
+    assert_eq!(std::fs::read_to_string(plot.path()).unwrap().matches("<polyline").count(), rows.len());
+}

@@ -3,8 +3,8 @@
 use super::queue::Queue;
 use super::weight;
 
-/// The most ghosts of one policy. They take about 80 MiB, which only a tier with a million evicted blocks reaches.
-const GHOSTS_MAX: usize = 1 << 20;
+/// The most ghosts of one policy. They take 70 to 170 MiB, which only a tier with a million evicted blocks reaches.
+const GHOSTS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// The history `H` of the most recently evicted blocks, by key.
 pub(super) struct Ghosts<H> {
@@ -43,5 +43,19 @@ impl<H> Ghosts<H> {
         let ghost = self.queue.remove(key)?;
         self.bytes -= ghost.bytes;
         Some(ghost.history)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_ghost_is_forgotten_past_either_bound() {
+        for (bytes_max, count_max) in [(3 * weight(0), 3), (u64::MAX, GHOSTS_MAX as u64)] {
+            let mut ghosts = Ghosts::new(bytes_max);
+            (0..=count_max).for_each(|key| ghosts.add(key, key, 0));
+            assert_eq!((ghosts.take(0), ghosts.take(1)), (None, Some(1)));
+        }
     }
 }

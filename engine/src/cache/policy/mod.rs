@@ -2,12 +2,18 @@
 //!
 //! A policy only orders items. The cache decides when to evict, and keeps dirty and pinned blocks away from it. Policies
 //! read no clock and use no randomness, so the same calls give the same victims.
+//!
+//! docs/adding-a-policy.md shows how to add one; `clock` is its example.
 
+#[cfg(test)]
+mod clock;
 mod ghosts;
 mod lrfu;
 mod lru;
 mod queue;
 mod s3_fifo;
+#[cfg(test)]
+mod tests;
 
 use citius_wire::units::SECTOR_BYTES;
 use std::fmt;
