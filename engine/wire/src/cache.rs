@@ -15,7 +15,7 @@ pub const CACHE_RULES_MAX: usize = 512;
 
 const _: () = assert!(CACHE_RULES_MAX * PATH_BYTES_MAX <= crate::frame::HEADER_BYTES_MAX / 2);
 
-/// What reading a file does to the cache. An open may choose it; otherwise the mount does.
+/// The effect of reading a file on the cache. An open may choose it; otherwise the mount does.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum ReadType {
