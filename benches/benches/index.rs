@@ -1,10 +1,10 @@
-//! Measures the block index of a shard: the lookup of a warm read, the start and end of a fetch, and an eviction.
+//! Measures the block index of a shard: the lookup of a warm read, and the start and end of a fetch.
 
 #![allow(missing_docs, reason = "the macros of criterion make undocumented functions")]
 
-use citius_engine::store::{BlockIndex, Lru};
+use citius_engine::store::BlockIndex;
 use citius_wire::{BlockId, FileKey};
-use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
+use criterion::{Criterion, criterion_group, criterion_main};
 use std::hint::black_box;
 
 /// Blocks in the index, which correspond to 4 TiB with the default block size.
@@ -23,11 +23,11 @@ fn crcs(grains: u32) -> Vec<u32> {
     vec![7; (grains * GRAIN_BYTES / 4096) as usize]
 }
 
-fn full(blocks: u32, length: u32) -> BlockIndex<u32, Lru> {
+fn full(blocks: u32, length: u32) -> BlockIndex<u32> {
     let mut index = BlockIndex::default();
     for i in 0..blocks {
         let id = block(i);
-        assert!(index.insert(id, length, i, u64::from(length)).is_ok());
+        assert!(index.insert(id, length, i).is_ok());
         let flight = index.begin_fetch(id, 0..length).expect("no fetch is in flight yet");
         index.complete_fetch(flight, &crcs(length / GRAIN_BYTES));
     }
@@ -35,7 +35,7 @@ fn full(blocks: u32, length: u32) -> BlockIndex<u32, Lru> {
 }
 
 fn lookups(c: &mut Criterion) {
-    let mut index = full(BLOCKS, GRAIN_BYTES);
+    let index = full(BLOCKS, GRAIN_BYTES);
     let mut i = 0_u32;
     c.bench_function("index/lookup 4 KiB, random block of 65,536", |b| {
         b.iter(|| {
@@ -43,7 +43,7 @@ fn lookups(c: &mut Criterion) {
             black_box(index.lookup(block(i), 8192, 4096).map(|hit| hit.crcs[0]).ok())
         });
     });
-    let mut index = full(1, BLOCK_BYTES);
+    let index = full(1, BLOCK_BYTES);
     c.bench_function("index/lookup 1 MiB, one whole block", |b| {
         b.iter(|| black_box(index.lookup(block(0), 3 << 20, 1 << 20).map(|hit| hit.crcs.len()).ok()));
     });
@@ -52,25 +52,14 @@ fn lookups(c: &mut Criterion) {
 fn fetches(c: &mut Criterion) {
     let one = crcs(1);
     c.bench_function("index/fetch one grain: missing, begin, complete, invalidate", |b| {
-        let mut index: BlockIndex<u32, Lru> = BlockIndex::default();
-        assert!(index.insert(block(0), BLOCK_BYTES, 0, 0).is_ok());
+        let mut index: BlockIndex<u32> = BlockIndex::default();
+        assert!(index.insert(block(0), BLOCK_BYTES, 0).is_ok());
         b.iter(|| {
             let range = index.missing(block(0), 0..4096).remove(0);
             let flight = index.begin_fetch(block(0), range.clone()).expect("it was missing");
             black_box(index.complete_fetch(flight, &one));
             index.invalidate(block(0), range);
         });
-    });
-    c.bench_function("index/evict and insert", |b| {
-        b.iter_batched_ref(
-            || full(1024, GRAIN_BYTES),
-            |index| {
-                let evicted = index.evict().expect("all of them may go");
-                assert!(index.insert(block(BLOCKS + 1), GRAIN_BYTES, 0, 0).is_ok());
-                black_box(evicted.memory)
-            },
-            BatchSize::LargeInput,
-        );
     });
 }
 

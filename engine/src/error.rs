@@ -41,6 +41,16 @@ pub enum Error {
     /// There is no memory for the memory tier.
     #[error("cannot create the memory tier: {0}")]
     Memory(String),
+    /// The folder of a disk tier is unsuitable.
+    #[error("cannot use {path} for the tier {tier}: {source}. Name another folder with --tier", path = path.display())]
+    Tier {
+        /// Name of the tier.
+        tier: String,
+        /// The folder.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// The master refused the worker or cannot be reached.
     #[error("cannot register with the master at {address}: {reason}")]
     Master {

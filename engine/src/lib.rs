@@ -11,8 +11,9 @@
 //! | `worker` | starts and stops a worker |
 //! | `executor` | runs the tasks of a shard; the only module that uses glommio |
 //! | `uring` | the io_uring of a shard |
-//! | `tier` | block storage: memory |
-//! | `store` | index of cached blocks, checksums, eviction policy (pure) |
+//! | `cache` | what is cached where, and who waits for memory (pure) |
+//! | `tier` | block storage: memory and disks |
+//! | `store` | index of a shard's blocks, checksums (pure) |
 //! | `shard` | capability handles, read-ahead, in-flight fetches (pure) |
 //! | `driver` | the event loop of a shard; reads, writes, fetches and maps blocks |
 //! | `net` | listeners, connections, replies |

@@ -1,18 +1,20 @@
 //! Starts and stops a worker: its shards, listeners and agent.
 //!
-//! The start order matters. Shards start first, because they determine how much memory there is. The listeners are
+//! The start order matters. The cache and the shards start first, because the ring needs to know the memory. The listeners are
 //! bound next, so that a port in use is found before the worker registers. Then the node registers. Connections are
 //! accepted only after that, so every client finds a worker that knows its cluster.
 
 use crate::agent::{Node, NodeConfig};
-use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage};
+use crate::cache::policy::Eviction;
+use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::error::{Error, Result};
 use crate::executor::{SHARD_ADVICE, ShardThread};
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
-use crate::tier::mem::Limits;
+use crate::tier::disk::TierConfig;
+use crate::tier::mem::{BackingChoice, Grant, Limits};
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Counters, Incarnation, Member, Token, WorkerId};
+use citius_wire::{CacheUsage, Counters, Incarnation, Member, Token, WorkerId};
 use futures::future::BoxFuture;
 use std::fmt;
 use std::net::SocketAddr;
@@ -65,6 +67,10 @@ pub struct WorkerConfig {
     pub cores: Vec<usize>,
     /// Size of the memory tier, in bytes.
     pub memory_bytes: u64,
+    /// The policy of the memory tier.
+    pub eviction: Eviction,
+    /// The tiers below memory, the fastest first.
+    pub tiers: Vec<TierConfig>,
     /// The kinds of under-stores that can be mounted.
     pub under_stores: Registry,
 }
@@ -129,7 +135,7 @@ impl Worker {
             }
         };
 
-        let Shards { threads, inboxes: shards, memory } = start_shards(&config, &runtime).await?;
+        let Shards { threads, inboxes: shards, memory, cache } = start_shards(&config, &runtime).await?;
         let member = Member {
             worker: WorkerId(config.worker),
             incarnation: Incarnation(config.incarnation),
@@ -146,6 +152,7 @@ impl Worker {
             shards: shards.clone(),
             backing: memory.backing.to_owned(),
             memory_bytes: memory.bytes,
+            cache: Arc::clone(&cache),
             under_stores: config.under_stores,
             runtime,
         });
@@ -171,7 +178,7 @@ impl Worker {
             handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE),
             open_connections: Arc::new(AtomicUsize::new(0)),
         });
-        let mut tasks = vec![tokio::spawn(Arc::clone(&acceptor).serve_tcp(listener))];
+        let mut tasks = vec![tokio::spawn(Arc::clone(&acceptor).serve_tcp(listener)), tokio::spawn(cache.run_clock())];
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
@@ -200,12 +207,18 @@ impl Worker {
         self.node.counters().await
     }
 
+    /// The use of its devices, pins and quotas.
+    pub fn cache_usage(&self) -> CacheUsage {
+        self.node.cache.usage()
+    }
+
     /// Tells the master that the worker leaves, finishes running operations, and stops.
     pub async fn stop(self) {
         self.node.leave().await;
         for task in &self.tasks {
             task.abort();
         }
+        self.node.cache.stop_devices().await;
         stop_shards(&self.shards, self.threads).await;
         if let Some(path) = self.socket_path {
             // If another process has replaced the socket, that process will bind its own again.
@@ -219,15 +232,20 @@ struct Shards {
     threads: Vec<ShardThread>,
     inboxes: Vec<Arc<ShardInbox>>,
     memory: MemoryGrant,
+    cache: Arc<SharedCache>,
 }
 
-/// Starts the shards one by one. If one fails, the earlier ones are stopped.
+/// Takes the memory, opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
 async fn start_shards(config: &WorkerConfig, runtime: &Handle) -> Result<Shards> {
     let bridge = Bridge::new(runtime, FETCHES_PER_SHARD * usize::from(config.shards));
-    let memory = MemoryGrant { bytes: 0, backing: "", notes: Vec::new() };
-    let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory };
+    let grant =
+        Grant::take(BackingChoice::Best, config.memory_bytes).map_err(|error| Error::Memory(error.to_string()))?;
+    let bytes = u64::from(grant.pages) * PAGE_BYTES as u64;
+    let memory = MemoryGrant { bytes, backing: grant.backing.name(), notes: Vec::from_iter(grant.note.clone()) };
+    let cache = SharedCache::open(config, bytes, Limits::of_process().blocks_max(1) as u64)?;
+    let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory, cache };
     for number in 0..config.shards {
-        if let Err(error) = start_shard(config, number, &bridge, &mut shards) {
+        if let Err(error) = start_shard(config, number, &bridge, &grant, &mut shards) {
             stop_shards(&shards.inboxes, shards.threads).await;
             return Err(error);
         }
@@ -235,30 +253,24 @@ async fn start_shards(config: &WorkerConfig, runtime: &Handle) -> Result<Shards>
     Ok(shards)
 }
 
-fn start_shard(config: &WorkerConfig, number: u16, bridge: &Bridge, shards: &mut Shards) -> Result<()> {
-    let (started, grants) = sync_channel(1);
+fn start_shard(config: &WorkerConfig, number: u16, bridge: &Bridge, grant: &Grant, shards: &mut Shards) -> Result<()> {
+    let (started, result) = sync_channel(1);
     let parts = ShardConfig {
         number,
         shards: config.shards,
         core: config.cores.get(usize::from(number)).copied(),
-        memory_bytes: config.memory_bytes / u64::from(config.shards),
+        grant: grant.clone(),
+        cache: Arc::clone(&shards.cache),
         bridge: bridge.clone(),
     };
     let thread = driver::start(parts, started)?;
-    let Ok(started) = grants.recv() else {
+    let Ok(started) = result.recv() else {
         // The executor failed before it ran the shard.
         let reason = thread.join().err().unwrap_or_else(|| "its thread stopped at once".to_owned());
         return Err(Error::Shard { shard: number, reason, advice: SHARD_ADVICE });
     };
     shards.threads.push(thread);
-    let started = started?;
-    shards.inboxes.push(started.inbox);
-    let memory = &mut shards.memory;
-    memory.bytes += u64::from(started.grant.pages) * PAGE_BYTES as u64;
-    memory.backing = started.grant.backing.name();
-    if let Some(note) = started.grant.note.filter(|note| !memory.notes.contains(note)) {
-        memory.notes.push(note);
-    }
+    shards.inboxes.push(started?);
     Ok(())
 }
 

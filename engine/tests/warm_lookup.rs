@@ -4,7 +4,7 @@
 
 #![allow(unsafe_code)]
 
-use citius_engine::store::{BlockIndex, Fetched, Lru, sector_crcs, verify_sectors};
+use citius_engine::store::{BlockIndex, Fetched, sector_crcs, verify_sectors};
 use citius_engine::tier::mem::{Backing, BackingChoice, Memory, PagePool, Slab};
 use citius_engine::uring::Uring;
 use citius_wire::units::PAGE_BYTES;
@@ -56,9 +56,9 @@ fn block_on<F: Future>(uring: &Uring, future: F) -> F::Output {
 fn warm_lookup_allocates_nothing() {
     let uring = Uring::new(16).unwrap();
     let only = BackingChoice::Only(Backing::Small);
-    let (pool, _) = PagePool::start(uring.handle(), only, 16 * PAGE_BYTES as u64, 1).unwrap();
+    let (pool, _) = PagePool::start(uring.handle(), only, 16 * PAGE_BYTES as u64).unwrap();
     let slab = Slab::new(pool.clone());
-    let mut index: BlockIndex<Memory, Lru> = BlockIndex::default();
+    let mut index: BlockIndex<Memory> = BlockIndex::default();
 
     let lengths = [5 * PAGE_BYTES + 17, 10_000, 1];
     for (number, length) in lengths.into_iter().enumerate() {
@@ -69,7 +69,7 @@ fn warm_lookup_allocates_nothing() {
         fill.bytes_mut().iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 253) as u8);
         let crcs = sector_crcs(fill.bytes());
         drop(fill);
-        index.insert(id, length as u32, memory.clone(), memory.bytes_allocated()).ok().unwrap();
+        index.insert(id, length as u32, memory.clone()).ok().unwrap();
         let fetch = index.begin_fetch(id, 0..length as u32).unwrap();
         assert_eq!(index.complete_fetch(fetch, &crcs), Fetched::Completed);
     }

@@ -5,6 +5,8 @@ mod cache_control;
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 
 use crate::error::CliError;
+use crate::serve::tiers::{EvictionArg, parse_eviction, parse_tier};
+use citius_engine::tier::disk::TierConfig;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -220,6 +222,13 @@ pub(crate) struct WorkerFlags {
     /// Memory for cached data, such as 512MiB or 8GiB [default: a quarter of this machine's memory].
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) memory: Option<u64>,
+    /// A cache tier below memory, with a folder and a size for each of its disks, such as ssd=/nvme0:200GiB,/nvme1:200GiB.
+    /// Repeat it for further tiers, the fastest first.
+    #[arg(long = "tier", value_name = "NAME=DIR:SIZE,...", value_parser = parse_tier)]
+    pub(crate) tiers: Vec<TierConfig>,
+    /// Eviction policy of all tiers, or of one, such as memory=lru: lru, lrfu or s3-fifo [default: s3-fifo].
+    #[arg(long, value_name = "[TIER=]POLICY", value_parser = parse_eviction)]
+    pub(crate) eviction: Vec<EvictionArg>,
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,

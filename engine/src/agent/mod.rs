@@ -14,7 +14,8 @@ mod view;
 pub(crate) use publish::{CopySource, Publisher, Step};
 pub(crate) use view::View;
 
-use crate::driver::{ShardInbox, ShardMessage, SharedBlock, keeps_blocks};
+use crate::cache::{Event, FilePath};
+use crate::driver::{ShardInbox, ShardMessage, SharedBlock, SharedCache, keeps_blocks};
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use citius_understore::{Registry, UnderStore};
@@ -61,6 +62,7 @@ pub(crate) struct Node {
     pub(crate) runtime: Handle,
     pub(crate) master: MasterClient,
     pub(crate) publisher: Publisher,
+    pub(crate) cache: Arc<SharedCache>,
     pub(crate) epoch: Arc<AtomicU64>,
     shards: Vec<Arc<ShardInbox>>,
     member: Member,
@@ -89,6 +91,7 @@ pub(crate) struct NodeConfig {
     pub(crate) shards: Vec<Arc<ShardInbox>>,
     pub(crate) backing: String,
     pub(crate) memory_bytes: u64,
+    pub(crate) cache: Arc<SharedCache>,
     pub(crate) under_stores: Registry,
     pub(crate) runtime: Handle,
 }
@@ -102,6 +105,7 @@ impl Node {
             runtime: config.runtime,
             master: MasterClient::new(config.master, config.token.clone(), worker, incarnation),
             publisher: Publisher::default(),
+            cache: config.cache,
             epoch: Arc::new(AtomicU64::new(0)),
             shards: config.shards,
             member: config.member,
@@ -224,7 +228,7 @@ impl Node {
             view_version: self.view().version,
             task_done: self.task_done.load(Ordering::Relaxed),
             counters: self.counters().await,
-            cache: citius_wire::CacheUsage::default(),
+            cache: self.cache.usage(),
             traffic: self.traffic(),
             dirty: self.dirty_files().await,
             leaving: is_leaving,
@@ -248,7 +252,10 @@ impl Node {
         }
         let is_sent = match task.work {
             Work::Rekey { from, to } => self.broadcast(|| ShardMessage::Rekey { from, to }),
-            Work::Free { .. } => true,
+            Work::Free { mount, ref path } => {
+                self.cache.send([Event::PathFreed(FilePath::new(mount, path))]);
+                true
+            }
             Work::Drop { file } => {
                 self.publisher.forget(file);
                 self.broadcast(|| ShardMessage::Drop { file })
@@ -266,6 +273,8 @@ impl Node {
         let view_update = self.view_update.lock().unwrap_or_else(PoisonError::into_inner);
         let next = Arc::new(self.view().next(cluster));
         let epoch = next.ring.epoch.0;
+        // Before a heartbeat reports this version, which `citius pin` waits for.
+        self.cache.send([Event::Rules(next.rules_of(self.worker))]);
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = next;
         self.epoch.store(epoch, Ordering::Relaxed);
         drop(view_update);

@@ -4,7 +4,7 @@
 //! that it got last, so serving requests needs no lock.
 
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
-use citius_wire::{CacheRule, ClusterView, Failure, MacKey, MountId, MountSecret, Ring, Status};
+use citius_wire::{CacheRule, ClusterView, Failure, MacKey, MountId, MountSecret, Ring, Status, WorkerId};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -27,7 +27,6 @@ pub(crate) struct View {
     /// Keys that sign capabilities, newest first.
     pub(crate) keys: Vec<MacKey>,
     /// Pins and quotas.
-    #[allow(dead_code, reason = "the cache does not apply rules yet")]
     pub(crate) rules: Vec<CacheRule>,
     mounts: HashMap<MountId, Mounted>,
     under_stores: Registry,
@@ -72,6 +71,14 @@ impl View {
             Failure::new(Status::NotFound, format!("mount {mount} is unknown: it may have been removed"))
         })?;
         mounted.store.as_ref().map_err(|why| Failure::new(Status::UnderStore, why.clone()))
+    }
+
+    /// The rules, with the share of each quota that falls to a worker: the same as its share of the blocks.
+    pub(crate) fn rules_of(&self, worker: WorkerId) -> Vec<CacheRule> {
+        let all = self.ring.members.iter().map(|member| u128::from(member.weight)).sum::<u128>().max(1);
+        let own = self.ring.member(worker).map_or(all, |member| u128::from(member.weight));
+        let share = |bytes: u64| (u128::from(bytes) * own / all) as u64;
+        self.rules.iter().map(|rule| CacheRule { quota_bytes: rule.quota_bytes.map(share), ..rule.clone() }).collect()
     }
 
     /// The traffic of every mount that is open or was open.

@@ -1,3 +1,281 @@
-//! The decisions of a worker's cache.
+//! Every decision about what a worker caches, in one state machine: events in, commands out, and no clock, randomness or I/O.
+//!
+//! ```text
+//!  shards:  Reserve, Inserted, Read, Removed ... -->|       |--> Grant, Refuse, Evict, Trim  :shards
+//!  devices: Restored, Stored, DeviceFailed ...   -->| Cache |--> Store, Record, Delete       :devices
+//!  agent:   Rules, PathFreed, Tick               -->|       |
+//! ```
+//!
+//! There is one cache for all shards, because memory, devices and quotas belong to the worker: a share for each of 31 shards
+//! may be smaller than a block. Warm reads do not involve it; shards report them in batches.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `memory` | who gets pages, when blocks are evicted, who is refused |
+//! | `writers` | which unfinished block may grow |
+//! | [`policy`] | which block is the next victim |
+//! | `tiers` | where a victim goes |
+//! | `heat` | when a block on a device moves up |
+//! | `rules` | which pins and quotas cover a block |
+//! | `entries` | nothing: the table of copies, and its sums |
+//!
+//! Invariants, which `simulation` checks against a model of the shards and devices:
+//! - The granted pages never exceed the memory.
+//! - Blocks that are dirty or in use are not evicted, and pinned ones do not leave the cache.
+//! - Every request is answered once. Writers whose blocks fit and drain all finish, however many there are.
+//! - At rest, devices are within their capacity and directories within their quotas, as far as pins allow.
 
+mod entries;
+mod event;
+mod heat;
+mod memory;
 pub mod policy;
+mod rules;
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
+mod tiers;
+mod writers;
+
+pub(crate) use event::{
+    Arrival, Command, EntryId, Event, FilePath, Purpose, Refusal, Retention, Size, Ticket, WriterId,
+};
+pub(crate) use heat::{DeviceRead, Heat};
+
+use citius_wire::{BlockId, FileKey, RuleUsage};
+use entries::{Class, Entries, Entry, Location, State};
+use memory::Budget;
+use policy::Eviction;
+use std::sync::Arc;
+use tiers::Tiers;
+use writers::Writers;
+
+/// The memory and the devices of a cache.
+#[derive(Clone, Debug)]
+pub(crate) struct CacheConfig {
+    pub(crate) memory_bytes: u64,
+    /// Blocks that may have a memfd of their own.
+    pub(crate) memfds_max: u64,
+    pub(crate) eviction: Eviction,
+    /// Sorted by tier.
+    pub(crate) devices: Vec<DeviceLimits>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeviceLimits {
+    /// 0 for the first tier below memory.
+    pub(crate) tier: usize,
+    pub(crate) capacity_bytes: u64,
+    pub(crate) eviction: Eviction,
+}
+
+/// The state machine.
+pub(crate) struct Cache {
+    entries: Entries,
+    budget: Budget,
+    writers: Writers,
+    tiers: Tiers,
+    now_ms: u64,
+    /// Number of events so far, which orders the uses of blocks.
+    events: u64,
+    commands: Vec<Command>,
+}
+
+/// Questions.
+impl Cache {
+    /// The file of a block on a device.
+    pub(crate) fn stored(&self, block: BlockId) -> Option<EntryId> {
+        self.entries.stored(block).map(|(id, _)| id)
+    }
+
+    /// The blocks of a file that are on devices.
+    pub(crate) fn stored_blocks(&self, file: FileKey) -> impl Iterator<Item = (BlockId, EntryId)> {
+        self.entries.of_file(file).filter(|(_, entry)| entry.stored_on().is_some()).map(|(id, entry)| (entry.block, id))
+    }
+
+    pub(crate) fn is_pinned(&self, file: FileKey) -> bool {
+        self.entries.of_file(file).next().is_some_and(|(_, entry)| entry.is_pinned)
+    }
+
+    /// The bytes and the number of the files on a device.
+    pub(crate) fn device_usage(&self, device: usize) -> (u64, u64) {
+        let totals = self.entries.device(device);
+        (totals.all(), totals.files)
+    }
+
+    pub(crate) fn rule_usage(&self) -> Vec<RuleUsage> {
+        self.entries.rules().usage()
+    }
+}
+
+impl Cache {
+    pub(crate) fn new(config: &CacheConfig) -> Self {
+        let devices = config.devices.iter().map(|device| (device.eviction, device.capacity_bytes));
+        Self {
+            entries: Entries::new([(config.eviction, config.memory_bytes)].into_iter().chain(devices)),
+            budget: Budget::new(config.memory_bytes, config.memfds_max),
+            writers: Writers::default(),
+            tiers: Tiers::new(config.devices.iter().map(|device| (device.tier, device.capacity_bytes))),
+            now_ms: 0,
+            events: 0,
+            commands: Vec::new(),
+        }
+    }
+
+    /// Handles events that happened together, and returns the commands to carry out, in order.
+    pub(crate) fn handle(&mut self, events: impl IntoIterator<Item = Event>) -> Vec<Command> {
+        for event in events {
+            self.events += 1;
+            self.apply(event);
+        }
+        self.decide();
+        std::mem::take(&mut self.commands)
+    }
+
+    /// Takes decisions until none is left.
+    fn decide(&mut self) {
+        loop {
+            self.enforce_quotas();
+            self.grant();
+            self.make_room();
+            if self.start_moves() {
+                continue;
+            }
+            let Some(ticket) = self.hopeless_request() else { return };
+            self.refuse(ticket);
+        }
+    }
+
+    fn apply(&mut self, event: Event) {
+        match event {
+            Event::Reserve { ticket, bytes, purpose } => self.reserve(ticket, bytes, purpose),
+            Event::Cancel(ticket) => self.withdraw(ticket),
+            Event::WriteEnded(writer) => self.writers.end(writer).into_iter().for_each(|ticket| self.refuse(ticket)),
+            Event::Freed { bytes } => self.budget.release(bytes),
+            Event::Spare { shard, bytes } => self.budget.add_spare(shard, bytes),
+            Event::Trimmed { shard } => self.budget.end_trim(shard),
+            Event::Inserted { id, shard, block, file, size, arrival } => {
+                let entry = self.new_entry(block, file, Location::Memory { shard }, size);
+                let entry = match arrival {
+                    Arrival::Fetched => Entry { is_held: true, has_unstored_bytes: false, ..entry },
+                    Arrival::Written { retention, can_demote } => {
+                        Entry { retention, can_demote, is_provisional: true, ..entry }
+                    }
+                };
+                self.entries.insert(id, entry);
+            }
+            Event::Resized(id, size) => self.entries.update(id, |entry| entry.size = size),
+            Event::Filled(id) => {
+                self.entries.update(id, |entry| entry.has_unstored_bytes = true);
+                self.entries.confirm_version(id);
+            }
+            Event::Loaded(id, file) => {
+                if let Some(entry) = self.entries.get(id).filter(|entry| entry.file != file) {
+                    self.entries.rename(entry.block.file, &file);
+                }
+                self.entries.confirm_version(id);
+            }
+            Event::Read(id) => self.entries.touch(id, self.events),
+            Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
+            Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
+            Event::Spared(id) => self.entries.update(id, |entry| entry.state = State::Resident),
+            Event::Mapped(id) => self.entries.update(id, |entry| entry.state = State::Mapped),
+            Event::Unmapped(id) => self.entries.update(id, |entry| {
+                entry.state = State::Resident;
+                self.budget.unmapped.insert(id, entry.used_at);
+            }),
+            Event::Removed(id) => self.remove(id),
+            Event::Rekeyed { from, to } => self.rekey(from, to),
+            Event::Restored { id, device, block, file, bytes } => {
+                let size = Size { bytes, has_file: true };
+                self.entries.insert(id, self.new_entry(block, file, Location::Device(device), size));
+                self.remove_other_files(id);
+                self.entries.confirm_version(id);
+            }
+            Event::Stored { target, bytes } => self.finish_move(target, bytes),
+            Event::DeviceFull(device) => self.limit_device(device),
+            Event::DeviceFailed(device) => self.fail_device(device),
+            Event::Rules(rules) => self.entries.set_rules(rules),
+            Event::PathFreed(path) => self.free_path(&path),
+            Event::Tick { now_ms } => {
+                self.now_ms = now_ms;
+                self.tick_budget();
+                self.tiers.tick(now_ms);
+            }
+        }
+    }
+
+    fn new_entry(&self, block: BlockId, file: FilePath, location: Location, size: Size) -> Entry {
+        Entry {
+            block,
+            file,
+            location,
+            size,
+            state: State::Resident,
+            retention: Retention::Clean,
+            rules: Arc::default(),
+            used_at: self.events,
+            requests: 0,
+            is_held: false,
+            is_pinned: false,
+            is_provisional: false,
+            has_unstored_bytes: true,
+            can_demote: true,
+        }
+    }
+
+    /// Forgets a copy, and has its file deleted.
+    fn remove(&mut self, id: EntryId) {
+        let Some(entry) = self.entries.remove(id) else { return };
+        if let Location::Memory { shard } = entry.location {
+            self.budget.unmapped.remove(&id);
+            return self.budget.add_spare(shard, entry.size.bytes);
+        }
+        self.commands.push(Command::Delete(id));
+        if self.entries.stored(entry.block).is_none() {
+            for id in self.entries.of_block(entry.block).map(|(id, _)| id).collect::<Vec<_>>() {
+                self.entries.update(id, |entry| entry.has_unstored_bytes = true);
+            }
+        }
+    }
+
+    fn rekey(&mut self, from: FileKey, to: FileKey) {
+        let copies: Vec<_> = self.entries.of_file(from).map(|(id, entry)| (id, entry.stored_on().is_some())).collect();
+        self.entries.update_file(from, |entry| (entry.block.file, entry.is_provisional) = (to, false));
+        for (id, is_stored) in copies {
+            self.entries.confirm_version(id);
+            if is_stored {
+                self.remove_other_files(id);
+                self.record(id);
+            }
+        }
+    }
+
+    /// Drops the clean copies at or below a path. Those that are in use lose their pin, and are evicted in their time.
+    fn free_path(&mut self, path: &FilePath) {
+        for id in self.entries.select(|entry| !entry.is_provisional && entry.file.is_within(path)) {
+            self.entries.unpin(id);
+            if self.entries.get(id).is_some_and(|entry| entry.class() == Class::Evictable) {
+                self.discard(id);
+            }
+        }
+    }
+
+    fn enforce_quotas(&mut self) {
+        loop {
+            let is_idle = |id: &EntryId| self.entries.get(*id).is_some_and(|entry| !entry.is_held);
+            let Some(id) = self.entries.rules().excess().find(is_idle) else { return };
+            self.discard(id);
+        }
+    }
+
+    /// Checks the invariants that can be seen from inside.
+    #[cfg(test)]
+    fn validate(&self) {
+        self.entries.validate();
+        self.writers.validate();
+        self.validate_budget();
+        self.validate_tiers();
+    }
+}

@@ -1,6 +1,7 @@
 //! Fetches missing grains of a block into its pages. Each grain is fetched once, however many readers wait for it.
 //!
 //! ```text
+//! disk tier:          allocate pages -> io_uring read into the page -> verify the checksums -> valid
 //! local under-store:  allocate pages -> io_uring read into the page -> check the version -> checksums -> valid
 //! all others:         allocate pages -> lend the range to tokio: copy and checksum on its thread -> valid
 //! ```
@@ -12,10 +13,13 @@
 //!
 //! A fetch belongs to the shard and not to the reader that caused it: it continues if the reader disconnects.
 
+use super::cached_block::{CachedBlock, Hold};
+use super::disk::DiskFile;
 use super::files::{self, OpenFile};
 use super::write::stopping;
 use super::{Shard, add};
 use crate::agent::{Node, Peer};
+use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::executor::catch_panic;
 use crate::fault;
 use crate::shard::{AttachedFile, BlockRange};
@@ -38,7 +42,7 @@ const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
 const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
 /// The operation that error messages name.
 const READING: &str = "reading";
-/// Rounds of fetching a range and finding it evicted again. After this many the tier is too small for its load.
+/// Rounds of fetching a range and finding its block removed, because the file was freed.
 const FETCH_ROUNDS_MAX: usize = 64;
 
 const _: () = assert!(
@@ -46,8 +50,26 @@ const _: () = assert!(
         && (REMOTE_READ_BYTES_MAX as usize).is_multiple_of(GRAIN_BYTES)
 );
 
+/// For whom bytes are brought into memory.
+#[derive(Clone, Copy)]
+pub(super) enum Fill {
+    /// A reader, who can bypass the cache. `ahead` more bytes of the block are fetched in the background.
+    Read { ahead: u32 },
+    /// Somebody who needs them in memory, and waits for room.
+    Load,
+}
+
+impl Fill {
+    fn purpose(self, block: Option<EntryId>) -> Purpose {
+        match self {
+            Self::Read { .. } => Purpose::Read(block),
+            Self::Load => Purpose::Load(block),
+        }
+    }
+}
+
 impl Shard {
-    /// Fetches the missing parts of a range, and starts to fetch `ahead` more bytes of the block.
+    /// Brings a range into memory. It is not evicted while the result lives.
     ///
     /// # Errors
     /// The failure of the under-store; `NoSpace`; `DataLost` for bytes that exist nowhere else.
@@ -55,25 +77,86 @@ impl Shard {
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
-        ahead: u32,
-    ) -> Result<(), Failure> {
+        fill: Fill,
+    ) -> Result<Hold, Failure> {
         for _ in 0..FETCH_ROUNDS_MAX {
-            if self.is_cached(wanted) {
-                return Ok(());
-            }
-            if file.token.is_none() {
+            if file.token.is_none() && !self.is_cached(wanted) {
                 return Err(no_source_failure(file, wanted.block));
             }
-            self.insert_block(wanted).await?;
-            let with_ahead = wanted.range.start..wanted.range.end.saturating_add(ahead).min(wanted.block_length);
-            let store = self.store(file.right.mount).await?;
-            if self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
-                store.traffic().count_saved(1);
+            let (hold, memory) = self.hold_block(file, wanted, fill).await?;
+            if !self.is_cached(wanted) {
+                let store = self.store(file.right.mount).await?;
+                let range = self.take_pages(&hold, &memory, wanted, fill).await?;
+                if self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
+                    store.traffic().count_saved(1);
+                }
+                self.start_fetches(file, &store, wanted, range);
+                self.wait_for_fetches(wanted).await?;
             }
-            self.start_fetches(file, &store, wanted, with_ahead);
-            self.wait_for_fetches(wanted).await?;
+            if self.is_cached(wanted) && self.indexed(hold.id).is_some() {
+                return Ok(hold);
+            }
         }
-        Err(self.no_space())
+        Err(keeps_being_freed(file))
+    }
+
+    /// Holds a block. If it is not in the index, it is added with nothing valid yet.
+    async fn hold_block(
+        &self,
+        file: &AttachedFile,
+        wanted: &BlockRange,
+        fill: Fill,
+    ) -> Result<(Hold, Memory), Failure> {
+        let find =
+            || self.blocks.borrow().memory(wanted.block).map(|cached| (cached.entry.hold(), cached.memory.clone()));
+        if let Some(found) = find() {
+            return Ok(found);
+        }
+        let memory = self.new_memory(wanted.block_length as usize, fill.purpose(None)).await?;
+        // Another reader may have been quicker.
+        Ok(find().unwrap_or_else(|| {
+            let hold =
+                self.cache.insert_fetched(wanted.block, FilePath::new(file.right.mount, &file.right.path), &memory);
+            if matches!(fill, Fill::Read { .. }) {
+                hold.record_read(wanted.range.end);
+            }
+            let cached = CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) };
+            let inserted = self.blocks.borrow_mut().insert(wanted.block, wanted.block_length, cached);
+            debug_assert!(inserted.is_ok(), "it was not found");
+            (hold, memory)
+        }))
+    }
+
+    /// Gets all pages for a fetch at once, so that loads cannot each hold a part of their block and wait for the rest. Returns
+    /// the range to fetch, which includes the read-ahead if there is memory for it.
+    async fn take_pages(
+        &self,
+        hold: &Hold,
+        memory: &Memory,
+        wanted: &BlockRange,
+        fill: Fill,
+    ) -> Result<Range<u32>, Failure> {
+        let ahead = match fill {
+            Fill::Read { .. } if hold.is_load_waiting.get() => {
+                return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
+            }
+            Fill::Read { ahead } => ahead,
+            Fill::Load => 0,
+        };
+        let _growing = hold.growing.lock().await;
+        hold.is_load_waiting.set(matches!(fill, Fill::Load));
+        let Range { start, end } = wanted.range;
+        let take = async |end: u32| {
+            let allocate = async || memory.begin_allocation(start as usize..end as usize);
+            self.with_pages(fill.purpose(Some(hold.id)), allocate).await.map(|()| start..end)
+        };
+        let mut taken = take(end.saturating_add(ahead).min(wanted.block_length)).await;
+        if taken.is_err() && ahead > 0 {
+            taken = take(end).await;
+        }
+        hold.is_load_waiting.set(false);
+        hold.resize(memory);
+        taken
     }
 
     /// Waits until no byte of the range is in flight.
@@ -97,21 +180,7 @@ impl Shard {
 
     fn is_cached(&self, wanted: &BlockRange) -> bool {
         let Range { start, end } = wanted.range;
-        self.blocks.borrow_mut().lookup(wanted.block, start, end - start).is_ok()
-    }
-
-    /// Adds the block to the index, with nothing valid yet.
-    async fn insert_block(&self, wanted: &BlockRange) -> Result<(), Failure> {
-        if self.blocks.borrow().stat(wanted.block).is_some() {
-            return Ok(());
-        }
-        let memory = self.new_memory(wanted.block_length as usize).await?;
-        let bytes = memory.bytes_allocated();
-        let inserted = self.blocks.borrow_mut().insert(wanted.block, wanted.block_length, memory, bytes);
-        // Another reader may have inserted the block first. Then that memory stays, and this one is dropped after the
-        // borrow.
-        drop(inserted);
-        Ok(())
+        self.blocks.borrow().lookup(wanted.block, start, end - start).is_ok()
     }
 
     /// Starts fetches for all parts of `range` that are neither valid nor in flight.
@@ -122,12 +191,20 @@ impl Shard {
         wanted: &BlockRange,
         range: Range<u32>,
     ) {
-        let piece_bytes = if store.local().is_some() { LOCAL_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX };
-        let missing = self.blocks.borrow().missing(wanted.block, range);
-        for piece in missing.into_iter().flat_map(|run| pieces(run, piece_bytes)) {
+        let disk_file = self.disk_file(wanted);
+        let on_disk = |range: &Range<u32>| disk_file.as_ref().filter(|disk| disk.stored.file.contains(range));
+        let mut missing = self.blocks.borrow().missing(wanted.block, range);
+        if let Some(disk) = &disk_file {
+            missing = missing.into_iter().flat_map(|run| disk.stored.file.cut(run)).collect();
+        }
+        let pieces_of = |run: Range<u32>| {
+            let is_local = store.local().is_some() || on_disk(&run).is_some();
+            pieces(run, if is_local { LOCAL_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX })
+        };
+        for piece in missing.into_iter().flat_map(pieces_of) {
             let mut blocks = self.blocks.borrow_mut();
-            let Some(memory) = blocks.memory(wanted.block).cloned() else { break };
-            let Some(fetch) = blocks.begin_fetch(wanted.block, piece) else { continue };
+            let Some(CachedBlock { memory, entry }) = blocks.memory(wanted.block).cloned() else { break };
+            let Some(fetch) = blocks.begin_fetch(wanted.block, piece.clone()) else { continue };
             drop(blocks);
             self.in_flight.start(wanted.block);
             let task = FetchTask {
@@ -136,6 +213,8 @@ impl Shard {
                 block: wanted.block,
                 block_start: wanted.block_start,
                 memory,
+                hold: entry.hold(),
+                disk_file: on_disk(&piece).cloned(),
             };
             let this = Rc::clone(self);
             self.executor.spawn(async move { this.run_fetch(&task, fetch).await });
@@ -163,13 +242,20 @@ impl Shard {
     /// Fetches a range of a block into its memory, and returns the checksums of its sectors.
     async fn fetch(self: &Rc<Self>, task: &FetchTask, range: Range<u32>) -> Result<Vec<u32>, Failure> {
         let within = range.start as usize..range.end as usize;
-        self.allocate(Some(task.block), &task.memory, within.clone()).await?;
-        let into = task
-            .memory
-            .span_mut(within)
-            .map_err(|error| Failure::new(Status::Internal, format!("{error}: grains {range:?} of {}", task.block)))?;
+        self.with_pages(Purpose::Read(Some(task.hold.id)), async || task.memory.allocate(within.clone()).await).await?;
+        task.hold.resize(&task.memory);
+        let into = || {
+            let span = task.memory.span_mut(within.clone());
+            span.map_err(|error| Failure::new(Status::Internal, format!("{error}: grains {range:?} of {}", task.block)))
+        };
+        if let Some(disk_file) = &task.disk_file
+            && let Some(crcs) = self.promote_from_disk(disk_file, &range, into()?).await
+        {
+            return Ok(crcs);
+        }
         let offset = task.block_start + u64::from(range.start);
-        let (mut pieces, crcs) = self.fetch_into(&task.file, &task.store, offset, into, Use::Cache).await?;
+        let (mut pieces, crcs) = self.fetch_into(&task.file, &task.store, offset, into()?, Use::Cache).await?;
+        self.cache.send([Event::Filled(task.hold.id)]);
         fault::inject(&mut pieces);
         Ok(crcs)
     }
@@ -399,6 +485,9 @@ struct FetchTask {
     block: BlockId,
     block_start: u64,
     memory: Memory,
+    hold: Hold,
+    /// A file in a disk tier that has the bytes.
+    disk_file: Option<Rc<DiskFile>>,
 }
 
 /// Receives bytes from a network: copies them once into the page and computes their checksums, on tokio's thread.
@@ -438,12 +527,11 @@ impl Drop for PageSink {
 }
 
 /// Splits a range into pieces of at most `bytes`.
-fn pieces(range: Range<u32>, bytes: u32) -> impl Iterator<Item = Range<u32>> {
+pub(super) fn pieces(range: Range<u32>, bytes: u32) -> impl Iterator<Item = Range<u32>> {
     let Range { start, end } = range;
     (start..end).step_by(bytes as usize).map(move |at| at..at.saturating_add(bytes).min(end))
 }
 
-/// The failure for an error of an open file. A file that is missing now existed when it was opened, so it has changed.
 /// The failure of a read from a file on this machine. If only this worker cannot read it, another one can.
 fn read_failure(error: &std::io::Error, path: &str) -> Failure {
     let is_canceled = error.raw_os_error() == Some(Errno::CANCELED.raw_os_error());
@@ -456,6 +544,11 @@ fn read_failure(error: &std::io::Error, path: &str) -> Failure {
     Failure::new(status, format!("{READING} {path}: {error}"))
 }
 
+pub(super) fn keeps_being_freed(file: &AttachedFile) -> Failure {
+    Failure::new(Status::NoSpace, format!("{} is freed again and again while it is being cached", file.right.path))
+}
+
+/// The failure for an error of an open file. A file that is missing now existed when it was opened, so it has changed.
 fn changed_if_missing(file: &AttachedFile, error: &citius_understore::Error) -> Failure {
     if error.is_not_found() { version_changed(file) } else { error.to_failure(READING, &file.right.path) }
 }

@@ -1,11 +1,13 @@
 //! Exports complete blocks to local clients: a sealed, read-only memfd and the checksums of its sectors.
 
-use super::fetch::no_source_failure;
+use super::cached_block::{CachedBlock, Hold};
+use super::fetch::{Fill, keeps_being_freed};
 use super::{Shard, add};
+use crate::cache::{Event, FilePath, Purpose};
 use crate::shard::{AttachedFile, BlockRange};
 use crate::tier::mem::{BlockMem, MemError, Memory};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{BlockId, Failure, MapMode, Mapped, Status};
+use citius_wire::{Failure, MapMode, Mapped, Status};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use std::time::Duration;
 /// A file that was changed or renamed a moment ago is cached only after it has rested. Other clients may free memory meanwhile.
 const REST_INTERVAL: Duration = Duration::from_millis(25);
 const REST_ATTEMPTS: usize = 3;
-/// Attempts to export a block before it is evicted again, or while another task fetches it.
+/// Attempts to export a block before it is freed again, or while another task fetches it.
 const ATTEMPTS_MAX: usize = 16;
 
 impl Shard {
@@ -37,16 +39,18 @@ impl Shard {
                     format!("block {} is not completely in memory", wanted.block),
                 ));
             }
-            match mode {
+            let hold = match mode {
                 MapMode::Copy => self.load_rested(file, &wanted, mode).await?,
                 MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode).await?,
-            }
-            if let Some(exported) = self.export(wanted.block).await? {
+            };
+            if let Some(exported) = self.export(&hold).await? {
+                hold.record_read(wanted.block_length);
+                hold.is_in_file_map.update(|before| before || mode == MapMode::Copy);
                 add(&self.counters.maps, 1);
                 return Ok(exported);
             }
         }
-        Err(self.no_space())
+        Err(keeps_being_freed(file))
     }
 
     /// Loads a whole block into memory.
@@ -55,7 +59,9 @@ impl Shard {
     /// As [`Shard::map`].
     pub(crate) async fn load(self: &Rc<Self>, file: &Rc<AttachedFile>, index: u32) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
-        self.load_rested(file, &wanted, MapMode::Complete).await
+        let hold = self.load_rested(file, &wanted, MapMode::Complete).await?;
+        self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
+        Ok(())
     }
 
     /// Loads a block for a client that wants the whole file, and may therefore wait until a changed file has rested. Readers
@@ -65,7 +71,7 @@ impl Shard {
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
         mode: MapMode,
-    ) -> Result<(), Failure> {
+    ) -> Result<Hold, Failure> {
         for _ in 0..REST_ATTEMPTS {
             match self.load_whole(file, wanted, mode).await {
                 Err(failure) if failure.status == Status::NoSpace => self.sleep(REST_INTERVAL).await?,
@@ -80,35 +86,27 @@ impl Shard {
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
         mode: MapMode,
-    ) -> Result<(), Failure> {
+    ) -> Result<Hold, Failure> {
         let block = wanted.block;
         let is_here = self.blocks.borrow().crcs(block).is_some();
-        if is_here {
-            return Ok(());
-        }
-        if mode == MapMode::Copy {
-            if file.token.is_none() && !self.owns(file, block.index)? {
-                let message = format!("block {block} is only in the memory of another worker, and is not copied");
-                return Err(Failure::new(Status::Unsupported, message));
-            }
-        } else {
+        if !is_here && mode != MapMode::Copy {
             self.check_owner(file, block.index).await?;
+        } else if !is_here && file.token.is_none() && !self.owns(file, block.index)? {
+            let message = format!("block {block} is only in the memory of another worker, and is not copied");
+            return Err(Failure::new(Status::Unsupported, message));
         }
-        if file.token.is_none() {
-            return Err(no_source_failure(file, block));
-        }
-        let _permit = self.acquire_load_permit(u64::from(wanted.block_length)).await?;
-        self.fetch_missing(file, wanted, 0).await
+        self.fetch_missing(file, wanted, Fill::Load).await
     }
 
-    /// Exports a complete block. Returns `None` if the block was evicted or is being changed; the caller loads it
+    /// Exports a complete block. Returns `None` if the block was removed or is being changed; the caller loads it
     /// again.
-    async fn export(&self, block: BlockId) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
-        let Some((memory, length)) = self.complete_memory(block) else { return Ok(None) };
+    async fn export(&self, hold: &Hold) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
+        let _growing = hold.growing.lock().await;
+        let Some((memory, length)) = self.complete_memory(hold) else { return Ok(None) };
         let memory = match memory {
             Memory::Block(memory) if memory.is_exported() || has_exact_length(&memory, length) => memory,
             other => {
-                let Some(own) = self.move_to_own_memfd(block, &other, length).await? else { return Ok(None) };
+                let Some(own) = self.move_to_own_memfd(hold, &other, length).await? else { return Ok(None) };
                 own
             }
         };
@@ -120,7 +118,7 @@ impl Shard {
         let descriptor = memory
             .descriptor()
             .map_err(|error| Failure::new(Status::Busy, format!("{error}: raise `ulimit -n` of the worker")))?;
-        let mut blocks = self.blocks.borrow_mut();
+        let (mut blocks, block) = (self.blocks.borrow_mut(), hold.block.get());
         if !blocks.set_exported(block) {
             return Ok(None);
         }
@@ -128,23 +126,23 @@ impl Shard {
         Ok(Some((Mapped { length, crcs }, descriptor)))
     }
 
-    fn complete_memory(&self, block: BlockId) -> Option<(Memory, u32)> {
-        let blocks = self.blocks.borrow();
+    fn complete_memory(&self, hold: &Hold) -> Option<(Memory, u32)> {
+        let (blocks, block) = (self.blocks.borrow(), hold.block.get());
         blocks.crcs(block)?;
-        Some((blocks.memory(block)?.clone(), blocks.stat(block)?.length))
+        Some((self.indexed(hold.id)?.memory, blocks.stat(block)?.length))
     }
 
     /// Moves a block to a memfd of its own with the exact length. This is the only copy that a map may cost.
     async fn move_to_own_memfd(
         &self,
-        block: BlockId,
+        hold: &Hold,
         from: &Memory,
         length: u32,
     ) -> Result<Option<Rc<BlockMem>>, Failure> {
         let length = length as usize;
-        self.evict_for_memfd_limit();
-        let own = self.with_eviction(async || BlockMem::new(&self.pool, length)).await?;
-        self.allocate(None, &Memory::Block(Rc::clone(&own)), 0..length.max(1)).await?;
+        let purpose = Purpose::Load(Some(hold.id));
+        let own = self.with_pages(purpose, async || BlockMem::new(&self.pool, length)).await?;
+        self.with_pages(purpose, async || own.allocate(0..length.max(1)).await).await?;
         {
             let source = from.span(0..length);
             let mut target =
@@ -153,13 +151,12 @@ impl Shard {
             #[allow(unsafe_code)]
             target.bytes_mut().copy_from_slice(unsafe { source.bytes() });
         }
-        let mut blocks = self.blocks.borrow_mut();
-        if blocks.crcs(block).is_none() {
+        if self.complete_memory(hold).is_none() {
             return Ok(None);
         }
-        let bytes = own.bytes_allocated();
-        let old = blocks.replace_memory(block, Memory::Block(Rc::clone(&own)), bytes);
-        drop(blocks);
+        let cached = CachedBlock { memory: Memory::Block(Rc::clone(&own)), entry: Rc::clone(hold) };
+        hold.resize(&cached.memory);
+        let old = self.blocks.borrow_mut().replace_memory(hold.block.get(), cached);
         Ok(old.map(|_| own))
     }
 }

@@ -1,7 +1,9 @@
 //! Messages from other threads to a shard.
 
 use super::shared_block::SharedBlock;
+use super::shared_cache::Move;
 use crate::agent::Node;
+use crate::cache::EntryId;
 use crate::inbox::Inbox;
 use crate::net::acceptor::Accepted;
 use citius_wire::{BlockId, Counters, Failure, FileKey};
@@ -27,7 +29,9 @@ pub(crate) enum ShardMessage {
         to: FileKey,
     },
     /// A file was deleted.
-    Drop { file: FileKey },
+    Drop {
+        file: FileKey,
+    },
     /// The publisher has staged a block in the under-store.
     Staged {
         block: BlockId,
@@ -35,11 +39,23 @@ pub(crate) enum ShardMessage {
         keep: bool,
     },
     /// The publisher wants to read a sealed block.
-    ShareBlock { block: BlockId, reply: oneshot::Sender<Result<SharedBlock, Failure>> },
+    ShareBlock {
+        block: BlockId,
+        reply: oneshot::Sender<Result<SharedBlock, Failure>>,
+    },
     /// Asks for the shard's counters.
-    Counters { reply: oneshot::Sender<Counters> },
+    Counters {
+        reply: oneshot::Sender<Counters>,
+    },
     /// Asks for the files that have been dirty here for longer than `age`.
-    Dirty { age: Duration, reply: oneshot::Sender<Vec<FileKey>> },
+    Dirty {
+        age: Duration,
+        reply: oneshot::Sender<Vec<FileKey>>,
+    },
+    /// Commands of the cache: see [`Command`](crate::cache::Command).
+    Evict(EntryId),
+    Demote(EntryId, Move),
+    Trim,
     /// Stop the shard.
     Stop,
 }

@@ -1,13 +1,17 @@
 //! The driver of a shard: its event loop, and all reads, writes, fetches and maps of its blocks.
 //!
-//! The driver does the I/O; [`crate::shard`] and [`crate::store`] make the decisions.
+//! The driver does the I/O; [`crate::cache`], [`crate::shard`] and [`crate::store`] make the decisions.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `message` | messages from other threads to a shard |
 //! | `read` | serves warm and cold reads |
 //! | `fetch` | fetches missing grains into pages |
-//! | `memory` | allocates block memory, and evicts or waits when there is none |
+//! | `shared_cache` | the cache of the worker, and the delivery of its commands |
+//! | `cached_block` | tells the cache what happens to a block |
+//! | `memory` | gets pages from the cache, and gives them back |
+//! | `evict` | takes blocks out of memory, and recalls those that clients map |
+//! | `disk` | reads from disk tiers, and lends them blocks to write |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
 //! | `map` | exports complete blocks to local clients |
 //! | `files` | open files of local under-stores |
@@ -15,6 +19,9 @@
 //!
 //! Only the shard's own thread touches its state. `RefCell` borrows never live across an await.
 
+mod cached_block;
+mod disk;
+mod evict;
 mod fetch;
 mod files;
 mod map;
@@ -22,11 +29,13 @@ mod memory;
 mod message;
 mod read;
 mod shared_block;
+mod shared_cache;
 mod write;
 
 pub(crate) use message::{ShardInbox, ShardMessage};
 pub(crate) use read::WarmRead;
 pub(crate) use shared_block::SharedBlock;
+pub(crate) use shared_cache::SharedCache;
 pub(crate) use write::keeps_blocks;
 
 use crate::agent::{Node, View};
@@ -35,15 +44,16 @@ use crate::executor::{Executor, catch_panic_sync, clear_eventfd, new_eventfd, sp
 use crate::inbox::Inbox;
 use crate::net::connection;
 use crate::shard::{AttachedFile, InFlight};
-use crate::store::{BlockIndex, BlockStat, BlockState};
-use crate::tier::mem::{BackingChoice, Grant, Limits, Loans, Memory, PagePool, Slab};
+use crate::store::BlockIndex;
+use crate::tier::mem::{Changes, Grant, Limits, Loans, PagePool, Slab};
 use crate::uring::{Uring, UringHandle};
+use cached_block::{CacheLink, CachedBlock};
 use citius_understore::{Bridge, UnderStore};
-use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{Counters, Failure, FileKey, Freed, MountId, Origin, ResidentBlock, ResidentReply, Status};
+use citius_wire::{Counters, Failure, MountId, Origin, Status};
+use disk::DiskFiles;
 use files::OpenFiles;
 use futures::FutureExt;
-use shared_block::SharedBlocks;
+use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -57,7 +67,7 @@ use write::BlockWrites;
 const TURNS_PER_REAP: u32 = 4;
 /// Submission entries of a shard's io_uring.
 const URING_ENTRIES: u32 = 512;
-/// Blocks that a shard may keep open for each open file of a local under-store.
+/// Blocks that a shard may keep open for each open file of a local under-store, and for each of a disk tier.
 const BLOCKS_PER_OPEN_FILE: usize = 4;
 /// How long a stopping shard waits for operations in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,14 +76,9 @@ pub(crate) struct ShardConfig {
     pub(crate) number: u16,
     pub(crate) shards: u16,
     pub(crate) core: Option<usize>,
-    pub(crate) memory_bytes: u64,
-    pub(crate) bridge: Bridge,
-}
-
-/// Sent to the starting thread when the shard is ready.
-pub(crate) struct StartedShard {
-    pub(crate) inbox: Arc<ShardInbox>,
     pub(crate) grant: Grant,
+    pub(crate) cache: Arc<SharedCache>,
+    pub(crate) bridge: Bridge,
 }
 
 /// Counters of a shard. Only its own thread writes them.
@@ -84,6 +89,8 @@ pub(crate) struct ShardCounters {
     pub(crate) failures: Cell<u64>,
     pub(crate) wrong_epochs: Cell<u64>,
     hits: Cell<u64>,
+    disk_hits: Cell<u64>,
+    promoted_bytes: Cell<u64>,
     misses: Cell<u64>,
     read_bytes: Cell<u64>,
     written_bytes: Cell<u64>,
@@ -113,27 +120,27 @@ pub(crate) struct Shard {
     slab: Slab,
     loans: Loans,
     shared_blocks: SharedBlocks,
-    blocks: RefCell<BlockIndex<Memory>>,
-    /// Limit on resident blocks that have a memfd of their own.
-    blocks_max: usize,
+    cache: Rc<CacheLink>,
+    /// Notified when the slab may have a free slot.
+    slots_changed: Changes,
+    blocks: RefCell<BlockIndex<CachedBlock>>,
+    disk: DiskFiles,
     in_flight: InFlight,
     writes: BlockWrites,
-    /// Bytes of the blocks that are being loaded whole: see [`Shard::acquire_load_permit`].
-    loading_bytes: Cell<u64>,
     files: OpenFiles,
     is_stopping: Cell<bool>,
 }
 
-/// Starts a shard on a thread of its own, and reports the memory that it got through `started`.
+/// Starts a shard on a thread of its own, and sends its inbox through `started`.
 pub(crate) fn start(
     config: ShardConfig,
-    started: SyncSender<Result<StartedShard>>,
+    started: SyncSender<Result<Arc<ShardInbox>>>,
 ) -> Result<crate::executor::ShardThread> {
     spawn_shard(config.number, config.core, move || async move {
         match Shard::new(&config) {
-            Ok((shard, uring, eventfd, grant)) => {
+            Ok((shard, uring, eventfd)) => {
                 // If the receiver is gone, nobody needs this shard any more.
-                if started.send(Ok(StartedShard { inbox: Arc::clone(&shard.inbox), grant })).is_ok() {
+                if started.send(Ok(Arc::clone(&shard.inbox))).is_ok() {
                     shard.run(&uring, eventfd).await;
                 }
             }
@@ -143,16 +150,14 @@ pub(crate) fn start(
 }
 
 impl Shard {
-    fn new(config: &ShardConfig) -> Result<(Rc<Self>, Uring, OwnedFd, Grant)> {
+    fn new(config: &ShardConfig) -> Result<(Rc<Self>, Uring, OwnedFd)> {
         let failed = |reason: String| Error::Shard {
             shard: config.number,
             reason,
             advice: "Check that io_uring is allowed (sysctl kernel.io_uring_disabled=0) and `ulimit -l`, `ulimit -n`",
         };
         let uring = Uring::new(URING_ENTRIES).map_err(|error| failed(error.to_string()))?;
-        let (pool, grant) =
-            PagePool::start(uring.handle(), BackingChoice::Best, config.memory_bytes, u32::from(config.shards))
-                .map_err(|error| Error::Memory(error.to_string()))?;
+        let pool = PagePool::new(uring.handle(), &config.grant);
         let eventfd = new_eventfd().map_err(|error| failed(error.to_string()))?;
         let duplicate = || eventfd.try_clone().map_err(|error| failed(error.to_string()));
         let (inbox_eventfd, executor) = (duplicate()?, Executor::new(duplicate()?));
@@ -169,16 +174,19 @@ impl Shard {
             slab: Slab::new(pool.clone()),
             pool,
             loans: Loans::default(),
-            shared_blocks: SharedBlocks::default(),
+            shared_blocks: SharedBlocks::new(SHARED_BLOCKS_MAX, duplicate()?),
+            cache: CacheLink::new(Arc::clone(&config.cache), config.number),
+            slots_changed: Changes::default(),
             blocks: RefCell::new(BlockIndex::default()),
-            blocks_max,
+            // The cache limits the blocks that are being moved.
+            disk: DiskFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE, SharedBlocks::new(usize::MAX, duplicate()?)),
             in_flight: InFlight::default(),
             writes: BlockWrites::default(),
-            loading_bytes: Cell::new(0),
             files: OpenFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE),
             is_stopping: Cell::new(false),
         };
-        Ok((Rc::new(shard), uring, eventfd, grant))
+        config.cache.add_shard(Arc::clone(&shard.inbox));
+        Ok((Rc::new(shard), uring, eventfd))
     }
 
     /// The event loop. It sleeps in io_uring when no task is ready, and returns after [`ShardMessage::Stop`].
@@ -190,7 +198,8 @@ impl Shard {
         let mut wakeup = uring.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
         let mut turns = 0_u32;
         while !self.is_stopping.get() {
-            turns = if self.executor.run_ready_tasks().await { turns + 1 } else { 0 };
+            let has_run = self.executor.run_ready_tasks().await;
+            turns = if catch_panic_sync(|| self.return_pages()) == Some(true) || has_run { turns + 1 } else { 0 };
             match turns {
                 0 => uring.submit_and_wait(None),
                 // Busy tasks must not delay new completions.
@@ -208,11 +217,11 @@ impl Shard {
                 clear_eventfd(&*eventfd);
                 wakeup = uring.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
                 self.executor.deliver_remote_wakes();
+                catch_panic_sync(|| self.release_returned());
                 for message in self.inbox.take() {
                     catch_panic_sync(|| self.handle_message(message));
                 }
             }
-            catch_panic_sync(|| self.release_returned());
         }
         if !uring.drain(DRAIN_TIMEOUT) {
             tracing::warn!(shard = self.number, "a shard stopped with operations in flight");
@@ -222,6 +231,7 @@ impl Shard {
     /// Releases memory that other threads have returned.
     fn release_returned(&self) {
         self.shared_blocks.release_returned();
+        self.disk.lent.release_returned();
         self.loans.release_returned();
     }
 
@@ -237,7 +247,18 @@ impl Shard {
             // Replies to a receiver that stopped waiting are dropped.
             ShardMessage::Staged { block, keep } => self.mark_staged(block, keep),
             ShardMessage::ShareBlock { block, reply } => drop(reply.send(self.share_block(block))),
-            ShardMessage::Counters { reply } => drop(reply.send(self.snapshot_counters())),
+            ShardMessage::Counters { reply } => {
+                // This comes with every heartbeat, which is often enough for a shard that only serves warm reads.
+                self.cache.send_reads();
+                self.pool.reserve_again();
+                let _ = reply.send(self.snapshot_counters());
+            }
+            ShardMessage::Evict(id) => self.evict(id),
+            ShardMessage::Demote(id, to) => self.demote(id, to),
+            ShardMessage::Trim => {
+                let this = Rc::clone(self);
+                self.executor.spawn(async move { this.trim().await });
+            }
             ShardMessage::Dirty { age, reply } => drop(reply.send(self.writes.older_than(age, self.now_ms()))),
             ShardMessage::Stop => self.is_stopping.set(true),
         }
@@ -312,89 +333,26 @@ impl Shard {
         drop(old);
     }
 
-    /// Gives the blocks of a written file its new key `to`, because the file is now persisted.
-    ///
-    /// Files of an under-store have blocks of the default size. Blocks of another size are dropped, unless the whole
-    /// file is one short block, which is the same in both layouts.
-    fn rekey(&self, from: FileKey, to: FileKey) {
-        let block_bytes = self.writes.block_bytes(from);
-        self.writes.forget(from);
-        let mut blocks = self.blocks.borrow_mut();
-        if block_bytes != Some(BLOCK_BYTES_DEFAULT) {
-            let is_whole = |stat: &BlockStat| stat.id.index == 0 && block_bytes.is_some_and(|full| stat.length < full);
-            let others: Vec<_> = blocks.blocks_of(from).filter(|stat| !is_whole(stat)).map(|stat| stat.id).collect();
-            let removed: Vec<_> = others.into_iter().map(|block| blocks.remove(block)).collect();
-            drop(blocks);
-            drop(removed);
-            blocks = self.blocks.borrow_mut();
-        }
-        let displaced = blocks.rekey(from, to);
-        let indexes: Vec<_> = blocks.blocks_of(to).map(|stat| stat.id).collect();
-        for block in indexes {
-            blocks.set_dirty(block, false);
-        }
-        drop(blocks);
-        drop(displaced);
-    }
-
-    /// Drops all blocks of a deleted file, dirty ones too.
-    fn drop_file(&self, file: FileKey) {
-        self.writes.forget(file);
-        self.files.close(file);
-        let removed = self.blocks.borrow_mut().remove_file(file);
-        drop(removed);
-    }
-
-    /// Drops the clean blocks of a file.
-    pub(crate) fn free(&self, file: &AttachedFile) -> Freed {
-        let mut blocks = self.blocks.borrow_mut();
-        let clean: Vec<_> = blocks
-            .blocks_of(file.right.file)
-            .filter(|stat| !stat.is_dirty && stat.pins == 0)
-            .map(|stat| (stat.id, u64::from(stat.bytes_valid)))
-            .collect();
-        let removed: Vec<_> = clean.iter().map(|(block, _)| blocks.remove(*block)).collect();
-        drop(blocks);
-        drop(removed);
-        Freed { bytes: clean.iter().map(|(_, bytes)| bytes).sum() }
-    }
-
-    /// The resident blocks of a file.
-    pub(crate) fn resident(&self, file: &AttachedFile) -> ResidentReply {
-        let mut blocks: Vec<_> = self
-            .blocks
-            .borrow()
-            .blocks_of(file.right.file)
-            .map(|stat| ResidentBlock {
-                index: stat.id.index,
-                memory_bytes: u64::from(stat.bytes_valid),
-                complete: stat.state != BlockState::Filling,
-                dirty: stat.is_dirty,
-                cached_bytes: u64::from(stat.bytes_valid),
-                ..ResidentBlock::default()
-            })
-            .collect();
-        blocks.sort_unstable_by_key(|block| block.index);
-        ResidentReply { blocks }
-    }
-
-    /// The counters and gauges of this shard.
+    /// The counters and gauges of this shard. Shard 0 adds those of the whole worker.
     pub(crate) fn snapshot_counters(&self) -> Counters {
         let page = citius_wire::units::PAGE_BYTES as u64;
-        let blocks = self.blocks.borrow();
-        let kept: u64 = blocks.blocks().filter(|stat| stat.is_dirty || stat.pins > 0).map(|stat| stat.bytes_held).sum();
+        let of_worker = || self.cache.shared.ask(|cache| (cache.memory_usage(), cache.waiting_writers()));
+        let (memory, waiting_writers) = (self.number == 0).then(of_worker).unwrap_or_default();
         let pool = self.pool.usage();
         let totals = &self.counters;
         Counters {
-            memory_capacity_bytes: pool.bytes_granted(),
+            memory_capacity_bytes: memory.capacity_bytes,
             memory_used_bytes: u64::from(pool.pages_used - pool.pages_recycled) * page,
-            memory_pinned_bytes: kept + self.writes.bytes_held(),
-            memory_mapped_bytes: pool.bytes_unreserved(),
-            blocks: blocks.len() as u64,
+            memory_pinned_bytes: memory.written_bytes() + memory.pinned_bytes,
+            memory_mapped_bytes: memory.mapped_bytes,
+            blocks: self.blocks.borrow().len() as u64,
             connections: totals.connections.get(),
             requests: totals.requests.get(),
             failures: totals.failures.get(),
             hits: totals.hits.get(),
+            disk_hits: totals.disk_hits.get(),
+            promoted_bytes: totals.promoted_bytes.get(),
+            waiting_writers: waiting_writers as u64,
             misses: totals.misses.get(),
             read_bytes: totals.read_bytes.get(),
             written_bytes: totals.written_bytes.get(),
@@ -404,7 +362,6 @@ impl Shard {
             wrong_epochs: totals.wrong_epochs.get(),
             refetched_sectors: totals.refetched_sectors.get(),
             maps: totals.maps.get(),
-            ..Counters::default()
         }
     }
 }

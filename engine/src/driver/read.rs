@@ -6,7 +6,9 @@
 //!
 //! All other reads are cold: they may wait, and their reply does not refer to the index.
 
-use super::fetch::{Use, no_source_failure};
+use super::cached_block::CachedBlock;
+use super::disk::DiskFile;
+use super::fetch::{Fill, Use, no_source_failure, pieces};
 use super::{Shard, add};
 use crate::net::outbox::Outbox;
 use crate::shard::{AttachedFile, BlockRange};
@@ -15,8 +17,8 @@ use crate::uring::{Span, SpanMut};
 use citius_wire::{Failure, Kind, Read, ReadMode, ReadReply, ReadReplyView, Status};
 use std::rc::Rc;
 
-/// Attempts to serve fetched bytes from memory before the read bypasses the cache.
-const ATTEMPTS_MAX: usize = 4;
+/// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its device.
+const PROMOTE_STEP_BYTES: u32 = 512 << 10;
 
 /// A warm read that was located and not yet answered.
 pub(crate) struct WarmRead {
@@ -46,12 +48,19 @@ impl Shard {
         read: &Read,
         id: u64,
     ) -> Result<Option<WarmRead>, Failure> {
-        let mut blocks = self.blocks.borrow_mut();
+        let blocks = self.blocks.borrow();
         let wanted = file.read_range(read.offset, read.length, |block| Some(blocks.stat(block)?.length))?;
         if read.mode == ReadMode::Refetch {
             return Ok(None);
         }
-        let Ok(located) = blocks.locate(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start) else {
+        let record = |cached: &CachedBlock| {
+            if read.mode != ReadMode::NoCache {
+                cached.entry.record_read(wanted.range.end);
+            }
+        };
+        let Ok(located) =
+            blocks.locate(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start, record)
+        else {
             return Ok(None);
         };
         file.readahead.record(wanted.offset(), wanted.block_start + u64::from(wanted.range.end));
@@ -68,7 +77,7 @@ impl Shard {
             add(&self.counters.requests, 1);
             add(&self.counters.hits, 1);
             add(&self.counters.read_bytes, range.len() as u64);
-            outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.span(range)]);
+            outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.memory.span(range)]);
             false
         });
     }
@@ -80,40 +89,90 @@ impl Shard {
     pub(crate) async fn read_cold(self: &Rc<Self>, file: &Rc<AttachedFile>, read: &Read) -> Result<ColdReply, Failure> {
         let wanted =
             file.read_range(read.offset, read.length, |block| Some(self.blocks.borrow().stat(block)?.length))?;
-        if read.mode == ReadMode::Resident {
-            return Err(Failure::new(Status::NotFound, format!("block {} is not completely in memory", wanted.block)));
-        }
-        self.check_owner(file, wanted.block.index).await?;
-        add(&self.counters.misses, 1);
         if read.mode == ReadMode::Refetch {
             self.evict_if_corrupt(file, &wanted)?;
         }
+        if let Some(disk_file) = self.disk_file(&wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
+            && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
+        {
+            add(&self.counters.disk_hits, 1);
+            return Ok(answer);
+        }
+        if read.mode == ReadMode::Resident {
+            return Err(Failure::new(Status::NotFound, format!("block {} is not completely cached", wanted.block)));
+        }
+        // Boxed, so that the task of a read from a disk tier is small.
+        Box::pin(self.read_missing(file, &wanted, read.mode)).await
+    }
+
+    /// Serves a read whose bytes are in a disk tier, and moves them up if the mode or the use of the block asks for it.
+    async fn read_stored(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: ReadMode,
+        disk_file: &DiskFile,
+    ) -> Option<ColdReply> {
+        if mode == ReadMode::Promote
+            && let Ok(Some(answer)) = Box::pin(self.read_through_memory(file, wanted)).await
+        {
+            return Some(answer);
+        }
+        if mode == ReadMode::Cache && self.cache.shared.record_read(&disk_file.stored, wanted.range.len() as u64) {
+            let (this, file, block) = (Rc::clone(self), Rc::clone(file), wanted.clone());
+            let ranges = disk_file.stored.file.ranges.clone();
+            self.executor.spawn(async move {
+                let mut _hold = None;
+                for range in ranges.into_iter().flat_map(|range| pieces(range, PROMOTE_STEP_BYTES)) {
+                    let Ok(hold) = this.fetch_missing(&file, &BlockRange { range, ..block }, Fill::Load).await else {
+                        return;
+                    };
+                    _hold = Some(hold);
+                }
+            });
+        }
+        self.serve_from_disk(disk_file, wanted, mode).await
+    }
+
+    async fn read_missing(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: ReadMode,
+    ) -> Result<ColdReply, Failure> {
+        self.check_owner(file, wanted.block.index).await?;
+        add(&self.counters.misses, 1);
+        if mode != ReadMode::NoCache
+            && let Some(answer) = self.read_through_memory(file, wanted).await?
+        {
+            return Ok(answer);
+        }
+        self.read_uncached(file, wanted).await
+    }
+
+    /// Brings the bytes into memory, and answers from there. Returns `None` if they cannot be cached.
+    async fn read_through_memory(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+    ) -> Result<Option<ColdReply>, Failure> {
         let ahead = file.readahead.record(wanted.offset(), wanted.block_start + u64::from(wanted.range.end));
         let _waiting = file.readahead.begin_wait();
-        if read.mode != ReadMode::NoCache {
-            for _ in 0..ATTEMPTS_MAX {
-                match self.fetch_missing(file, &wanted, ahead).await {
-                    Ok(()) => {}
-                    // Nothing can be evicted: bypass the cache.
-                    Err(failure) if failure.status == Status::NoSpace && file.token.is_some() => break,
-                    Err(failure) => return Err(failure),
-                }
-                if let Some(answer) = self.read_cached(&wanted) {
-                    return Ok(answer);
-                }
-            }
+        match self.fetch_missing(file, wanted, Fill::Read { ahead }).await {
+            Ok(_hold) => Ok(self.read_cached(wanted)),
+            Err(failure) if failure.status == Status::NoSpace => Ok(None),
+            Err(failure) => Err(failure),
         }
-        self.read_uncached(file, &wanted).await
     }
 
     fn read_cached(&self, wanted: &BlockRange) -> Option<ColdReply> {
-        let mut blocks = self.blocks.borrow_mut();
+        let blocks = self.blocks.borrow();
         let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
         let range = hit.range.start as usize..hit.range.end as usize;
         add(&self.counters.read_bytes, range.len() as u64);
         Some(ColdReply {
             reply: ReadReply { offset: wanted.block_start + u64::from(hit.range.start), crcs: hit.crcs.into() },
-            payload: vec![hit.memory.span(range)],
+            payload: vec![hit.memory.memory.span(range)],
         })
     }
 
@@ -138,28 +197,28 @@ impl Shard {
     ///
     /// # Errors
     /// `Corrupt` if the cached copy is corrupt and there is no other copy.
-    fn evict_if_corrupt(&self, file: &AttachedFile, wanted: &BlockRange) -> Result<(), Failure> {
-        let mut blocks = self.blocks.borrow_mut();
+    fn evict_if_corrupt(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> Result<(), Failure> {
+        let blocks = self.blocks.borrow();
         let Ok(hit) = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start) else {
             return Ok(());
         };
-        let span = hit.memory.span(hit.range.start as usize..hit.range.end as usize);
+        let span = hit.memory.memory.span(hit.range.start as usize..hit.range.end as usize);
         // SAFETY: the bytes of a hit are valid, and nothing writes valid grains while a span of them lives.
         #[allow(unsafe_code)]
         let verdict = verify_sectors(unsafe { span.bytes() }, hit.crcs);
         let Err(sector) = verdict else { return Ok(()) };
-        // The whole block is dropped and not only the sector. Replies in flight and mappings of clients may refer to
-        // its memory, so nothing in it may be written again; and memory that was corrupt once is not trusted again.
-        let removed = if file.token.is_some() { blocks.remove(wanted.block) } else { None };
         drop(blocks);
         add(&self.counters.refetched_sectors, 1);
         tracing::error!(block = %wanted.block, sector, "a cached sector does not match its checksum");
-        if removed.is_none() {
+        if file.token.is_none() {
             return Err(Failure::new(
                 Status::Corrupt,
                 format!("{} is damaged in memory, and there is no other copy", file.right.path),
             ));
         }
+        // The whole block is dropped and not only the sector. Replies in flight and mappings of clients may refer to
+        // its memory, so nothing in it may be written again; and memory that was corrupt once is not trusted again.
+        self.remove_block(wanted.block);
         Ok(())
     }
 }

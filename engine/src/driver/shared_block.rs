@@ -1,13 +1,17 @@
-//! Sharing a complete block with another thread for reading: the publisher sends it to an under-store.
+//! Sharing a complete block with another thread for reading: the publisher sends it to an under-store, a device
+//! writes it to a disk.
 //!
 //! This is the read-only counterpart of [`crate::tier::mem::Loans`]. [`SharedBlock`] goes to the other thread, the
 //! shard keeps the [`Span`] that holds the memory, and one flag says that the block was returned. Nothing writes a
 //! complete block, so both threads may read it at once. If [`SharedBlocks`] is dropped while blocks are shared, it
 //! leaks their memory rather than free it under a reader.
 
+use crate::executor::signal_eventfd;
 use crate::store::verify_sectors;
 use crate::uring::Span;
+use std::any::Any;
 use std::cell::RefCell;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,6 +24,7 @@ pub(crate) struct SharedBlock {
     length: usize,
     crcs: Box<[u32]>,
     returned: Arc<AtomicBool>,
+    eventfd: Arc<OwnedFd>,
 }
 
 // SAFETY: the bytes are immutable and stay mapped until `returned` is set, and only dropping this value sets it. So any
@@ -53,35 +58,39 @@ impl SharedBlock {
 impl Drop for SharedBlock {
     fn drop(&mut self) {
         self.returned.store(true, Ordering::Release);
+        signal_eventfd(&self.eventfd);
     }
 }
 
+/// A span with its guard, and whether it was returned.
+type Shared = (Box<dyn Any>, Arc<AtomicBool>);
+
 /// The shard's list of blocks that other threads are reading.
-#[derive(Default)]
 pub(crate) struct SharedBlocks {
-    shared: RefCell<Vec<(Span, Arc<AtomicBool>)>>,
+    shared: RefCell<Vec<Shared>>,
+    shared_max: usize,
+    eventfd: Arc<OwnedFd>,
 }
 
 impl SharedBlocks {
-    /// Shares a span of a complete block with its checksums. Returns `None` when [`SHARED_BLOCKS_MAX`] blocks are
-    /// shared.
-    ///
-    /// The caller guarantees that the block is complete, so nothing writes these bytes any more.
-    pub(crate) fn share(&self, span: Span, crcs: Box<[u32]>) -> Option<SharedBlock> {
-        self.release_returned();
-        let mut shared = self.shared.borrow_mut();
-        if shared.len() >= SHARED_BLOCKS_MAX {
-            return None;
-        }
-        let returned = Arc::new(AtomicBool::new(false));
-        let block = SharedBlock { start: span.as_ptr(), length: span.len(), crcs, returned: Arc::clone(&returned) };
-        shared.push((span, returned));
-        Some(block)
+    /// An empty list. `eventfd` is signalled when a block is returned.
+    pub(crate) fn new(shared_max: usize, eventfd: OwnedFd) -> Self {
+        Self { shared: RefCell::default(), shared_max, eventfd: Arc::new(eventfd) }
     }
 
-    /// Whether any block is shared.
-    pub(crate) fn has_shared(&self) -> bool {
-        !self.shared.borrow().is_empty()
+    /// Shares a span with its checksums, and keeps `guard` as long as the span. Returns `None` when the list is full.
+    ///
+    /// The caller guarantees that the bytes are valid, so nothing writes them any more.
+    pub(crate) fn share(&self, span: Span, crcs: Box<[u32]>, guard: impl Any) -> Option<SharedBlock> {
+        let mut shared = self.shared.borrow_mut();
+        if shared.len() >= self.shared_max {
+            return None;
+        }
+        let (returned, eventfd) = (Arc::new(AtomicBool::new(false)), Arc::clone(&self.eventfd));
+        let block =
+            SharedBlock { start: span.as_ptr(), length: span.len(), crcs, returned: Arc::clone(&returned), eventfd };
+        shared.push((Box::new((span, guard)), returned));
+        Some(block)
     }
 
     /// Releases the blocks that were returned.
@@ -106,36 +115,38 @@ impl Drop for SharedBlocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::executor::new_eventfd;
     use crate::store::sector_crcs;
 
     #[test]
     fn verify_detects_corruption() {
-        let shared_blocks = SharedBlocks::default();
+        let shared_blocks = SharedBlocks::new(SHARED_BLOCKS_MAX, new_eventfd().unwrap());
         let (good, mut bytes) = (vec![7; 10_000], vec![7; 10_000]);
         bytes[9_000] ^= 1;
-        let block = shared_blocks.share(Span::from(bytes), sector_crcs(&good).into()).unwrap();
+        let block = shared_blocks.share(Span::from(bytes), sector_crcs(&good).into(), ()).unwrap();
         assert_eq!(block.verify(), Err(2));
     }
 
     #[test]
     fn another_thread_reads_and_returns_a_block() {
-        let shared_blocks = SharedBlocks::default();
-        let block = shared_blocks.share(Span::from(vec![7; 100]), sector_crcs(&[7; 100]).into()).unwrap();
+        let shared_blocks = SharedBlocks::new(SHARED_BLOCKS_MAX, new_eventfd().unwrap());
+        let block = shared_blocks.share(Span::from(vec![7; 100]), sector_crcs(&[7; 100]).into(), ()).unwrap();
         assert_eq!(block.verify(), Ok(()));
         shared_blocks.release_returned();
-        assert!(shared_blocks.has_shared());
+        assert_eq!(shared_blocks.shared.borrow().len(), 1);
         let sum = std::thread::spawn(move || block.as_ref().iter().map(|&byte| u32::from(byte)).sum::<u32>());
         assert_eq!(sum.join().unwrap(), 700);
         shared_blocks.release_returned();
-        assert!(!shared_blocks.has_shared());
+        assert!(shared_blocks.shared.borrow().is_empty());
     }
 
     #[test]
     fn is_limited_and_never_frees_memory_under_a_reader() {
-        let shared_blocks = SharedBlocks::default();
-        let blocks: Vec<_> =
-            (0..SHARED_BLOCKS_MAX).map(|_| shared_blocks.share(Span::from(vec![1]), Box::default()).unwrap()).collect();
-        assert!(shared_blocks.share(Span::from(vec![1]), Box::default()).is_none());
+        let shared_blocks = SharedBlocks::new(SHARED_BLOCKS_MAX, new_eventfd().unwrap());
+        let blocks: Vec<_> = (0..SHARED_BLOCKS_MAX)
+            .map(|_| shared_blocks.share(Span::from(vec![1]), Box::default(), ()).unwrap())
+            .collect();
+        assert!(shared_blocks.share(Span::from(vec![1]), Box::default(), ()).is_none());
         drop(shared_blocks);
         assert!(blocks.iter().all(|block| block.as_ref() == [1]));
     }

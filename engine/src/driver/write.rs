@@ -12,17 +12,21 @@
 //! Dirty blocks are never evicted. Once the publisher has staged a block, the under-store has a copy and the block may
 //! be evicted.
 
+use super::cached_block::{CachedBlock, OpenWrite};
+use super::evict::survives_rekey;
 use super::{Shard, SharedBlock, add};
 use crate::agent::{CopySource, Step};
+use crate::cache::{Arrival, FilePath, Purpose, Retention};
 use crate::fault;
 use crate::shard::AttachedFile;
-use crate::store::{BlockState, Evicted, SectorCrcs};
-use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
+use crate::store::{BlockState, SectorCrcs};
+use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory, OBJECT_BYTES_MAX};
 use crate::uring::SpanMut;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
 use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,9 +37,9 @@ use tokio::sync::oneshot;
 const SHORT_BLOCK_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a locally written block that are checksummed before other tasks run.
 const CHECKSUM_STEP_BYTES: usize = 256 << 10;
-/// The smallest memory tier, in pages, that lends whole blocks to local writers. Each such block takes all of its pages
+/// The smallest memory tier that lends whole blocks to local writers. Each such block takes all of its pages
 /// before its final length is known, and in a smaller tier that would be most of the memory.
-const MAP_WRITE_PAGES_MIN: u32 = 4 * (BLOCK_BYTES_DEFAULT as usize / PAGE_BYTES) as u32;
+const MAP_WRITE_MEMORY_BYTES_MIN: u64 = 4 * BLOCK_BYTES_DEFAULT as u64;
 /// Blocks that may be written on one shard at once.
 const OPEN_BLOCKS_MAX: usize = 16 << 10;
 
@@ -43,7 +47,7 @@ const OPEN_BLOCKS_MAX: usize = 16 << 10;
 #[derive(Default)]
 pub(super) struct BlockWrites {
     open: RefCell<HashMap<BlockId, OpenBlock>>,
-    local_writes: RefCell<HashMap<BlockId, LocalWrite>>,
+    local_writes: RefCell<HashMap<BlockId, (LocalWrite, Rc<OpenWrite>)>>,
     /// The files that these blocks belong to.
     files: RefCell<HashMap<FileKey, FileWrites>>,
     /// Blocks that a request is writing right now.
@@ -64,6 +68,7 @@ impl Drop for BlockLock {
 
 struct OpenBlock {
     memory: Memory,
+    write: Rc<OpenWrite>,
     written: usize,
     crcs: SectorCrcs,
 }
@@ -73,8 +78,6 @@ struct FileWrites {
     /// When its first block arrived here, in milliseconds since 1970.
     started_ms: u64,
     block_bytes: u32,
-    /// Whether its blocks go to an under-store, which makes their memory evictable again.
-    is_write_through: bool,
 }
 
 /// The next bytes of a block, allocated and not yet received.
@@ -107,15 +110,8 @@ impl BlockWrites {
     }
 
     /// Number of blocks that are being written.
-    pub(super) fn blocks(&self) -> usize {
+    fn blocks(&self) -> usize {
         self.open.borrow().len() + self.local_writes.borrow().len()
-    }
-
-    /// Bytes of memory that these blocks hold.
-    pub(super) fn bytes_held(&self) -> u64 {
-        let open: u64 = self.open.borrow().values().map(|open| open.memory.bytes_allocated()).sum();
-        let local: u64 = self.local_writes.borrow().values().map(LocalWrite::bytes_allocated).sum();
-        open + local
     }
 
     fn lock(&self, right: &Right, index: u32) -> Result<BlockLock, Failure> {
@@ -130,25 +126,8 @@ impl BlockWrites {
     }
 
     fn record_file(&self, right: &Right, now_ms: u64) {
-        let writes = FileWrites {
-            started_ms: now_ms,
-            block_bytes: right.block_bytes,
-            is_write_through: is_write_through(right),
-        };
+        let writes = FileWrites { started_ms: now_ms, block_bytes: right.block_bytes };
         self.files.borrow_mut().entry(right.file).or_insert(writes);
-    }
-
-    /// Whether the blocks of a file go to an under-store.
-    pub(super) fn is_write_through(&self, file: FileKey) -> bool {
-        self.files.borrow().get(&file).is_some_and(|writes| writes.is_write_through)
-    }
-
-    /// The blocks being written, each with the bytes that it may grow to. A block mapped by a local writer holds all of
-    /// its bytes from the start.
-    pub(super) fn open_blocks(&self) -> Vec<(FileKey, u64)> {
-        let (open, local) = (self.open.borrow(), self.local_writes.borrow());
-        let open = open.iter().map(|(block, open)| (block.file, open.memory.length() as u64));
-        open.chain(local.iter().map(|(block, local)| (block.file, local.bytes_allocated()))).collect()
     }
 
     pub(super) fn block_bytes(&self, file: FileKey) -> Option<u32> {
@@ -204,50 +183,47 @@ impl Shard {
             if start != written.unwrap_or(0) {
                 return Err(refuse("a block must be written in order"));
             }
-            let memory = self.open_block_memory(right, block, start, end).await?;
-            self.allocate(None, &memory, start..end).await?;
-            Ok(memory)
+            self.open_block_memory(right, block, start..end).await
         };
-        let held = self.writes.open.borrow().get(&block).map(|open| open.memory.length());
-        if end >= SHORT_BLOCK_BYTES_MAX && held.is_none_or(|length| end > length) {
-            self.wait_for_write_memory(block_bytes).await?;
-        }
-        let memory = self.retry_while_persisting(allocate_range).await?;
+        let memory = self.retry_after_refresh(allocate_range).await?;
         let span = memory.span_mut(start..end).map_err(|error| Failure::new(Status::Conflict, error.to_string()))?;
         Ok(PendingWrite { lock, start, span })
     }
 
-    /// The memory of an open block, long enough for bytes up to `end`.
-    async fn open_block_memory(
-        &self,
-        right: &Right,
-        block: BlockId,
-        start: usize,
-        end: usize,
-    ) -> Result<Memory, Failure> {
-        let block_bytes = right.block_bytes as usize;
-        let held = self.writes.open.borrow().get(&block).map(|open| open.memory.clone());
-        match held {
-            Some(memory) if end <= memory.length() => Ok(memory),
-            Some(short) => {
-                // The block is longer than its first write suggested. This copies less than 1 MiB, once.
-                let memory = self.new_memory(block_bytes).await?;
-                self.allocate(None, &memory, 0..end).await?;
-                copy(&short, &memory, start)?;
-                if let Some(open) = self.writes.open.borrow_mut().get_mut(&block) {
-                    open.memory = memory.clone();
-                }
-                Ok(memory)
+    /// The memory of an open block, with pages for its next bytes. Waits for its turn.
+    async fn open_block_memory(&self, right: &Right, block: BlockId, next: Range<usize>) -> Result<Memory, Failure> {
+        let held = self.writes.open.borrow().get(&block).map(|open| (open.memory.clone(), Rc::clone(&open.write)));
+        let short = match held {
+            Some((memory, write)) if next.end <= memory.length() => {
+                return self.grow(&write, &memory, next).await.map(|()| memory);
             }
-            None => {
-                self.writes.check_limit()?;
-                let memory = self.new_memory(if end < SHORT_BLOCK_BYTES_MAX { end } else { block_bytes }).await?;
-                let open = OpenBlock { memory: memory.clone(), written: 0, crcs: SectorCrcs::default() };
-                self.writes.open.borrow_mut().insert(block, open);
-                self.writes.record_file(right, self.now_ms());
-                Ok(memory)
-            }
+            Some((short, _)) => Some(short),
+            None => self.writes.check_limit().map(|()| None)?,
+        };
+        let is_short = short.is_none() && next.end < SHORT_BLOCK_BYTES_MAX;
+        let (length, write) = (if is_short { next.end } else { right.block_bytes as usize }, self.cache.begin_write());
+        let purpose = Purpose::Write { writer: write.id, claim_bytes: 0 };
+        let memory = match length {
+            ..OBJECT_BYTES_MAX => self.new_memory(length, purpose).await?,
+            _ => Memory::Block(self.with_pages(purpose, async || BlockMem::without_pages(&self.pool, length)).await?),
+        };
+        self.grow(&write, &memory, 0..next.end).await?;
+        let mut open = self.writes.open.borrow_mut();
+        if let Some(short) = short {
+            // The block is longer than its first write suggested. This copies less than 1 MiB, once.
+            copy(&short, &memory, next.start)?;
+            let open = open.get_mut(&block).ok_or_else(|| write_aborted(right))?;
+            (open.memory, open.write) = (memory.clone(), write);
+        } else {
+            open.insert(block, OpenBlock { memory: memory.clone(), write, written: 0, crcs: SectorCrcs::default() });
+            self.writes.record_file(right, self.now_ms());
         }
+        Ok(memory)
+    }
+
+    async fn grow(&self, write: &OpenWrite, memory: &Memory, range: Range<usize>) -> Result<(), Failure> {
+        let purpose = Purpose::Write { writer: write.id, claim_bytes: memory.length() as u64 };
+        self.with_pages(purpose, async || memory.allocate(range.clone()).await).await
     }
 
     /// Adds received bytes to their block.
@@ -320,20 +296,19 @@ impl Shard {
         let is_mapped = self.writes.local_writes.borrow().contains_key(&block);
         if !is_mapped {
             self.writes.check_limit()?;
-            if self.pool.usage().pages_granted < MAP_WRITE_PAGES_MIN {
+            if self.cache.shared.memory_bytes < MAP_WRITE_MEMORY_BYTES_MIN {
                 let words = "the memory tier is too small to map whole blocks for writing: write in frames";
                 return Err(Failure::new(Status::Unsupported, words));
             }
-            self.wait_for_write_memory(right.block_bytes as usize).await?;
-            self.evict_for_memfd_limit();
-            let local =
-                self.with_eviction(async || LocalWrite::new(&self.pool, right.block_bytes as usize).await).await;
-            self.writes.local_writes.borrow_mut().insert(block, local.map_err(unsupported_if_full)?);
+            let write = self.cache.begin_write();
+            let allocate = async || LocalWrite::new(&self.pool, right.block_bytes as usize).await;
+            let local = self.with_pages(Purpose::MapWrite(write.id), allocate).await.map_err(unsupported_if_full)?;
+            self.writes.local_writes.borrow_mut().insert(block, (local, write));
             self.writes.record_file(right, self.now_ms());
         }
         // A writer that retries, because the reply was lost, gets the same block.
         let local = self.writes.local_writes.borrow();
-        let descriptor = local.get(&block).ok_or_else(|| write_aborted(right))?.descriptor();
+        let descriptor = local.get(&block).ok_or_else(|| write_aborted(right))?.0.descriptor();
         descriptor.map_err(|error| Failure::new(Status::Busy, error.to_string()))
     }
 
@@ -341,13 +316,13 @@ impl Shard {
         &self,
         right: &Right,
         block: BlockId,
-        local: LocalWrite,
+        (local, write): (LocalWrite, Rc<OpenWrite>),
         length: u32,
     ) -> Result<(), Failure> {
         let memory = match local.into_block(length as usize) {
             Ok(memory) => memory,
             Err((error, local)) => {
-                self.writes.local_writes.borrow_mut().insert(block, local);
+                self.writes.local_writes.borrow_mut().insert(block, (local, write));
                 let status = match error {
                     MemError::StillMapped => Status::Unavailable,
                     _ => Status::InvalidArgument,
@@ -377,8 +352,10 @@ impl Shard {
         if memory.bytes_allocated() <= needed {
             return Ok(Memory::Block(memory));
         }
-        let small = match self.new_memory(length).await {
-            Ok(small) => self.allocate(None, &small, 0..length).await.map(|()| small),
+        let small = match self.new_memory(length, Purpose::Read(None)).await {
+            Ok(small) => {
+                self.with_pages(Purpose::Read(None), async || small.allocate(0..length).await).await.map(|()| small)
+            }
             Err(failure) => Err(failure),
         };
         match small {
@@ -396,13 +373,16 @@ impl Shard {
         {
             fault::inject(&mut [run]);
         }
-        let bytes = memory.bytes_allocated();
         let is_immutable = matches!(&memory, Memory::Block(memory) if memory.is_exported());
+        let arrival = Arrival::Written {
+            retention: if is_write_through(right) { Retention::Draining } else { Retention::Kept },
+            can_demote: survives_rekey(right.block_bytes, block.index, length),
+        };
+        let entry = self.cache.insert(block, FilePath::new(right.mount, &right.path), &memory, arrival);
         let mut blocks = self.blocks.borrow_mut();
-        let replaced: Option<Evicted<Memory>> = blocks.remove(block);
-        let inserted = blocks.insert(block, length, memory, bytes);
+        let replaced = blocks.remove(block);
+        let inserted = blocks.insert(block, length, CachedBlock { memory, entry });
         debug_assert!(inserted.is_ok(), "it was just removed");
-        blocks.set_dirty(block, true);
         let fetch = blocks.begin_fetch(block, 0..length).expect("a new block has no valid grains and no fetches");
         blocks.complete_fetch(fetch, crcs);
         if is_immutable {
@@ -419,32 +399,32 @@ impl Shard {
     pub(super) fn share_block(&self, block: BlockId) -> Result<SharedBlock, Failure> {
         let blocks = self.blocks.borrow();
         let stat = blocks.stat(block).filter(|stat| stat.state != BlockState::Filling);
-        let (Some(stat), Some(memory), Some(crcs)) = (stat, blocks.memory(block), blocks.crcs(block)) else {
+        let (Some(stat), Some(cached), Some(crcs)) = (stat, blocks.memory(block), blocks.crcs(block)) else {
             return Err(Failure::new(
                 Status::Aborted,
                 format!("block {block} cannot be staged: it was not sealed, or its file was aborted"),
             ));
         };
         self.shared_blocks
-            .share(memory.span(0..stat.length as usize), crcs.into())
+            .share(cached.memory.span(0..stat.length as usize), crcs.into(), cached.entry.share())
             .ok_or_else(|| Failure::new(Status::Busy, "too many blocks are being published at once: try again"))
     }
 
     /// Marks a block as staged in the under-store. The block may be evicted from now on; without `keep` it is dropped
     /// at once.
-    pub(super) fn mark_staged(&self, block: BlockId, keep: bool) {
-        let mut blocks = self.blocks.borrow_mut();
-        blocks.set_dirty(block, false);
-        let removed = if keep { None } else { blocks.remove(block) };
-        drop(blocks);
-        drop(removed);
+    pub(super) fn mark_staged(self: &Rc<Self>, block: BlockId, keep: bool) {
+        if !keep {
+            self.remove_block(block);
+        } else if let Some(cached) = self.blocks.borrow().memory(block) {
+            cached.entry.set_retention(Retention::Clean);
+        }
     }
 
     /// Marks a block as staged, on request of a publisher in another worker.
     ///
     /// # Errors
     /// `PermissionDenied` without the right to write the file.
-    pub(crate) fn mark_staged_by_peer(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
+    pub(crate) fn mark_staged_by_peer(self: &Rc<Self>, file: &AttachedFile, index: u32) -> Result<(), Failure> {
         let right = file.for_writing()?;
         self.mark_staged(BlockId { file: right.file, index }, keeps_blocks(right));
         Ok(())

@@ -15,16 +15,19 @@ use crate::net::acceptor::{Accepted, Transport};
 use crate::net::outbox::{Outbox, Progress};
 use crate::net::stream::Stream;
 use crate::shard::{AttachedFile, Handles};
+use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, CountersRequest, Detach, Done, Failure, FrameBuffer,
     FrameError, Free, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, Publish, Published, Read,
-    Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
+    Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
 };
+use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
@@ -58,6 +61,10 @@ pub(crate) struct Connection {
     /// Whether a task is waiting for the socket to accept more bytes.
     is_blocked: Cell<bool>,
     is_broken: Cell<bool>,
+    /// Notified when `is_broken` is set.
+    closed: Changes,
+    /// Whether a task that has ended is about to send, for all that end in the same turn.
+    is_send_due: Cell<bool>,
     tasks: Cell<usize>,
     /// Bytes of the replies that tasks are working on.
     expected_bytes: Cell<usize>,
@@ -78,6 +85,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
         warm_reads: RefCell::default(),
         is_blocked: Cell::new(false),
         is_broken: Cell::new(false),
+        closed: Changes::default(),
+        is_send_due: Cell::new(false),
         tasks: Cell::new(0),
         expected_bytes: Cell::new(0),
         receiver: RefCell::default(),
@@ -314,6 +323,7 @@ impl Connection {
             ),
             Kind::Map if self.transport == Transport::Unix => self.map(shard, id, head.read()?),
             Kind::MapWrite if self.transport == Transport::Unix => self.map_write(shard, id, head.read()?),
+            Kind::Recall if self.transport == Transport::Unix => self.recall(shard, id, head.read()?),
             Kind::Counters => {
                 let _: CountersRequest = head.read()?;
                 self.answer::<CountersRequest>(shard, id, &Ok(shard.snapshot_counters()));
@@ -363,6 +373,16 @@ impl Connection {
                 Err(failure) => this.fail(&shard, Kind::MapWrite, id, &failure),
             },
         );
+    }
+
+    fn recall(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, Recall { seen }: Recall) {
+        self.spawn_task(shard, Kind::Recall, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+            if !this.is_broken.get()
+                && let Either::Left((recalled, _)) = select(pin!(shard.recalled(seen)), this.closed.next()).await
+            {
+                this.answer::<Recall>(&shard, id, &Ok(recalled));
+            }
+        });
     }
 
     /// Runs a request on a file in a task of its own, and sends its result.
@@ -419,8 +439,12 @@ impl Connection {
                 this.fail(&own, kind, id, &internal_error());
             }
             this.tasks.set(this.tasks.get() - 1);
-            this.send(&own);
-            this.wake_receiver();
+            if !this.is_send_due.replace(true) {
+                own.executor.yield_now().await;
+                this.is_send_due.set(false);
+                this.send(&own);
+                this.wake_receiver();
+            }
         });
     }
 
@@ -549,6 +573,7 @@ impl Connection {
     /// Closes the connection: the receiving task sees the end of the stream, and nothing more is sent.
     fn close(&self) {
         self.is_broken.set(true);
+        self.closed.notify();
         // The peer may have closed the socket already.
         let _ = rustix::net::shutdown(&*self.socket, rustix::net::Shutdown::Both);
         self.wake_receiver();

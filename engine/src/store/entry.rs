@@ -25,14 +25,8 @@ pub struct BlockStat {
     pub length: u32,
     /// Number of valid bytes.
     pub bytes_valid: u32,
-    /// Bytes of memory accounted to the block.
-    pub bytes_held: u64,
     /// State of the block.
     pub state: BlockState,
-    /// Whether this is the only copy. Dirty blocks are never evicted.
-    pub is_dirty: bool,
-    /// Number of pins. Pinned blocks are never evicted.
-    pub pins: u32,
 }
 
 /// A resident block in the index.
@@ -40,7 +34,6 @@ pub(super) struct Entry<M> {
     pub(super) id: BlockId,
     pub(super) length: u32,
     pub(super) memory: M,
-    pub(super) bytes_held: u64,
     pub(super) valid: GrainSet,
     pub(super) in_flight: GrainSet,
     /// Number of fetches in flight.
@@ -48,29 +41,24 @@ pub(super) struct Entry<M> {
     pub(super) crcs: Box<[u32]>,
     pub(super) is_complete: bool,
     pub(super) is_exported: bool,
-    pub(super) is_dirty: bool,
-    pub(super) pins: u32,
     /// Neighbours in the list of the file's blocks.
     pub(super) older_sibling: Option<u32>,
     pub(super) newer_sibling: Option<u32>,
 }
 
 impl<M> Entry<M> {
-    pub(super) fn new(id: BlockId, length: u32, memory: M, bytes_held: u64) -> Self {
+    pub(super) fn new(id: BlockId, length: u32, memory: M) -> Self {
         let grains = length.div_ceil(GRAIN_BYTES as u32);
         Self {
             id,
             length,
             memory,
-            bytes_held,
             valid: GrainSet::new(grains),
             in_flight: GrainSet::new(grains),
             fetches: 0,
             crcs: vec![0; (length as usize).div_ceil(SECTOR_BYTES)].into(),
             is_complete: grains == 0,
             is_exported: false,
-            is_dirty: false,
-            pins: 0,
             older_sibling: None,
             newer_sibling: None,
         }
@@ -78,10 +66,6 @@ impl<M> Entry<M> {
 
     pub(super) fn grain_count(&self) -> u32 {
         self.length.div_ceil(GRAIN_BYTES as u32)
-    }
-
-    pub(super) fn is_evictable(&self) -> bool {
-        self.pins == 0 && !self.is_dirty && self.fetches == 0
     }
 
     /// Whether all bytes of `range` are valid.
@@ -105,15 +89,19 @@ impl<M> Entry<M> {
         if self.length > 0 && self.valid.contains(last) {
             bytes_valid -= (last + 1) * grain - self.length;
         }
-        BlockStat {
-            id: self.id,
-            length: self.length,
-            bytes_valid,
-            bytes_held: self.bytes_held,
-            state: self.state(),
-            is_dirty: self.is_dirty,
-            pins: self.pins,
+        BlockStat { id: self.id, length: self.length, bytes_valid, state: self.state() }
+    }
+
+    /// The bytes of ascending grains. Adjacent grains are merged.
+    pub(super) fn ranges_of(&self, grains: impl Iterator<Item = u32>) -> Vec<Range<u32>> {
+        let mut ranges: Vec<Range<u32>> = Vec::new();
+        for bytes in grains.map(|grain| self.bytes_of(&(grain..grain + 1))) {
+            match ranges.last_mut() {
+                Some(last) if last.end == bytes.start => last.end = bytes.end,
+                _ => ranges.push(bytes),
+            }
         }
+        ranges
     }
 
     /// The byte range of `grains` within the block.
@@ -124,7 +112,7 @@ impl<M> Entry<M> {
 }
 
 /// The sectors that contain bytes of `range`.
-pub(super) fn sectors_of(range: &Range<u32>) -> Range<usize> {
+pub(crate) fn sectors_of(range: &Range<u32>) -> Range<usize> {
     if range.is_empty() {
         return 0..0;
     }

@@ -10,8 +10,6 @@
 //!
 //! Invariants, which [`BlockIndex::validate`] checks:
 //! - A grain is never both valid and in flight.
-//! - The accounted bytes are the sum over all blocks.
-//! - The policy knows exactly the evictable blocks.
 //! - Each block is in the list of its file once.
 //!
 //! A fetch names the generation of its block's slot. So a fetch that ends after its block was removed changes no other
@@ -20,7 +18,6 @@
 use super::entry::{BlockStat, Entry, sectors_of};
 use super::grains::grains_of;
 use super::key_hash;
-use super::policy::{Lru, Policy};
 use super::prefetch::prefetch;
 use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use citius_wire::{BlockId, FileKey};
@@ -28,13 +25,11 @@ use core::ops::Range;
 use hashbrown::HashTable;
 
 /// The blocks of one shard. `M` is a counted reference to the memory of a block.
-pub struct BlockIndex<M, P = Lru> {
+pub struct BlockIndex<M> {
     slots: Vec<Slot<M>>,
     vacant: Vec<u32>,
     by_id: HashTable<u32>,
     by_file: HashTable<FileBlocks>,
-    policy: P,
-    bytes_held: u64,
 }
 
 struct Slot<M> {
@@ -106,53 +101,34 @@ pub enum Fetched {
     BlockRemoved,
 }
 
-/// A block that was removed from the index. Its memory is freed with the last reference to it.
-#[derive(Debug)]
-pub struct Evicted<M> {
-    /// Its properties.
-    pub stat: BlockStat,
-    /// Its memory.
-    pub memory: M,
-}
-
-impl<M, P: Policy + Default> Default for BlockIndex<M, P> {
+impl<M> Default for BlockIndex<M> {
     fn default() -> Self {
-        Self {
-            slots: Vec::new(),
-            vacant: Vec::new(),
-            by_id: HashTable::new(),
-            by_file: HashTable::new(),
-            policy: P::default(),
-            bytes_held: 0,
-        }
+        Self { slots: Vec::new(), vacant: Vec::new(), by_id: HashTable::new(), by_file: HashTable::new() }
     }
 }
 
 /// Lookups.
-impl<M, P: Policy> BlockIndex<M, P> {
-    /// Returns the bytes at `offset` if all of them are valid, and counts as a use of the block. Takes constant time,
-    /// and allocates nothing.
+impl<M> BlockIndex<M> {
+    /// Returns the bytes at `offset` if all of them are valid. Takes constant time, and allocates nothing.
     ///
     /// # Errors
     /// If the block or a part of the range is missing. Bytes past the end of the block are ignored, so a range that is
     /// entirely past the end is an empty hit.
-    pub fn lookup(&mut self, id: BlockId, offset: u32, len: u32) -> Result<Hit<'_, M>, Miss> {
-        let located = self.locate(id, offset, len)?;
+    pub fn lookup(&self, id: BlockId, offset: u32, len: u32) -> Result<Hit<'_, M>, Miss> {
+        let located = self.locate(id, offset, len, |_| {})?;
         Ok(self.hit(&located).expect("just located"))
     }
 
     /// First half of [`lookup`](Self::lookup): finds the bytes, and prefetches their checksums into the CPU cache. A
     /// cache miss costs 90 ns (measured with 4 KiB reads of 1 GiB). Locate all reads of a batch before the first
-    /// [`hit`](Self::hit), so that their cache misses overlap.
+    /// [`hit`](Self::hit), so that their cache misses overlap. `found` gets the block even if bytes are missing.
     ///
     /// # Errors
     /// As `lookup`.
-    pub fn locate(&mut self, id: BlockId, offset: u32, len: u32) -> Result<Located, Miss> {
+    pub fn locate(&self, id: BlockId, offset: u32, len: u32, found: impl FnOnce(&M)) -> Result<Located, Miss> {
         let slot = self.find(id).ok_or(Miss::Absent)?;
-        if self.entry(slot).is_evictable() {
-            self.policy.touch(slot);
-        }
         let entry = self.entry(slot);
+        found(&entry.memory);
         let range = clip(offset, len, entry.length);
         if !entry.has(&range) {
             return Err(Miss::Partial);
@@ -172,12 +148,12 @@ impl<M, P: Policy> BlockIndex<M, P> {
         Some(Hit { memory: &entry.memory, range: start..end, crcs: &entry.crcs[sectors_of(range)] })
     }
 
-    /// The properties of a block. Does not count as a use.
+    /// The properties of a block.
     pub fn stat(&self, id: BlockId) -> Option<BlockStat> {
         Some(self.entry(self.find(id)?).stat())
     }
 
-    /// The memory of a block. Does not count as a use.
+    /// The memory of a block.
     pub fn memory(&self, id: BlockId) -> Option<&M> {
         Some(&self.entry(self.find(id)?).memory)
     }
@@ -210,20 +186,21 @@ impl<M, P: Policy> BlockIndex<M, P> {
         self.by_id.is_empty()
     }
 
-    /// Bytes accounted to all blocks.
-    pub fn bytes_held(&self) -> u64 {
-        self.bytes_held
+    /// The valid bytes of a block. Adjacent grains are merged.
+    pub fn valid_ranges(&self, id: BlockId) -> Vec<Range<u32>> {
+        let Some(entry) = self.find(id).map(|slot| self.entry(slot)) else { return Vec::new() };
+        entry.ranges_of((0..entry.grain_count()).filter(|grain| entry.valid.contains(*grain)))
     }
 }
 
 /// Changes.
-impl<M, P: Policy> BlockIndex<M, P> {
+impl<M> BlockIndex<M> {
     /// Adds a block without valid grains. Returns the memory if the block is already resident.
-    pub fn insert(&mut self, id: BlockId, length: u32, memory: M, bytes_held: u64) -> Result<(), M> {
+    pub fn insert(&mut self, id: BlockId, length: u32, memory: M) -> Result<(), M> {
         if self.find(id).is_some() {
             return Err(memory);
         }
-        let entry = Box::new(Entry::new(id, length, memory, bytes_held));
+        let entry = Box::new(Entry::new(id, length, memory));
         let slot = match self.vacant.pop() {
             Some(slot) => {
                 self.slots[slot as usize].entry = Some(entry);
@@ -234,51 +211,21 @@ impl<M, P: Policy> BlockIndex<M, P> {
                 self.slots.len() as u32 - 1
             }
         };
-        self.bytes_held += bytes_held;
         self.link(slot);
-        self.policy.insert(slot);
         Ok(())
-    }
-
-    /// Sets the bytes accounted to a block, when its pages are allocated. Returns false if it is not resident.
-    pub fn account(&mut self, id: BlockId, bytes_held: u64) -> bool {
-        let Some(slot) = self.find(id) else { return false };
-        let before = std::mem::replace(&mut self.entry_mut(slot).bytes_held, bytes_held);
-        self.bytes_held = self.bytes_held - before + bytes_held;
-        true
     }
 
     /// Replaces the memory of a block, for example when a small object moves to a memfd. Returns the old memory.
     ///
     /// The new memory must have the same valid bytes. Returns `None` and changes nothing if the block is not resident
     /// or has fetches in flight.
-    pub fn replace_memory(&mut self, id: BlockId, memory: M, bytes_held: u64) -> Option<M> {
+    pub fn replace_memory(&mut self, id: BlockId, memory: M) -> Option<M> {
         let slot = self.find(id)?;
         let entry = self.entry_mut(slot);
         if entry.fetches > 0 {
             return None;
         }
-        let old = std::mem::replace(&mut entry.memory, memory);
-        self.account(id, bytes_held);
-        Some(old)
-    }
-
-    /// Marks a block as the only copy of its bytes, or as clean. Returns false if it is not resident.
-    pub fn set_dirty(&mut self, id: BlockId, is_dirty: bool) -> bool {
-        self.update(id, |entry| entry.is_dirty = is_dirty)
-    }
-
-    /// Prevents the eviction of a block until the matching [`unpin`](Self::unpin). Returns false if it is not resident.
-    pub fn pin(&mut self, id: BlockId) -> bool {
-        self.update(id, |entry| entry.pins += 1)
-    }
-
-    /// Removes one pin. Returns false if the block is not resident.
-    ///
-    /// # Panics
-    /// If the block is not pinned.
-    pub fn unpin(&mut self, id: BlockId) -> bool {
-        self.update(id, |entry| entry.pins = entry.pins.checked_sub(1).expect("a pin for each unpin"))
+        Some(std::mem::replace(&mut entry.memory, memory))
     }
 
     /// Marks a complete block as exported to clients. Returns false if it is not resident or not complete.
@@ -289,29 +236,16 @@ impl<M, P: Policy> BlockIndex<M, P> {
         entry.is_exported
     }
 
-    /// Removes the next block to evict. Returns `None` if no block is evictable.
-    pub fn evict(&mut self) -> Option<Evicted<M>> {
-        let slot = self.policy.victim()?;
-        debug_assert!(self.entry(slot).is_evictable());
-        Some(self.remove_slot(slot))
-    }
-
-    /// Removes a block, even if it is dirty, pinned or being fetched.
-    pub fn remove(&mut self, id: BlockId) -> Option<Evicted<M>> {
+    /// Removes a block, even if it is being fetched.
+    pub fn remove(&mut self, id: BlockId) -> Option<M> {
         let slot = self.find(id)?;
         Some(self.remove_slot(slot))
-    }
-
-    /// Removes all blocks of a file, even if they are dirty, pinned or being fetched.
-    pub fn remove_file(&mut self, file: FileKey) -> Vec<Evicted<M>> {
-        let ids: Vec<BlockId> = self.blocks_of(file).map(|stat| stat.id).collect();
-        ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
     /// Moves the blocks of the key `old` to the key `new`, for example when a written file is persisted.
     ///
     /// Fetches in flight continue. Blocks that were already resident under the new key are removed and returned.
-    pub fn rekey(&mut self, old: FileKey, new: FileKey) -> Vec<Evicted<M>> {
+    pub fn rekey(&mut self, old: FileKey, new: FileKey) -> Vec<M> {
         let ids: Vec<BlockId> = self.blocks_of(old).map(|stat| stat.id).collect();
         let mut displaced = Vec::new();
         if old == new {
@@ -330,7 +264,7 @@ impl<M, P: Policy> BlockIndex<M, P> {
 }
 
 /// Fetches. Each grain is in at most one fetch, however many readers wait for it.
-impl<M, P: Policy> BlockIndex<M, P> {
+impl<M> BlockIndex<M> {
     /// The parts of `range` that are neither valid nor in flight, as ranges of whole grains. Adjacent grains are
     /// merged.
     ///
@@ -338,18 +272,8 @@ impl<M, P: Policy> BlockIndex<M, P> {
     pub fn missing(&self, id: BlockId, range: Range<u32>) -> Vec<Range<u32>> {
         let Some(slot) = self.find(id) else { return Vec::new() };
         let entry = self.entry(slot);
-        let mut ranges: Vec<Range<u32>> = Vec::new();
-        for grain in grains_of(&clip(range.start, range.end.saturating_sub(range.start), entry.length)) {
-            if entry.valid.contains(grain) || entry.in_flight.contains(grain) {
-                continue;
-            }
-            let bytes = entry.bytes_of(&(grain..grain + 1));
-            match ranges.last_mut() {
-                Some(last) if last.end == bytes.start => last.end = bytes.end,
-                _ => ranges.push(bytes),
-            }
-        }
-        ranges
+        let grains = grains_of(&clip(range.start, range.end.saturating_sub(range.start), entry.length));
+        entry.ranges_of(grains.filter(|grain| !entry.valid.contains(*grain) && !entry.in_flight.contains(*grain)))
     }
 
     /// Whether any byte of `range` is in flight. A reader for whom nothing is missing then has to wait.
@@ -437,7 +361,7 @@ impl<M, P: Policy> BlockIndex<M, P> {
     }
 }
 
-impl<M, P: Policy> BlockIndex<M, P> {
+impl<M> BlockIndex<M> {
     fn find(&self, id: BlockId) -> Option<u32> {
         self.by_id.find(key_hash::of_block(id), |slot| self.entry(*slot).id == id).copied()
     }
@@ -450,31 +374,18 @@ impl<M, P: Policy> BlockIndex<M, P> {
         self.slots[slot as usize].entry.as_mut().expect("a listed slot has a block")
     }
 
-    /// Changes a block, and tells the policy if the block became evictable or stopped being so.
+    /// Changes a block. Returns false if it is not resident.
     fn update(&mut self, id: BlockId, update: impl FnOnce(&mut Entry<M>)) -> bool {
-        let Some(slot) = self.find(id) else { return false };
-        let entry = self.entry_mut(slot);
-        let before = entry.is_evictable();
-        update(entry);
-        match (before, entry.is_evictable()) {
-            (false, true) => self.policy.insert(slot),
-            (true, false) => self.policy.remove(slot),
-            _ => {}
-        }
-        true
+        self.find(id).map(|slot| update(self.entry_mut(slot))).is_some()
     }
 
-    fn remove_slot(&mut self, slot: u32) -> Evicted<M> {
+    fn remove_slot(&mut self, slot: u32) -> M {
         self.unlink(slot);
-        if self.entry(slot).is_evictable() {
-            self.policy.remove(slot);
-        }
         let cell = &mut self.slots[slot as usize];
         cell.generation = cell.generation.wrapping_add(1);
         let entry = cell.entry.take().expect("a listed slot has a block");
         self.vacant.push(slot);
-        self.bytes_held -= entry.bytes_held;
-        Evicted { stat: entry.stat(), memory: entry.memory }
+        entry.memory
     }
 
     /// Adds a block to the lookup table and to the list of its file.
@@ -528,7 +439,6 @@ impl<M, P: Policy> BlockIndex<M, P> {
             || self.slots.iter().enumerate().filter_map(|(slot, cell)| Some((slot as u32, cell.entry.as_ref()?)));
         assert_eq!(entries().count(), self.by_id.len());
         assert_eq!(self.vacant.len() + self.by_id.len(), self.slots.len());
-        assert_eq!(entries().map(|(_, entry)| entry.bytes_held).sum::<u64>(), self.bytes_held);
         let mut listed = 0;
         for blocks in &self.by_file {
             assert!(self.entry(blocks.newest).newer_sibling.is_none());
@@ -552,9 +462,6 @@ impl<M, P: Policy> BlockIndex<M, P> {
             assert_eq!(entry.fetches == 0, !entry.in_flight.contains_any(grains));
             assert!(entry.is_complete || !entry.is_exported);
             assert_eq!(entry.crcs.len(), (entry.length as usize).div_ceil(SECTOR_BYTES));
-        }
-        if let Some(victim) = self.policy.victim() {
-            assert!(self.entry(victim).is_evictable(), "the policy contains only evictable blocks");
         }
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn of_file(key: FileKey) -> u64 {
     fold(low ^ SEED_LOW, high ^ SEED_HIGH)
 }
 
-pub(super) fn of_block(id: BlockId) -> u64 {
+pub(crate) fn of_block(id: BlockId) -> u64 {
     let (low, high) = halves(id.file);
     fold(low ^ SEED_LOW, high ^ SEED_HIGH ^ u64::from(id.index).wrapping_mul(SEED_LOW))
 }

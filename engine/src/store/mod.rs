@@ -1,21 +1,19 @@
-//! The cache index of a shard: which bytes of which blocks are cached, where they are, and which block to evict.
+//! The index of a shard: which bytes of which blocks are in its memory, and where.
 //!
-//! - [`BlockIndex`]: the blocks of a shard, their valid grains and checksums, fetches in flight, and eviction. It is
-//!   pure: it holds memory as a value, and never touches it.
-//! - [`Policy`], [`Lru`]: eviction order.
+//! - [`BlockIndex`]: the blocks of a shard, their valid grains and checksums, and fetches in flight. It is pure: it holds memory
+//!   as a value, and never touches it.
 //! - [`sector_crcs`], [`SectorCrcs`], [`verify_sectors`]: checksums of sectors, computed as bytes arrive.
 
 mod checksum;
 mod entry;
 mod grains;
 mod index;
-mod key_hash;
-mod policy;
+pub(crate) mod key_hash;
 mod prefetch;
 #[cfg(test)]
 mod tests;
 
 pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
+pub(crate) use entry::sectors_of;
 pub use entry::{BlockStat, BlockState};
-pub use index::{BlockIndex, Evicted, Fetch, Fetched, Hit, Located, Miss};
-pub use policy::{Lru, Policy};
+pub use index::{BlockIndex, Fetch, Fetched, Hit, Located, Miss};

@@ -36,8 +36,8 @@ fn cold_read_fetches_its_grains_and_then_hits() {
     let mut index = Index::default();
     let block = id(1, 0);
     assert_eq!(index.lookup(block, 0, 1).unwrap_err(), Miss::Absent);
-    index.insert(block, BLOCK_BYTES_DEFAULT, 77, 2 << 20).unwrap();
-    assert_eq!(index.insert(block, 1, 78, 0), Err(78), "one block for each id");
+    index.insert(block, BLOCK_BYTES_DEFAULT, 77).unwrap();
+    assert_eq!(index.insert(block, 1, 78), Err(78), "one block for each id");
     let at = 10 * GRAIN + 5000;
     assert_eq!(index.lookup(block, at, 4096).unwrap_err(), Miss::Partial);
     assert_eq!(index.missing(block, at..at + 4096), only(10 * GRAIN..11 * GRAIN), "one grain for one small read");
@@ -48,7 +48,7 @@ fn cold_read_fetches_its_grains_and_then_hits() {
     let first = 10 * SECTORS_PER_GRAIN as u32 + 1;
     assert_eq!(hit.crcs, [100 + first, 100 + first + 1]);
     let stat = index.stat(block).unwrap();
-    assert_eq!((stat.bytes_valid, stat.bytes_held, stat.state), (GRAIN, 2 << 20, BlockState::Filling));
+    assert_eq!((stat.bytes_valid, stat.state), (GRAIN, BlockState::Filling));
 }
 
 /// Several reads are located before the first is answered. If a block changes in between, its old bytes must not be
@@ -58,12 +58,12 @@ fn located_bytes_hit_only_while_valid() {
     let mut index = Index::default();
     let block = id(1, 0);
     let filled = |index: &mut Index, memory| {
-        index.insert(block, 2 * GRAIN, memory, 0).unwrap();
+        index.insert(block, 2 * GRAIN, memory).unwrap();
         fetch_range(index, block, 0..2 * GRAIN, memory);
-        index.locate(block, 0, 10).unwrap()
+        index.locate(block, 0, 10, |_| {}).unwrap()
     };
     let first = filled(&mut index, 5);
-    let last = index.locate(block, GRAIN + 1, GRAIN).unwrap();
+    let last = index.locate(block, GRAIN + 1, GRAIN, |_| {}).unwrap();
     assert_eq!(index.hit(&first).unwrap().crcs, [5]);
     assert!(index.invalidate(block, GRAIN..GRAIN + 1));
     assert!(index.hit(&last).is_none(), "not valid any more");
@@ -80,12 +80,13 @@ fn missing_merges_adjacent_grains_and_skips_those_in_flight() {
     let mut index = Index::default();
     let block = id(1, 3);
     let length = 20 * GRAIN + 17;
-    index.insert(block, length, 0, 0).unwrap();
+    index.insert(block, length, 0).unwrap();
     let fetch = index.begin_fetch(block, 4 * GRAIN..6 * GRAIN).unwrap();
     assert!(index.begin_fetch(block, 5 * GRAIN..6 * GRAIN).is_none(), "one fetch for each grain");
     assert!(index.begin_fetch(block, 20 * GRAIN..length + 1).is_none(), "nothing past the end");
     fetch_range(&mut index, block, 9 * GRAIN..10 * GRAIN, 0);
     assert_eq!(index.missing(block, 0..u32::MAX), [0..4 * GRAIN, 6 * GRAIN..9 * GRAIN, 10 * GRAIN..length]);
+    assert_eq!(index.valid_ranges(block), only(9 * GRAIN..10 * GRAIN));
     assert!(index.is_in_flight(block, 5 * GRAIN..5 * GRAIN + 1) && !index.is_in_flight(block, 6 * GRAIN..7 * GRAIN));
     assert!(index.fail_fetch(fetch));
     assert_eq!(index.missing(block, 4 * GRAIN..6 * GRAIN), only(4 * GRAIN..6 * GRAIN));
@@ -106,10 +107,10 @@ fn missing_merges_adjacent_grains_and_skips_those_in_flight() {
 fn fetch_of_a_removed_block_changes_no_other() {
     let mut index = Index::default();
     let block = id(1, 0);
-    index.insert(block, GRAIN, 1, 0).unwrap();
+    index.insert(block, GRAIN, 1).unwrap();
     let fetch = index.begin_fetch(block, 0..GRAIN).unwrap();
-    assert_eq!(index.remove(block).unwrap().memory, 1);
-    index.insert(block, GRAIN, 2, 0).unwrap();
+    assert_eq!(index.remove(block).unwrap(), 1);
+    index.insert(block, GRAIN, 2).unwrap();
     let second = index.begin_fetch(block, 0..GRAIN).unwrap();
     let crcs = crcs_for(&fetch.bytes(), 0);
     assert_eq!(index.complete_fetch(fetch, &crcs), Fetched::BlockRemoved);
@@ -119,36 +120,17 @@ fn fetch_of_a_removed_block_changes_no_other() {
 }
 
 #[test]
-fn never_evicts_dirty_pinned_or_fetching_blocks() {
-    let mut index = Index::default();
-    for i in 0..4 {
-        index.insert(id(1, i), GRAIN, i, 50).unwrap();
-    }
-    assert!(index.set_dirty(id(1, 0), true));
-    assert!(index.pin(id(1, 1)) && index.pin(id(1, 1)) && index.unpin(id(1, 1)));
-    let fetch = index.begin_fetch(id(1, 2), 0..GRAIN).unwrap();
-    assert_eq!(index.evict().unwrap().memory, 3);
-    assert!(index.evict().is_none(), "nothing is evictable");
-    index.set_dirty(id(1, 0), false);
-    assert!(index.fail_fetch(fetch));
-    assert_eq!(index.evict().unwrap().memory, 0);
-    assert_eq!(index.evict().unwrap().memory, 2);
-    assert!(index.evict().is_none());
-    index.validate();
-}
-
-#[test]
 fn rekey_moves_blocks_of_a_persisted_file() {
     let mut index = Index::default();
     for i in 0..3 {
-        index.insert(id(1, i), GRAIN, i, 10).unwrap();
+        index.insert(id(1, i), GRAIN, i).unwrap();
     }
     fetch_range(&mut index, id(1, 1), 0..GRAIN, 5);
     let fetch = index.begin_fetch(id(1, 2), 0..GRAIN).unwrap();
-    index.insert(id(2, 0), GRAIN, 90, 1).unwrap();
-    index.insert(id(2, 7), GRAIN, 97, 1).unwrap();
+    index.insert(id(2, 0), GRAIN, 90).unwrap();
+    index.insert(id(2, 7), GRAIN, 97).unwrap();
     let displaced = index.rekey(FileKey([1; 16]), FileKey([2; 16]));
-    assert_eq!(displaced.iter().map(|evicted| evicted.memory).collect::<Vec<_>>(), [90]);
+    assert_eq!(displaced, [90]);
     index.validate();
     assert_eq!(index.blocks_of(FileKey([1; 16])).count(), 0);
     let mut indexes: Vec<u32> = index.blocks_of(FileKey([2; 16])).map(|stat| stat.id.index).collect();
@@ -159,8 +141,6 @@ fn rekey_moves_blocks_of_a_persisted_file() {
     assert_eq!(index.complete_fetch(fetch, &crcs), Fetched::Completed, "fetches in flight continue");
     assert!(index.lookup(id(2, 2), 0, GRAIN).is_ok());
     assert!(index.rekey(FileKey([2; 16]), FileKey([2; 16])).is_empty());
-    assert_eq!(index.remove_file(FileKey([2; 16])).len(), 4);
-    assert!(index.is_empty() && index.bytes_held() == 0);
     index.validate();
 }
 
@@ -168,7 +148,7 @@ fn rekey_moves_blocks_of_a_persisted_file() {
 fn invalidates_corrupt_grains_unless_exported() {
     let mut index = Index::default();
     let block = id(1, 0);
-    index.insert(block, 3 * GRAIN, 0, 0).unwrap();
+    index.insert(block, 3 * GRAIN, 0).unwrap();
     assert!(!index.set_exported(block), "not before it is complete");
     fetch_range(&mut index, block, 0..3 * GRAIN, 0);
     assert!(index.invalidate(block, GRAIN + 5..GRAIN + 6));
@@ -178,25 +158,20 @@ fn invalidates_corrupt_grains_unless_exported() {
     assert_eq!(index.crcs(block).unwrap().len(), 3 * SECTORS_PER_GRAIN);
     assert!(index.set_exported(block));
     assert!(!index.invalidate(block, 0..1));
-    assert_eq!(index.replace_memory(block, 5, 12), Some(0));
-    assert_eq!((index.memory(block), index.bytes_held()), (Some(&5), 12));
+    assert_eq!(index.replace_memory(block, 5), Some(0));
+    assert_eq!(index.memory(block), Some(&5));
     index.validate();
 }
 
 /// One step of a history. The numbers are small, so that steps affect the same blocks.
 #[derive(Clone, Debug)]
 enum Step {
-    Insert { file: u8, block: u32, length: u32, bytes: u64 },
+    Insert { file: u8, block: u32, length: u32 },
     Lookup { file: u8, block: u32, offset: u32, len: u32 },
     Begin { file: u8, block: u32, offset: u32, len: u32 },
     End { which: usize, is_good: bool },
-    Dirty { file: u8, block: u32, is_dirty: bool },
-    Pin { file: u8, block: u32, is_pin: bool },
     Invalidate { file: u8, block: u32, offset: u32, len: u32 },
-    Account { file: u8, block: u32, bytes: u64 },
-    Evict,
     Remove { file: u8, block: u32 },
-    RemoveFile { file: u8 },
     Rekey { old: u8, new: u8 },
 }
 
@@ -208,17 +183,12 @@ fn steps() -> impl Strategy<Value = Step> {
     let at = (file.clone(), block);
     let range = (0..LENGTH_MAX, 0..8 * GRAIN);
     prop_oneof![
-        3 => (at.clone(), 1..LENGTH_MAX, 0..1000u64).prop_map(|((file, block), length, bytes)| Step::Insert { file, block, length, bytes }),
+        3 => (at.clone(), 1..LENGTH_MAX).prop_map(|((file, block), length)| Step::Insert { file, block, length }),
         4 => (at.clone(), range.clone()).prop_map(|((file, block), (offset, len))| Step::Lookup { file, block, offset, len }),
         6 => (at.clone(), range.clone()).prop_map(|((file, block), (offset, len))| Step::Begin { file, block, offset, len }),
         6 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_good)| Step::End { which, is_good }),
-        1 => (at.clone(), any::<bool>()).prop_map(|((file, block), is_dirty)| Step::Dirty { file, block, is_dirty }),
-        1 => (at.clone(), any::<bool>()).prop_map(|((file, block), is_pin)| Step::Pin { file, block, is_pin }),
         1 => (at.clone(), range).prop_map(|((file, block), (offset, len))| Step::Invalidate { file, block, offset, len }),
-        1 => (at.clone(), 0..1000u64).prop_map(|((file, block), bytes)| Step::Account { file, block, bytes }),
-        2 => Just(Step::Evict),
         1 => at.prop_map(|(file, block)| Step::Remove { file, block }),
-        1 => file.clone().prop_map(|file| Step::RemoveFile { file }),
         1 => (file.clone(), file).prop_map(|(old, new)| Step::Rekey { old, new }),
     ]
 }
@@ -235,19 +205,11 @@ enum Grain {
 struct ModelBlock {
     generation: u32,
     length: u32,
-    bytes: u64,
     grains: Vec<Grain>,
     crcs: Vec<u32>,
-    is_dirty: bool,
-    pins: u32,
-    fetches: u32,
 }
 
 impl ModelBlock {
-    fn is_evictable(&self) -> bool {
-        !self.is_dirty && self.pins == 0 && self.fetches == 0
-    }
-
     fn grains_in(&self, offset: u32, len: u32) -> Vec<usize> {
         let end = offset.saturating_add(len).min(self.length);
         (0..self.grains.len())
@@ -256,33 +218,20 @@ impl ModelBlock {
     }
 }
 
-/// The reference model: a map, and a list in order of use.
+/// The reference model.
 #[derive(Default)]
 struct Model {
     blocks: BTreeMap<BlockId, ModelBlock>,
-    /// Generations of the evictable blocks, the least recently used first.
-    order: Vec<u32>,
     generations: u32,
 }
 
 impl Model {
     fn change(&mut self, id: BlockId, change: impl FnOnce(&mut ModelBlock)) -> bool {
-        let Some(block) = self.blocks.get_mut(&id) else { return false };
-        let before = block.is_evictable();
-        change(block);
-        let (after, generation) = (block.is_evictable(), block.generation);
-        if before != after {
-            self.order.retain(|other| *other != generation);
-            if after {
-                self.order.push(generation);
-            }
-        }
-        true
+        self.blocks.get_mut(&id).map(change).is_some()
     }
 
     fn remove(&mut self, id: BlockId) -> Option<u32> {
         let block = self.blocks.remove(&id)?;
-        self.order.retain(|generation| *generation != block.generation);
         Some(block.generation)
     }
 
@@ -299,30 +248,18 @@ fn run(history: Vec<Step>) {
     let mut fetches: Vec<(Fetch, u32)> = Vec::new();
     for (time, step) in history.into_iter().enumerate() {
         match step {
-            Step::Insert { file, block, length, bytes } => {
+            Step::Insert { file, block, length } => {
                 let at = id(file, block);
                 let generation = model.generations;
                 model.generations += 1;
-                assert_eq!(index.insert(at, length, generation, bytes).is_ok(), !model.blocks.contains_key(&at));
+                assert_eq!(index.insert(at, length, generation).is_ok(), !model.blocks.contains_key(&at));
                 if let std::collections::btree_map::Entry::Vacant(vacant) = model.blocks.entry(at) {
                     let grains = vec![Grain::Missing; length.div_ceil(GRAIN) as usize];
                     let crcs = vec![0; (length as usize).div_ceil(SECTOR_BYTES)];
-                    vacant.insert(ModelBlock {
-                        generation,
-                        length,
-                        bytes,
-                        grains,
-                        crcs,
-                        is_dirty: false,
-                        pins: 0,
-                        fetches: 0,
-                    });
-                    model.order.push(generation);
+                    vacant.insert(ModelBlock { generation, length, grains, crcs });
                 }
             }
-            Step::Lookup { file, block, offset, len } => {
-                lookup_on_both(&mut index, &mut model, id(file, block), offset, len)
-            }
+            Step::Lookup { file, block, offset, len } => lookup_on_both(&index, &model, id(file, block), offset, len),
             Step::Begin { file, block, offset, len } => {
                 let at = id(file, block);
                 let missing = index.missing(at, offset..offset.saturating_add(len));
@@ -344,7 +281,6 @@ fn run(history: Vec<Step>) {
                         b.grains_in(range.start, range.end - range.start)
                             .into_iter()
                             .for_each(|g| b.grains[g] = Grain::InFlight);
-                        b.fetches += 1;
                     });
                     fetches.push((fetch, model.blocks[&at].generation));
                 }
@@ -362,7 +298,6 @@ fn run(history: Vec<Step>) {
                             let first = bytes.start as usize / SECTOR_BYTES;
                             b.crcs[first..first + crcs.len()].copy_from_slice(&crcs);
                         }
-                        b.fetches -= 1;
                     });
                 }
                 if is_good {
@@ -377,21 +312,6 @@ fn run(history: Vec<Step>) {
                 }
             }
             Step::End { .. } => {}
-            Step::Dirty { file, block, is_dirty } => {
-                assert_eq!(
-                    index.set_dirty(id(file, block), is_dirty),
-                    model.change(id(file, block), |b| b.is_dirty = is_dirty)
-                );
-            }
-            Step::Pin { file, block, is_pin } => {
-                let at = id(file, block);
-                let pins = model.blocks.get(&at).map_or(0, |b| b.pins);
-                if is_pin {
-                    assert_eq!(index.pin(at), model.change(at, |b| b.pins += 1));
-                } else if pins > 0 {
-                    assert_eq!(index.unpin(at), model.change(at, |b| b.pins -= 1));
-                }
-            }
             Step::Invalidate { file, block, offset, len } => {
                 let at = id(file, block);
                 let is_there = model.change(at, |b| {
@@ -403,45 +323,22 @@ fn run(history: Vec<Step>) {
                 });
                 assert_eq!(index.invalidate(at, offset..offset.saturating_add(len)), is_there);
             }
-            Step::Account { file, block, bytes } => {
-                assert_eq!(index.account(id(file, block), bytes), model.change(id(file, block), |b| b.bytes = bytes));
-            }
-            Step::Evict => {
-                let expected = model.order.first().copied();
-                assert_eq!(index.evict().map(|evicted| evicted.memory), expected);
-                if let Some(at) = expected.and_then(|generation| model.with_generation(generation)) {
-                    model.remove(at);
-                }
-            }
             Step::Remove { file, block } => {
-                assert_eq!(index.remove(id(file, block)).map(|evicted| evicted.memory), model.remove(id(file, block)));
-            }
-            Step::RemoveFile { file } => {
-                let mut removed: Vec<u32> =
-                    index.remove_file(FileKey([file; 16])).iter().map(|evicted| evicted.memory).collect();
-                let mut expected: Vec<u32> = (0..3).filter_map(|block| model.remove(id(file, block))).collect();
-                removed.sort_unstable();
-                expected.sort_unstable();
-                assert_eq!(removed, expected);
+                assert_eq!(index.remove(id(file, block)), model.remove(id(file, block)));
             }
             Step::Rekey { old, new } => rekey_on_both(&mut index, &mut model, old, new),
         }
         index.validate();
         assert_eq!(index.len(), model.blocks.len());
-        assert_eq!(index.bytes_held(), model.blocks.values().map(|b| b.bytes).sum::<u64>());
     }
 }
 
-fn lookup_on_both(index: &mut Index, model: &mut Model, at: BlockId, offset: u32, len: u32) {
+fn lookup_on_both(index: &Index, model: &Model, at: BlockId, offset: u32, len: u32) {
     let found = index.lookup(at, offset, len);
     let Some(block) = model.blocks.get(&at) else {
         assert_eq!(found.unwrap_err(), Miss::Absent);
         return;
     };
-    if block.is_evictable() {
-        model.order.retain(|generation| *generation != block.generation);
-        model.order.push(block.generation);
-    }
     let is_here = block.grains_in(offset, len).iter().all(|g| block.grains[*g] == Grain::Valid);
     match found {
         Err(miss) => assert_eq!((miss, is_here), (Miss::Partial, false)),
@@ -465,8 +362,7 @@ fn lookup_on_both(index: &mut Index, model: &mut Model, at: BlockId, offset: u32
 }
 
 fn rekey_on_both(index: &mut Index, model: &mut Model, old: u8, new: u8) {
-    let mut displaced: Vec<u32> =
-        index.rekey(FileKey([old; 16]), FileKey([new; 16])).iter().map(|evicted| evicted.memory).collect();
+    let mut displaced: Vec<u32> = index.rekey(FileKey([old; 16]), FileKey([new; 16]));
     let mut expected = Vec::new();
     if old != new {
         for block in 0..3 {

@@ -1,6 +1,7 @@
 //! A worker with a folder as its under-store, and a small master for it.
 
 use crate::peer::Peer;
+use citius_engine::cache::policy::Eviction;
 use citius_engine::{Worker, WorkerConfig};
 use citius_understore::{FOLDERS, MountSpec, Registry, StorePath};
 use citius_wire::{
@@ -40,6 +41,7 @@ struct MasterState {
 pub(crate) struct Cluster {
     runtime: tokio::runtime::Runtime,
     worker: Option<Worker>,
+    config: WorkerConfig,
     state: Arc<Mutex<MasterState>>,
     pub(crate) folder: TempDir,
     socket: PathBuf,
@@ -47,15 +49,15 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start() -> Self {
-        Self::start_with(HOUR_MS, MEMORY_BYTES)
+        Self::start_with(HOUR_MS, |_| {})
     }
 
     /// Starts a worker with this heartbeat interval, and with enough memory to lend whole blocks to local writers.
     pub(crate) fn start_with_heartbeat(heartbeat_ms: u32) -> Self {
-        Self::start_with(heartbeat_ms, LENDING_MEMORY_BYTES)
+        Self::start_with(heartbeat_ms, |config| config.memory_bytes = LENDING_MEMORY_BYTES)
     }
 
-    fn start_with(heartbeat_ms: u32, memory_bytes: u64) -> Self {
+    pub(crate) fn start_with(heartbeat_ms: u32, configure: impl FnOnce(&mut WorkerConfig)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let secret = |mount| MountSecret {
             mount,
@@ -84,7 +86,7 @@ impl Cluster {
             }
         });
         let socket = folder.path().join("socket");
-        let config = WorkerConfig {
+        let mut config = WorkerConfig {
             worker: WORKER.0,
             incarnation: 1,
             master,
@@ -95,14 +97,28 @@ impl Cluster {
             host: "here".into(),
             shards: 1,
             cores: Vec::new(),
-            memory_bytes,
+            memory_bytes: MEMORY_BYTES,
+            eviction: Eviction::Lru,
+            tiers: Vec::new(),
             under_stores: Registry::new(&[FOLDERS]),
         };
+        configure(&mut config);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let worker = runtime.block_on(Worker::start(config)).unwrap();
+        let worker = runtime.block_on(Worker::start(config.clone())).unwrap();
         state.lock().unwrap().view.mounts.push(secret(LATE_MOUNT));
         state.lock().unwrap().view.version += 1;
-        Self { runtime, worker: Some(worker), state, folder, socket }
+        Self { runtime, worker: Some(worker), config, state, folder, socket }
+    }
+
+    /// Stops the worker, calls `meanwhile`, and starts it again.
+    pub(crate) fn restart(&mut self, meanwhile: impl FnOnce(&mut WorkerConfig)) {
+        self.runtime.block_on(self.worker.take().unwrap().stop());
+        meanwhile(&mut self.config);
+        self.worker = Some(self.runtime.block_on(Worker::start(self.config.clone())).unwrap());
+    }
+
+    pub(crate) fn devices(&self) -> Vec<citius_wire::DeviceUsage> {
+        self.worker.as_ref().unwrap().cache_usage().devices
     }
 
     pub(crate) fn tcp(&self) -> Peer {
@@ -206,8 +222,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let worker = self.worker.take().unwrap();
-        self.runtime.block_on(worker.stop());
+        if let Some(worker) = self.worker.take() {
+            self.runtime.block_on(worker.stop());
+        }
     }
 }
 

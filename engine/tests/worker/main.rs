@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
+mod disks;
 mod hostile;
 mod maps;
 mod peer;

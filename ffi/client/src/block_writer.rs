@@ -101,12 +101,14 @@ impl BlockWriter {
     }
 
     /// Seals the block and returns its length.
-    pub(crate) fn seal(mut self, client: &ClientInner, deadline: Deadline) -> Result<u32, Error> {
+    pub(crate) fn seal(mut self, client: &ClientInner) -> Result<u32, Error> {
         let length = self.filled;
-        self.receive_replies(0, deadline).map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))?;
+        self.receive_replies(0, client.transfer_deadline())
+            .map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))?;
         // This unmaps the block. The worker does not seal a block that can still be written.
         self.transport = Transport::Frames(0);
         let seal = Seal { handle: self.handle, index: self.index, length };
+        let deadline = client.deadline();
         let mut retry = Retry::new(deadline, client);
         while let Err(fault) = self.connection.call(&seal, deadline) {
             let is_usable = fault.leaves_connection_whole();

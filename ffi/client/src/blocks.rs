@@ -13,12 +13,14 @@ use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Number of slots allocated together.
 const SEGMENT_SLOTS: usize = 64;
 /// The cache removes unused slots when it has this many, or twice as many as were left after the last removal.
 const KNOWN_MIN: usize = 1024;
+/// How long a recalled block that is in use stays mapped. The worker evicts others meanwhile, if it has any.
+const RECALL_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// One block, mapped or not.
 #[derive(Default)]
@@ -200,6 +202,26 @@ impl BlockCache {
         }
         add(&stats.unmaps, unmapped.len() as u64);
         !unmapped.is_empty()
+    }
+
+    /// Unmaps the blocks whose memfds are in `recalled`, which has the time of each recall. Returns false if one was left for a
+    /// later call, because it was read since the last, or its reader has not yet reached its end.
+    pub(crate) fn unmap_recalled(&self, recalled: &HashMap<u64, Instant>, stats: &Stats) -> bool {
+        let slots: Vec<_> = self.state.lock().clock.iter().cloned().collect();
+        let mut is_done = true;
+        for slot in slots {
+            let is_referenced = slot.is_referenced.swap(false, Ordering::Relaxed);
+            let Some(block) = slot.block.read().clone() else { continue };
+            let Some(since) = recalled.get(&block.inode) else { continue };
+            let is_in_use = is_referenced || !block.is_end_read() && block.mapped_at.elapsed() < RECALL_DELAY_MAX;
+            if is_in_use && block.mapped_at.max(*since).elapsed() < RECALL_DELAY_MAX {
+                is_done = false;
+            } else {
+                slot.unmap(&block);
+                add(&stats.unmaps, 1);
+            }
+        }
+        is_done
     }
 
     /// Puts a newly mapped block into its slot, and unmaps others if there are too many. The caller holds `map_lock`.

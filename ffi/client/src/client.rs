@@ -10,6 +10,7 @@ use crate::file_map::FileMaps;
 use crate::lease::LeaseRenewer;
 use crate::peer::{Dialer, Peer, Peers, Usage};
 use crate::readahead::Readahead;
+use crate::recall::RecallListeners;
 use crate::retry::Retry;
 use crate::routes::{Rings, Routes};
 use crate::stale_versions::StaleVersions;
@@ -43,6 +44,7 @@ pub(crate) struct ClientInner {
     pub(crate) file_maps: FileMaps,
     pub(crate) leases: Arc<LeaseRenewer>,
     pub(crate) readahead: Arc<Readahead>,
+    pub(crate) recall_listeners: RecallListeners,
     master: Arc<Peer>,
     host: String,
     serial_next: AtomicU64,
@@ -74,6 +76,7 @@ impl Client {
             file_maps: FileMaps::default(),
             leases: LeaseRenewer::new(),
             readahead: Readahead::new(),
+            recall_listeners: RecallListeners::default(),
             host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             serial_next: AtomicU64::new(1),
             rings: Rings::default(),

@@ -29,6 +29,7 @@
 //! | `mapped_reads`, `mapping`, `copy`, `blocks`, `view` | reads through shared memory: when to map, the mapping, copying out of it, the cache of mapped blocks, zero-copy views |
 //! | `access_pattern` | chooses how to read a block that is not mapped |
 //! | `readahead` | maps blocks ahead of sequential readers |
+//! | `recall` | unmaps blocks when their worker needs the memory |
 //! | `dispatch`, `shard_requests` | sends requests to the owners of blocks, pipelined and with retries; the requests |
 //! | `read_queue`, `job_pool` | asynchronous reads; the bounded queue and its threads |
 //! | `loader` | loads many files into worker memory from one thread |
@@ -68,6 +69,7 @@ mod peer;
 mod publisher;
 mod read_queue;
 mod readahead;
+mod recall;
 mod retry;
 mod routes;
 mod shard_requests;

@@ -289,6 +289,10 @@ impl FileState {
         add(&self.client.stats.maps, 1);
         let block = Arc::new(block);
         self.client.blocks.insert(slot, block.clone(), &self.client.stats);
+        let routes = version.routes(&self.client, deadline)?;
+        if let Some(owner) = routes.owner(version.place(), index).filter(|owner| routes.is_local(*owner)) {
+            self.client.listen_for_recalls(routes.peer(owner, &self.client.peers));
+        }
         Ok(Some(block))
     }
 

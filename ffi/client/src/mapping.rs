@@ -18,7 +18,9 @@ use core::ptr::{self, NonNull};
 use core::sync::atomic::{AtomicU64, Ordering};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::SealFlags;
-use rustix::mm::{MapFlags, ProtFlags};
+use rustix::mm::{Advice, MapFlags, ProtFlags};
+use std::sync::Once;
+use std::time::Instant;
 
 /// Why a file descriptor cannot be mapped.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +65,14 @@ impl Mapping {
         let base = unsafe { rustix::mm::mmap(ptr::null_mut(), bytes, protection, flags, descriptor.as_fd(), 0) }?;
         let base = NonNull::new(base.cast()).ok_or(MapError::Invalid("the kernel mapped the memory at address 0"))?;
         Ok(Self { base, bytes })
+    }
+
+    /// Sets whether a forked process gets the mapping too.
+    fn set_inherited(&self, is_inherited: bool) {
+        let advice = if is_inherited { Advice::LinuxDoFork } else { Advice::LinuxDontFork };
+        // SAFETY: advice for the whole mapping, which changes nothing in this process.
+        let result = unsafe { rustix::mm::madvise(self.base.as_ptr().cast(), self.bytes, advice) };
+        debug_assert!(result.is_ok(), "madvise failed: {result:?}");
     }
 }
 
@@ -208,6 +218,10 @@ pub(crate) struct MappedBlock {
     length: u32,
     crcs: Box<[u32]>,
     verified: Box<[AtomicU64]>,
+    /// The number by which the worker recalls it.
+    pub(crate) inode: u64,
+    pub(crate) mapped_at: Instant,
+    first_view: Once,
 }
 
 /// A sector of a mapped block that does not match its checksum.
@@ -234,7 +248,22 @@ impl MappedBlock {
         }
         let mapping = Mapping::new(descriptor, length, SealFlags::SHRINK | SealFlags::WRITE, ProtFlags::READ)?;
         let words = (length as usize).div_ceil(GRAIN_BYTES).div_ceil(64);
-        Ok(Self { mapping, length, crcs: crcs.into(), verified: (0..words).map(|_| AtomicU64::new(0)).collect() })
+        // A forked process does not use the client of its parent, and would never answer a recall.
+        mapping.set_inherited(false);
+        Ok(Self {
+            mapping,
+            length,
+            crcs: crcs.into(),
+            verified: (0..words).map(|_| AtomicU64::new(0)).collect(),
+            inode: rustix::fs::fstat(descriptor)?.st_ino,
+            mapped_at: Instant::now(),
+            first_view: Once::new(),
+        })
+    }
+
+    /// Whether its last bytes were read.
+    pub(crate) fn is_end_read(&self) -> bool {
+        self.is_verified(&(self.length.saturating_sub(1) as usize..self.length as usize))
     }
 
     /// Copies bytes from offset `start` of the block, after verifying them.
@@ -268,6 +297,8 @@ impl MappedBlock {
     /// # Errors
     /// The first sector that does not match its checksum.
     pub(crate) fn view(&self, range: Range<usize>) -> Result<(&[u8], Touch), BadSector> {
+        // A forked process may use the views of its parent.
+        self.first_view.call_once(|| self.mapping.set_inherited(true));
         let bytes = &self.bytes()[range.clone()];
         if range.is_empty() || self.is_verified(&range) {
             return Ok((bytes, Touch::Warm));

@@ -86,12 +86,16 @@ impl Peer {
         };
         let mut checkout = Checkout { peer: self.clone(), was_idle: idle.is_some(), connection: idle, usage };
         if checkout.connection.is_none() {
-            let hello = Hello { token: dialer.token.clone(), client: dialer.client, shard: self.shard };
-            let left = deadline.remaining().ok_or(Fault::TimedOut(deadline.allowed()))?;
-            let dial = Deadline::after(left.min(dialer.connect_timeout));
-            checkout.connection = Some(Connection::connect(&self.address, &hello, dial)?);
+            checkout.connection = Some(self.connect(dialer, deadline)?);
         }
         Ok(checkout)
+    }
+
+    /// Makes a connection that is not part of the pool.
+    pub(crate) fn connect(&self, dialer: &Dialer, deadline: Deadline) -> Result<Connection, Fault> {
+        let hello = Hello { token: dialer.token.clone(), client: dialer.client, shard: self.shard };
+        let left = deadline.remaining().ok_or(Fault::TimedOut(deadline.allowed()))?;
+        Connection::connect(&self.address, &hello, Deadline::after(left.min(dialer.connect_timeout)))
     }
 
     /// Closes all idle connections. Called when one of them was found broken, since the others are likely to be broken

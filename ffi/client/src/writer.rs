@@ -316,12 +316,13 @@ impl Writer {
 
     /// Seals the current block and has it staged. The next write starts a new block.
     fn end_block(&mut self) -> Result<(), Error> {
-        let deadline = self.client.deadline();
+        // The last writes of a block may have to wait for their turn, like all others.
+        let deadline = self.client.transfer_deadline();
         self.flush_buffer(false, deadline)?;
         let Some(block) = self.block.take() else {
             return Err(Error::new(Status::Internal, "tried to seal a block without data"));
         };
-        let length = block.seal(&self.client, self.client.deadline())?;
+        let length = block.seal(&self.client)?;
         debug_assert_eq!(length, self.block_filled);
         if self.created.write_type != WriteType::MustCache {
             self.publisher.stage(&self.client, &self.routes, &self.created, self.index, length)?;

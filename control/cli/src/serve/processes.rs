@@ -1,6 +1,6 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
-use super::{Cores, host_name, incarnation, mounts, runtime, wait_for_shutdown_signal};
+use super::{Cores, host_name, incarnation, mounts, runtime, tiers, wait_for_shutdown_signal};
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterListen, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
 use crate::home::{self, Home};
@@ -112,7 +112,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs) -> Result<(), C
         home.write_endpoint(&master)?;
         if !global.quiet {
             eprint_line!("citius worker is ready: {}, master {master}", describe_worker(&worker));
-            print_memory_notes(&worker);
+            print_tiers(&worker);
         }
         wait_for_shutdown_signal().await?;
         shut_down(worker.stop()).await;
@@ -199,6 +199,7 @@ async fn start_worker(
         None => (memory_installed / 4).max(MEMORY_BYTES_MIN),
     };
     let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, DATA_LISTEN_DEFAULT));
+    let (eviction, tiers) = tiers::resolve(&flags.tiers, &flags.eviction)?;
     Worker::start(WorkerConfig {
         worker: home.worker_id()?,
         incarnation: incarnation(),
@@ -211,6 +212,8 @@ async fn start_worker(
         shards,
         cores: cores.shards.clone(),
         memory_bytes,
+        eviction,
+        tiers,
         under_stores: UNDER_STORES,
     })
     .await
@@ -267,7 +270,12 @@ fn describe_worker(worker: &Worker) -> String {
     )
 }
 
-fn print_memory_notes(worker: &Worker) {
+fn print_tiers(worker: &Worker) {
+    for device in worker.cache_usage().devices {
+        let cached = format!("{} of {} cached", human_bytes(device.used_bytes), human_bytes(device.capacity_bytes));
+        let state = device.failure.map_or(cached, |failure| format!("out of use: {failure}"));
+        eprint_line!("  tier    {} in {}, {state}", device.tier, device.path);
+    }
     for note in &worker.memory().notes {
         eprint_line!("  note: {note}");
     }
@@ -297,7 +305,7 @@ fn print_ready(
         eprint_line!("  mount   {} -> {}", mount.path, citius_control::redact(&mount.uri));
     }
     if let Some(worker) = worker {
-        print_memory_notes(worker);
+        print_tiers(worker);
     }
     let home_flag = match &global.home {
         Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),

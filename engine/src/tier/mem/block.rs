@@ -34,13 +34,23 @@ impl BlockMem {
     /// # Errors
     /// If the process is out of descriptors, mappings or address space; see [`Limits`](super::Limits).
     pub fn new(pool: &PagePool, length: usize) -> Result<Rc<Self>, MemError> {
-        let pages = length.div_ceil(PAGE_BYTES).max(1) as u32;
-        let extent = match pool.core().extent_recycled(pages) {
-            Some(extent) => extent,
-            None => pool.core().extent(pages)?,
-        };
+        match pool.core().extent_recycled(pages_of(&(0..length.max(1))).end) {
+            Some(extent) => Ok(Self::from_extent(extent, length)),
+            None => Self::without_pages(pool, length),
+        }
+    }
+
+    /// As [`BlockMem::new`], but never recycled: for a writer, who has to ask for each page.
+    ///
+    /// # Errors
+    /// As `new`.
+    pub fn without_pages(pool: &PagePool, length: usize) -> Result<Rc<Self>, MemError> {
+        Ok(Self::from_extent(pool.core().extent(pages_of(&(0..length.max(1))).end)?, length))
+    }
+
+    fn from_extent(extent: Rc<Extent>, length: usize) -> Rc<Self> {
         extent.set_may_recycle(true);
-        Ok(Rc::new(Self { extent, range_locks: RangeLocks::default(), length, is_exported: Cell::new(false) }))
+        Rc::new(Self { extent, range_locks: RangeLocks::default(), length, is_exported: Cell::new(false) })
     }
 
     pub(super) fn from_local_write(extent: Rc<Extent>, length: usize) -> Rc<Self> {
@@ -52,9 +62,9 @@ impl BlockMem {
         self.length
     }
 
-    /// Bytes of allocated memory.
+    /// Bytes of memory that are allocated, or being allocated.
     pub fn bytes_allocated(&self) -> u64 {
-        u64::from(self.extent.parts().pages.present_count()) * PAGE_BYTES as u64
+        u64::from(self.extent.parts().pages.taken_count()) * PAGE_BYTES as u64
     }
 
     /// Whether clients may map the block. It is then immutable.
@@ -65,10 +75,18 @@ impl BlockMem {
     /// Allocates the pages of `range`, on a kernel thread. Must be called before the pages are touched.
     ///
     /// # Errors
-    /// [`MemError::NoPages`] if a block must be evicted first; [`MemError::PagesLost`] if the system has no pages.
+    /// [`MemError::NoPages`] if the pool has too few; [`MemError::PagesLost`] if the system has no pages.
     pub async fn allocate(self: &Rc<Self>, range: Range<usize>) -> Result<(), MemError> {
         assert!(range.end <= self.extent.bytes(), "bytes {range:?} of a block of {}", self.length);
         self.extent.ensure_present(pages_of(&range), Rc::clone(self) as _).await
+    }
+
+    /// Takes the pages of `range` from the pool, and does not wait for their allocation.
+    ///
+    /// # Errors
+    /// As [`BlockMem::allocate`].
+    pub fn begin_allocation(self: &Rc<Self>, range: Range<usize>) -> Result<(), MemError> {
+        self.extent.begin_allocation(pages_of(&range), &(Rc::clone(self) as _))
     }
 
     /// The bytes at `range`, for sending or verifying.
@@ -143,7 +161,13 @@ impl BlockMem {
     /// If the block is not exported.
     pub fn descriptor(&self) -> Result<OwnedFd, MemError> {
         assert!(self.is_exported.get(), "only exported blocks have a client descriptor");
-        self.extent.parts().memfd.duplicate().map_err(MemError::system("dup"))
+        self.extent.parts().memfd.reopen_locked().map_err(MemError::system("open /proc/self/fd"))
+    }
+
+    /// The inode number by which clients know the block, if one of them has it open or mapped.
+    pub fn mapped_inode(&self) -> Option<u64> {
+        let memfd = &self.extent.parts().memfd;
+        (self.is_exported.get() && memfd.is_locked()).then(|| rustix::fs::fstat(memfd).map_or(0, |stat| stat.st_ino))
     }
 
     fn zero_tail(&self) {

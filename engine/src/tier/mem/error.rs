@@ -6,7 +6,7 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemError {
-    /// The shard has no free page. Evicting a block helps; if none can be evicted, the caller reports `NoSpace`.
+    /// The pool has too few free pages. The caller requests them from the cache.
     #[error("the shard's memory is full: {wanted_pages} pages wanted, {free_pages} free")]
     NoPages {
         /// Requested pages.

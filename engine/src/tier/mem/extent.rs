@@ -108,17 +108,33 @@ impl Extent {
                 return Ok(());
             }
             let changed = self.changes.next();
-            let absent = self.parts().pages.first_absent(range.clone());
-            let Some(run) = absent else {
-                changed.await;
-                continue;
-            };
-            let count = run.end - run.start;
-            match self.pool.take(count) {
-                Ok(()) => self.allocate(run, Rc::clone(&owner), &failure)?,
-                Err(MemError::NoPages { .. }) if self.pool.is_returning() => self.pool.returned().await,
-                Err(error) => return Err(error),
-            }
+            self.allocate_absent(range.clone(), u32::MAX, &owner, &failure)?;
+            changed.await;
+        }
+    }
+
+    /// Starts to allocate the missing pages of `range`, each by itself, so that the first can be used before the last exists.
+    /// [`Extent::ensure_present`] waits for them, and repeats those that fail.
+    pub(super) fn begin_allocation(self: &Rc<Self>, range: Range<u32>, owner: &Owner) -> Result<(), MemError> {
+        self.allocate_absent(range, 1, owner, &FailureSlot::default())
+    }
+
+    /// Takes all missing pages of `range` from the pool, or none, and allocates them in runs.
+    fn allocate_absent(
+        self: &Rc<Self>,
+        mut range: Range<u32>,
+        run_pages_max: u32,
+        owner: &Owner,
+        failure: &FailureSlot,
+    ) -> Result<(), MemError> {
+        let is_absent = |page: &u32| self.parts().pages.first_absent(*page..page + 1).is_some();
+        self.pool.check_free(range.clone().filter(is_absent).count() as u32)?;
+        loop {
+            let Some(absent) = self.parts().pages.first_absent(range.clone()) else { return Ok(()) };
+            let run = absent.start..absent.end.min(absent.start.saturating_add(run_pages_max));
+            range.start = run.end;
+            self.pool.take(run.end - run.start)?;
+            self.allocate(run, Rc::clone(owner), failure)?;
         }
     }
 

@@ -83,6 +83,30 @@ impl Memfd {
         Ok(Self { fd: Rc::new(fd), backing: self.backing, bytes: self.bytes })
     }
 
+    /// Opens the file again for a client, with a lock on the new open file. The kernel keeps this lock until the client has
+    /// closed and unmapped the file, in all of its processes, or has died.
+    pub(super) fn reopen_locked(&self) -> io::Result<OwnedFd> {
+        let reopened = self.reopen_read_only()?;
+        reopened.lock_command(libc::F_OFD_SETLK, libc::F_RDLCK)?;
+        Ok(Rc::into_inner(reopened.fd).expect("a new descriptor is not shared"))
+    }
+
+    /// Whether a file from [`Memfd::reopen_locked`] is still open or mapped.
+    pub(super) fn is_locked(&self) -> bool {
+        self.lock_command(libc::F_OFD_GETLK, libc::F_WRLCK).is_ok_and(|kind| kind != libc::F_UNLCK)
+    }
+
+    /// Sets or tests a lock on the whole file, and returns the kind of lock in the answer.
+    fn lock_command(&self, command: i32, kind: i32) -> io::Result<i32> {
+        let mut lock =
+            libc::flock { l_type: kind as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
+        // SAFETY: the descriptor is open, and both commands use the structure only during the call.
+        match unsafe { libc::fcntl(self.fd.as_raw_fd(), command, &raw mut lock) } {
+            -1 => Err(io::Error::last_os_error()),
+            _ => Ok(lock.l_type.into()),
+        }
+    }
+
     /// A second descriptor of the same open file, to pass to a client.
     pub(super) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.fd.try_clone()

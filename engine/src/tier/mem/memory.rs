@@ -58,6 +58,25 @@ impl Memory {
         }
     }
 
+    /// See [`BlockMem::begin_allocation`].
+    ///
+    /// # Errors
+    /// As [`BlockMem::allocate`].
+    pub fn begin_allocation(&self, range: Range<usize>) -> Result<(), MemError> {
+        match self {
+            Self::Block(block) => block.begin_allocation(range),
+            Self::Object(_) => Ok(()),
+        }
+    }
+
+    /// See [`BlockMem::mapped_inode`].
+    pub fn mapped_inode(&self) -> Option<u64> {
+        match self {
+            Self::Block(block) => block.mapped_inode(),
+            Self::Object(_) => None,
+        }
+    }
+
     /// The bytes at `range`, for sending or verifying.
     ///
     /// # Panics

@@ -31,6 +31,11 @@ impl Pages {
         self.present.iter().map(|word| word.count_ones()).sum()
     }
 
+    /// Number of pages that are not absent.
+    pub(super) fn taken_count(&self) -> u32 {
+        self.present.iter().chain(&self.changing).map(|word| word.count_ones()).sum()
+    }
+
     /// Whether every page of the range may be touched.
     pub(super) fn all_present(&self, range: Range<u32>) -> bool {
         range.end <= self.count && range.into_iter().all(|page| is_set(&self.present, page))

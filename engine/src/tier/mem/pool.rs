@@ -9,13 +9,13 @@
 //!    reserved again
 //! ```
 //!
-//! Invariant: free + used + returning + unreserved is the capacity that was granted at start.
+//! A pool starts empty. The shard adds the pages that the cache grants, and gives free ones back at once.
 //!
-//! Hugepages that another process took, or that a client still maps, are unreserved. They reduce the capacity until the
+//! Hugepages that another process took are unreserved. They stay in the pool, and so reduce the memory of the worker, until the
 //! system lets the shard reserve them again. No access faults because of them.
 
 use super::backing::{Backing, BackingChoice, hugepages_available, hugepages_total, is_thp_granted};
-use super::changes::{Changes, Next};
+use super::changes::Changes;
 use super::error::MemError;
 use super::extent::{Extent, ExtentParts};
 use super::mapping::Mapping;
@@ -28,6 +28,7 @@ use rustix::fs::{FallocateFlags, SealFlags};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Freed blocks that are kept with their pages for the next block of their size, which saves allocating again.
 const RECYCLED_BLOCKS_MAX: usize = 8;
@@ -35,7 +36,7 @@ const RECYCLED_BLOCKS_MAX: usize = 8;
 /// all of them.
 const HUGETLB_PART_MIN: u32 = 2;
 
-/// The memory that a shard got at start.
+/// The memory that a worker got at start. Its shards share it.
 #[derive(Clone, Debug)]
 pub struct Grant {
     /// Kind of page.
@@ -44,35 +45,38 @@ pub struct Grant {
     pub pages: u32,
     /// Advice for the operator, if these are not hugepages or fewer than wanted.
     pub note: Option<String>,
+    reservation: Option<Arc<Mutex<HugepageReservation>>>,
+}
+
+impl Grant {
+    /// Takes as many pages as fit into `bytes`, or as the machine has.
+    ///
+    /// Hugepages are reserved and not touched; other pages are only counted. So this takes microseconds for any size.
+    ///
+    /// # Errors
+    /// If the configured kind of page is not available at all.
+    pub fn take(choice: BackingChoice, bytes: u64) -> Result<Self, MemError> {
+        let wanted = u32::try_from(bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX).max(1);
+        let system = HugepageCounts { total: hugepages_total(), available: hugepages_available() };
+        let (backing, pages, reservation) = choose_backing(choice, wanted)?;
+        let reservation = reservation.map(|reservation| Arc::new(Mutex::new(reservation)));
+        Ok(Self { backing, pages, note: system.advice(backing, pages, wanted), reservation })
+    }
 }
 
 /// Number of pages in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolUsage {
-    /// All pages, as granted at start.
-    pub pages_granted: u32,
     /// Free pages.
     pub pages_free: u32,
     /// Pages in blocks, slabs and recycled blocks.
     pub pages_used: u32,
     /// Pages that are being freed.
     pub pages_returning: u32,
-    /// Pages that other processes took or clients still map. They cannot be used until they are reserved again.
+    /// Pages that other processes took. They cannot be used until they are reserved again.
     pub pages_unreserved: u32,
     /// The part of `pages_used` that is in recycled blocks.
     pub pages_recycled: u32,
-}
-
-impl PoolUsage {
-    /// Bytes of all pages.
-    pub fn bytes_granted(&self) -> u64 {
-        u64::from(self.pages_granted) * PAGE_BYTES as u64
-    }
-
-    /// Bytes of the unreserved pages.
-    pub fn bytes_unreserved(&self) -> u64 {
-        u64::from(self.pages_unreserved) * PAGE_BYTES as u64
-    }
 }
 
 /// The page pool of a shard. A clone is the same pool.
@@ -84,47 +88,61 @@ pub struct PagePool {
 pub(super) struct PoolCore {
     uring: UringHandle,
     backing: Backing,
-    granted: u32,
-    reservation: RefCell<Option<HugepageReservation>>,
+    reservation: Option<Arc<Mutex<HugepageReservation>>>,
     free: Cell<u32>,
     used: Cell<u32>,
     returning: Cell<u32>,
     unreserved: Cell<u32>,
     recycled: RefCell<VecDeque<ExtentParts>>,
+    newly_recycled: Cell<u32>,
+    /// Pages whose return has ended, since the start.
+    returned: Cell<u64>,
     changes: Changes,
 }
 
 impl PagePool {
-    /// Takes the pages for a shard: as many as fit into `bytes`, or as the machine has.
-    ///
-    /// Hugepages are reserved and not touched; other pages are only counted. So this takes microseconds for any size.
-    /// The advice in [`Grant::note`] assumes that all `shards` of the worker want the same amount.
-    ///
-    /// # Errors
-    /// If the configured kind of page is not available at all.
-    pub fn start(
-        uring: UringHandle,
-        choice: BackingChoice,
-        bytes: u64,
-        shards: u32,
-    ) -> Result<(Self, Grant), MemError> {
-        let wanted = u32::try_from(bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX).max(1);
-        let system = HugepageCounts { total: hugepages_total(), available: hugepages_available() };
-        let (backing, pages, reservation) = choose_backing(choice, wanted)?;
-        let note = system.advice(backing, pages, wanted, shards);
+    /// An empty pool. All pools of a grant together must never have more pages than it has.
+    pub fn new(uring: UringHandle, grant: &Grant) -> Self {
         let core = PoolCore {
             uring,
-            backing,
-            granted: pages,
-            reservation: RefCell::new(reservation),
-            free: Cell::new(pages),
+            backing: grant.backing,
+            reservation: grant.reservation.clone(),
+            free: Cell::new(0),
             used: Cell::new(0),
             returning: Cell::new(0),
             unreserved: Cell::new(0),
             recycled: RefCell::default(),
+            newly_recycled: Cell::new(0),
+            returned: Cell::new(0),
             changes: Changes::default(),
         };
-        Ok((Self { core: Rc::new(core) }, Grant { backing, pages, note }))
+        Self { core: Rc::new(core) }
+    }
+
+    /// A pool with all pages of a grant of its own.
+    ///
+    /// # Errors
+    /// As [`Grant::take`].
+    pub fn start(uring: UringHandle, choice: BackingChoice, bytes: u64) -> Result<(Self, Grant), MemError> {
+        let grant = Grant::take(choice, bytes)?;
+        let pool = Self::new(uring, &grant);
+        pool.add_pages(grant.pages);
+        Ok((pool, grant))
+    }
+
+    /// Adds free pages.
+    pub fn add_pages(&self, pages: u32) {
+        self.core.free.update(|free| free + pages);
+    }
+
+    /// Removes the free pages, and returns their number.
+    pub fn take_free_pages(&self) -> u32 {
+        self.core.free.take()
+    }
+
+    /// The number of pages that were recycled since the last call.
+    pub fn take_newly_recycled(&self) -> u32 {
+        self.core.newly_recycled.take()
     }
 
     /// The kind of page that the shard got.
@@ -136,44 +154,30 @@ impl PagePool {
     pub fn usage(&self) -> PoolUsage {
         let core = &self.core;
         let recycled = core.recycled.borrow().iter().map(|parts| parts.pages.present_count()).sum();
-        let usage = PoolUsage {
-            pages_granted: core.granted,
+        PoolUsage {
             pages_free: core.free.get(),
             pages_used: core.used.get(),
             pages_returning: core.returning.get(),
             pages_unreserved: core.unreserved.get(),
             pages_recycled: recycled,
-        };
-        assert_eq!(
-            usage.pages_free + usage.pages_used + usage.pages_returning + usage.pages_unreserved,
-            usage.pages_granted,
-            "each page has exactly one state: {usage:?}"
-        );
-        usage
-    }
-
-    /// Waits until `pages` are free, and frees recycled blocks for it. Returns false if too few pages are being freed,
-    /// so that a block must be evicted first.
-    pub async fn wait_free(&self, pages: u32) -> bool {
-        loop {
-            if self.core.make_free(pages) {
-                return true;
-            }
-            if self.core.returning.get() == 0 {
-                return false;
-            }
-            self.core.returned().await;
         }
     }
 
-    /// Waits until a block that is being freed has returned its pages, descriptor and mapping. Returns false if none is
-    /// being freed.
-    pub async fn wait_returned(&self) -> bool {
-        let is_returning = self.core.is_returning();
-        if is_returning {
-            self.core.returned().await;
+    /// Frees the recycled blocks, and waits for as many pages as are being freed now.
+    pub async fn trim(&self) {
+        let core = &self.core;
+        core.newly_recycled.set(0);
+        core.recycled.take().into_iter().for_each(|parts| core.free_parts(parts));
+        let goal = core.returned.get() + u64::from(core.returning.get());
+        while core.returned.get() < goal {
+            core.changes.next().await;
         }
-        is_returning
+        self.reserve_again();
+    }
+
+    /// Makes unreserved pages free, as far as the system has them again.
+    pub fn reserve_again(&self) {
+        self.core.reserve_again();
     }
 
     pub(super) fn core(&self) -> &Rc<PoolCore> {
@@ -206,27 +210,20 @@ impl PoolCore {
         Some(Extent::new(Rc::clone(self), parts))
     }
 
+    pub(super) fn check_free(&self, wanted_pages: u32) -> Result<(), MemError> {
+        let free_pages = self.free.get();
+        if free_pages < wanted_pages { Err(MemError::NoPages { wanted_pages, free_pages }) } else { Ok(()) }
+    }
+
     /// Takes free pages. The caller must allocate them in an extent at once.
-    pub(super) fn take(self: &Rc<Self>, pages: u32) -> Result<(), MemError> {
-        if !self.make_free(pages) {
-            return Err(MemError::NoPages { wanted_pages: pages, free_pages: self.free.get() });
-        }
-        if let Some(reservation) = self.reservation.borrow_mut().as_mut() {
+    pub(super) fn take(&self, pages: u32) -> Result<(), MemError> {
+        self.check_free(pages)?;
+        if let Some(mut reservation) = self.reservation() {
             reservation.shrink(pages).map_err(MemError::system("ftruncate"))?;
         }
         self.free.set(self.free.get() - pages);
         self.used.set(self.used.get() + pages);
         Ok(())
-    }
-
-    /// Whether any pages are being freed.
-    pub(super) fn is_returning(&self) -> bool {
-        self.returning.get() > 0
-    }
-
-    /// Completes when pages have been freed.
-    pub(super) fn returned(&self) -> Next<'_> {
-        self.changes.next()
     }
 
     /// Moves pages from used to returning.
@@ -238,6 +235,7 @@ impl PoolCore {
     /// Moves pages from returning back to used, because they could not be freed.
     pub(super) fn cancel_return(&self, pages: u32) {
         self.returning.set(self.returning.get() - pages);
+        self.returned.update(|returned| returned + u64::from(pages));
         self.used.set(self.used.get() + pages);
         self.changes.notify();
     }
@@ -245,7 +243,8 @@ impl PoolCore {
     /// Ends the return of pages. The system has them now, so hugepages must be reserved again.
     pub(super) fn finish_return(&self, pages: u32) {
         self.returning.set(self.returning.get() - pages);
-        if self.reservation.borrow().is_some() {
+        self.returned.update(|returned| returned + u64::from(pages));
+        if self.reservation.is_some() {
             self.unreserved.set(self.unreserved.get() + pages);
             self.reserve_again();
         } else {
@@ -258,6 +257,7 @@ impl PoolCore {
     pub(super) fn retire(self: &Rc<Self>, parts: ExtentParts, may_recycle: bool) {
         let mut recycled = self.recycled.borrow_mut();
         if may_recycle && parts.map.is_some() && recycled.len() < RECYCLED_BLOCKS_MAX {
+            self.newly_recycled.update(|pages| pages + parts.pages.present_count());
             recycled.push_back(parts);
             return;
         }
@@ -294,23 +294,15 @@ impl PoolCore {
         }
     }
 
-    /// Whether `pages` are free. Before giving up, reserves missing hugepages and starts to free recycled blocks.
-    fn make_free(self: &Rc<Self>, pages: u32) -> bool {
-        if self.free.get() < pages {
-            self.reserve_again();
-        }
-        while self.free.get() + self.returning.get() < pages {
-            let Some(parts) = self.recycled.borrow_mut().pop_front() else { break };
-            self.free_parts(parts);
-        }
-        self.free.get() >= pages
+    fn reservation(&self) -> Option<MutexGuard<'_, HugepageReservation>> {
+        self.reservation.as_ref().map(|reservation| reservation.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn reserve_again(&self) {
         if self.unreserved.get() == 0 {
             return;
         }
-        if let Some(reservation) = self.reservation.borrow_mut().as_mut() {
+        if let Some(mut reservation) = self.reservation() {
             let got = reservation.grow(self.unreserved.get());
             self.unreserved.set(self.unreserved.get() - got);
             self.free.set(self.free.get() + got);
@@ -318,19 +310,19 @@ impl PoolCore {
     }
 }
 
-/// The system's hugepages before the shard reserved its own.
+/// The system's hugepages before the worker reserved its own.
 struct HugepageCounts {
     total: usize,
     available: usize,
 }
 
 impl HugepageCounts {
-    /// Advice for the operator, if the shard did not get all of its memory as hugepages.
-    fn advice(&self, backing: Backing, got: u32, wanted: u32, shards: u32) -> Option<String> {
+    /// Advice for the operator, if the worker did not get all of its memory as hugepages.
+    fn advice(&self, backing: Backing, got: u32, wanted: u32) -> Option<String> {
         if backing == Backing::Hugetlb && got == wanted {
             return None;
         }
-        let needed = self.total - self.available.min(self.total) + wanted as usize * shards.max(1) as usize;
+        let needed = self.total - self.available.min(self.total) + wanted as usize;
         let what = match backing {
             Backing::Hugetlb => format!("only {got} of {wanted} hugepages were free, so the memory tier is smaller"),
             Backing::Thp | Backing::Collapsed => {

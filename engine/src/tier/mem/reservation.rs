@@ -1,6 +1,6 @@
-//! Reserves the hugepages that a shard does not use yet.
+//! Reserves the hugepages that a worker does not use yet.
 //!
-//! Any process may take unreserved pages from the system's pool. So each shard has a hugepage memfd in which nothing is
+//! Any process may take unreserved pages from the system's pool. So each worker has a hugepage memfd in which nothing is
 //! allocated. Mapping a part of it *reserves* its pages: the kernel gives them to no other process. The reservation
 //! stays with the file when the mapping is removed. Shrinking the file releases reservations, so a page moves to a
 //! block by shrinking this file by one page and allocating one page in the block's memfd.
@@ -14,17 +14,19 @@ use citius_wire::units::PAGE_BYTES;
 use rustix::fs::ftruncate;
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::io;
+use std::os::fd::OwnedFd;
 
-/// The reserved hugepages of one shard.
+/// The reserved hugepages of one worker.
+#[derive(Debug)]
 pub(super) struct HugepageReservation {
-    memfd: Memfd,
+    memfd: OwnedFd,
     pages: u32,
 }
 
 impl HugepageReservation {
     /// An empty reservation.
     pub(super) fn new() -> io::Result<Self> {
-        Ok(Self { memfd: Memfd::create_growable(Backing::Hugetlb, "citius-reservation")?, pages: 0 })
+        Ok(Self { memfd: Memfd::create_growable(Backing::Hugetlb, "citius-reservation")?.duplicate()?, pages: 0 })
     }
 
     /// Reserves up to `wanted` more pages, and returns how many the system could reserve.

@@ -25,17 +25,23 @@ fn on_each_backing(pages: u32, test: impl Fn(&Uring, &PagePool)) {
     for backing in [Backing::Hugetlb, Backing::Thp, Backing::Collapsed, Backing::Small] {
         let uring = Uring::new(64).unwrap();
         let bytes = u64::from(pages) * PAGE_BYTES as u64;
-        match PagePool::start(uring.handle(), BackingChoice::Only(backing), bytes, 1) {
+        match PagePool::start(uring.handle(), BackingChoice::Only(backing), bytes) {
             Ok((pool, grant)) if grant.pages == pages => {
                 println!("backing {backing}: {pages} pages");
                 test(&uring, &pool);
-                assert!(block_on(&uring, pool.wait_free(pages)), "all pages come back: {:?}", pool.usage());
+                assert_eq!(trim(&uring, &pool), pages, "all pages come back: {:?}", pool.usage());
                 assert!(uring.drain(WAIT));
             }
             Ok((_, grant)) => println!("backing {backing}: skipped, only {} of {pages} pages", grant.pages),
             Err(error) => println!("backing {backing}: skipped, {error}"),
         }
     }
+}
+
+/// The free pages after a trim.
+fn trim(uring: &Uring, pool: &PagePool) -> u32 {
+    block_on(uring, pool.trim());
+    pool.usage().pages_free
 }
 
 fn filled_block(uring: &Uring, pool: &PagePool, length: usize, seed: u8) -> Rc<BlockMem> {
@@ -101,7 +107,7 @@ impl Drop for ClientMap {
 fn best_backing_is_granted_and_explained() {
     let _guard = HUGEPAGES_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let uring = Uring::new(8).unwrap();
-    let (pool, grant) = PagePool::start(uring.handle(), BackingChoice::Best, 64 << 20, 1).unwrap();
+    let (pool, grant) = PagePool::start(uring.handle(), BackingChoice::Best, 64 << 20).unwrap();
     println!("granted {grant:?}");
     assert_eq!(pool.backing(), grant.backing);
     assert_eq!(pool.usage().pages_free, grant.pages);
@@ -114,7 +120,7 @@ fn best_backing_is_granted_and_explained() {
 #[test]
 fn collapsed_pages_are_zeroed_hugepages_where_the_kernel_grants_them() {
     let uring = Uring::new(8).unwrap();
-    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Collapsed), 16 << 20, 1).unwrap();
+    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Collapsed), 16 << 20).unwrap();
     let block = BlockMem::new(&pool, 8 * PAGE_BYTES).unwrap();
     block_on(&uring, block.allocate(0..8 * PAGE_BYTES)).unwrap();
     let span = block.span(0..8 * PAGE_BYTES);
@@ -127,7 +133,7 @@ fn start_touches_no_memory() {
     let _guard = HUGEPAGES_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let uring = Uring::new(8).unwrap();
     // Far more than this machine has. Small pages are only counted, and hugepages are granted as far as available.
-    let (pool, grant) = PagePool::start(uring.handle(), BackingChoice::Best, 1 << 42, 1).unwrap();
+    let (pool, grant) = PagePool::start(uring.handle(), BackingChoice::Best, 1 << 42).unwrap();
     println!("granted {} of {} pages", grant.pages, (1u64 << 42) / PAGE_BYTES as u64);
     assert_eq!(pool.usage().pages_used, 0);
 }
@@ -152,7 +158,7 @@ fn pages_are_allocated_one_by_one_and_come_back() {
 #[should_panic(expected = "not allocated")]
 fn touching_an_absent_page_is_a_panic_and_no_signal() {
     let uring = Uring::new(8).unwrap();
-    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Small), 1 << 23, 1).unwrap();
+    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Small), 1 << 23).unwrap();
     let block = BlockMem::new(&pool, 2 * PAGE_BYTES).unwrap();
     block_on(&uring, block.allocate(0..PAGE_BYTES)).unwrap();
     let _ = block.span(PAGE_BYTES - 1..PAGE_BYTES + 1);
@@ -166,11 +172,12 @@ fn full_pool_is_an_error_until_memory_is_released() {
         let second = BlockMem::new(pool, 2 * PAGE_BYTES).unwrap();
         let error = block_on(uring, second.allocate(0..2 * PAGE_BYTES)).unwrap_err();
         assert!(matches!(error, MemError::NoPages { wanted_pages: 2, free_pages: 1 }), "{error}");
-        assert!(!block_on(uring, pool.wait_free(2)), "no page is being freed");
+        assert_eq!(trim(uring, pool), 1, "no page is being freed");
         let lease = first.span(0..10);
         drop(first);
-        assert!(block_on(uring, second.allocate(0..2 * PAGE_BYTES)).is_err(), "evicted, but a send still has it");
+        assert_eq!(trim(uring, pool), 1, "evicted, but a send still has it");
         drop(lease);
+        trim(uring, pool);
         block_on(uring, second.allocate(0..2 * PAGE_BYTES)).unwrap();
     });
 }
@@ -216,10 +223,7 @@ fn unexported_block_is_recycled_with_its_pages() {
         assert_eq!(again.bytes_allocated(), 3 * PAGE_BYTES as u64);
         assert_eq!(again.span(0..1).as_ptr(), address);
         drop(again);
-        block_on(uring, other_size.allocate(0..2 * PAGE_BYTES)).unwrap();
-        let big = BlockMem::new(pool, 6 * PAGE_BYTES).unwrap();
-        block_on(uring, big.allocate(0..6 * PAGE_BYTES)).unwrap();
-        assert_eq!(pool.usage().pages_recycled, 0, "recycled pages make room when others want them");
+        assert_eq!(trim(uring, pool), 8, "a trim frees recycled pages");
     });
 }
 
@@ -371,7 +375,10 @@ fn local_writer_hands_over_a_block() {
 #[test]
 fn refuses_invalid_blocks_of_local_writers() {
     on_each_backing(4, |uring, pool| {
-        let fresh = || block_on(uring, LocalWrite::new(pool, 2 * PAGE_BYTES)).unwrap();
+        let fresh = || {
+            trim(uring, pool);
+            block_on(uring, LocalWrite::new(pool, 2 * PAGE_BYTES)).unwrap()
+        };
         let refused = |write: LocalWrite, length: usize| match write.into_block(length) {
             Err((MemError::Refused { why }, _)) => why,
             Err((error, _)) => panic!("{error}"),
@@ -447,6 +454,7 @@ fn full_slab_refuses_and_recovers() {
         assert!(matches!(error, MemError::NoPages { .. }), "{error}");
         assert_eq!(slab.usage().objects, 1, "a failed allocation holds no slot");
         drop(first);
+        trim(uring, pool);
         block_on(uring, slab.object(5 << 20)).unwrap();
     });
 }
@@ -462,7 +470,7 @@ fn stolen_hugepages_are_unreserved_and_nothing_faults() {
     let uring = Uring::new(8).unwrap();
     let bytes = u64::from(available) * PAGE_BYTES as u64;
     let choice = BackingChoice::Only(Backing::Hugetlb);
-    let (pool, grant) = PagePool::start(uring.handle(), choice, bytes, 1).unwrap();
+    let (pool, grant) = PagePool::start(uring.handle(), choice, bytes).unwrap();
     assert_eq!(grant.pages, available);
     assert_eq!(super::backing::hugepages_available(), 0, "all are reserved, though none is touched");
     let thief = Memfd::create(Backing::Hugetlb, "thief", PAGE_BYTES).unwrap();
@@ -479,10 +487,10 @@ fn stolen_hugepages_are_unreserved_and_nothing_faults() {
     assert_eq!((pool.usage().pages_unreserved, pool.usage().pages_free), (1, available - 1));
     block_on(&uring, block.allocate(0..2 * PAGE_BYTES)).unwrap();
     drop(thief);
-    assert!(block_on(&uring, pool.wait_free(available - 2)), "returned pages are reserved again");
+    assert_eq!(trim(&uring, &pool), available - 2, "returned pages are reserved again");
     assert_eq!(pool.usage().pages_unreserved, 0);
     drop(block);
-    assert!(block_on(&uring, pool.wait_free(available)));
+    assert_eq!(trim(&uring, &pool), available);
 }
 
 #[test]
@@ -492,4 +500,19 @@ fn seals_of_an_exported_block() {
     memfd.seal(SEALS_IMMUTABLE).unwrap();
     assert!(memfd.seals().unwrap().contains(SEALS_IMMUTABLE));
     assert_eq!(fs::fstat(memfd.as_fd()).unwrap().st_mode & 0o7777, 0o400);
+}
+
+#[test]
+fn a_block_counts_as_mapped_until_the_last_mapping_ends() {
+    on_each_backing(2, |uring, pool| {
+        let block = filled_block(uring, pool, PAGE_BYTES, 1);
+        block.export().unwrap();
+        assert_eq!(block.mapped_inode(), None);
+        let map = || ClientMap::new(&block.descriptor().unwrap(), PAGE_BYTES, ProtFlags::READ).unwrap();
+        let (first, second) = (map(), map());
+        drop(first);
+        assert!(block.mapped_inode().is_some(), "its descriptor is closed, but the mapping is left");
+        drop(second);
+        assert_eq!(block.mapped_inode(), None);
+    });
 }

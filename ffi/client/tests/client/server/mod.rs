@@ -416,6 +416,8 @@ impl Session<'_> {
                 reply!(Load, self.stored(&self.right(load.handle), load.index).map(|_| Done {}))
             }
             Kind::Warm => reply!(Warm, self.warm(&head.read::<Warm>().unwrap())),
+            // This worker never needs its memory back.
+            Kind::Recall => {}
             Kind::Free => reply!(Free, Ok(Freed { bytes: 10 })),
             Kind::Resident => reply!(Resident, self.resident(&head.read::<Resident>().unwrap())),
             kind => panic!("unexpected {kind:?}"),

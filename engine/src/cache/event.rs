@@ -1,0 +1,259 @@
+//! The events that the cache handles, and the commands that it answers with.
+
+use citius_wire::{BlockId, CacheRule, FileKey, MountId};
+use std::fmt;
+use std::sync::Arc;
+
+/// Identifies one copy of a block, in memory or on a device. Never reused. The cache numbers the copies that it orders
+/// itself from [`EntryId::OWN_MIN`] on, so callers stay below.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct EntryId(pub(crate) u64);
+
+impl EntryId {
+    pub(super) const OWN_MIN: Self = Self(1 << 63);
+}
+
+/// Identifies a request for memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Ticket(pub(crate) u64);
+
+/// Identifies a block that is being written. Later blocks have higher numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct WriterId(pub(crate) u64);
+
+/// A file or directory in an under-store.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct FilePath {
+    pub(crate) mount: MountId,
+    /// Without slashes at its ends; empty for the root of the mount.
+    pub(crate) path: Arc<str>,
+}
+
+impl FilePath {
+    pub(crate) fn new(mount: MountId, path: &str) -> Self {
+        Self { mount, path: path.trim_matches('/').into() }
+    }
+
+    /// The directories above the path from the root down, and the path itself.
+    pub(super) fn ancestors(&self) -> impl Iterator<Item = &str> {
+        let ends = self.path.match_indices('/').map(|(at, _)| at).chain([self.path.len()]).filter(|end| *end > 0);
+        [""].into_iter().chain(ends.map(|end| &self.path[..end]))
+    }
+
+    pub(super) fn is_within(&self, directory: &Self) -> bool {
+        self.mount == directory.mount && self.ancestors().any(|ancestor| ancestor == &*directory.path)
+    }
+}
+
+/// Whether a block may leave memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Retention {
+    /// Yes: it can be read again from elsewhere.
+    Clean,
+    /// Soon: it is on its way to an under-store, so waiting for its memory makes sense.
+    Draining,
+    /// Not before its file is deleted or persisted.
+    Kept,
+}
+
+/// The space that a copy takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Size {
+    pub(crate) bytes: u64,
+    /// Whether it has a memfd or a file of its own. Their number is limited too.
+    pub(crate) has_file: bool,
+}
+
+/// How a block enters memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Arrival {
+    /// Empty and held, to be filled for a reader.
+    Fetched,
+    /// Complete, under the provisional key of a write. `can_demote` is false if the persisted file will have other blocks.
+    Written { retention: Retention, can_demote: bool },
+}
+
+/// What memory is requested for. It determines how long the request may wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Purpose {
+    /// Bytes for a reader who can bypass the cache: waits briefly, and only for evictions. Names the held block, if it exists.
+    Read(Option<EntryId>),
+    /// A whole block to load or map: also waits for other loads.
+    Load(Option<EntryId>),
+    /// The next pages of a block that may grow to `claim_bytes`: waits its turn.
+    Write { writer: WriterId, claim_bytes: u64 },
+    /// A whole block for a local writer to map. Refused unless memory is plentiful; the writer then sends frames.
+    MapWrite(WriterId),
+}
+
+/// Something that happened. Events about unknown ids are ignored, because they may cross a command.
+#[derive(Clone, Debug)]
+pub(crate) enum Event {
+    /// A shard needs pages. Answered by [`Command::Grant`] or [`Command::Refuse`], at once or later.
+    Reserve {
+        ticket: Ticket,
+        bytes: u64,
+        purpose: Purpose,
+    },
+    /// A request is no longer needed.
+    Cancel(Ticket),
+    /// A block being written was sealed or dropped.
+    WriteEnded(WriterId),
+    /// A shard gives granted pages back.
+    Freed {
+        bytes: u64,
+    },
+    /// A shard keeps unused pages, which [`Command::Trim`] would free.
+    Spare {
+        shard: u16,
+        bytes: u64,
+    },
+    /// Answers [`Command::Trim`].
+    Trimmed {
+        shard: u16,
+    },
+
+    /// A block entered the index of a shard.
+    Inserted {
+        id: EntryId,
+        shard: u16,
+        block: BlockId,
+        file: FilePath,
+        size: Size,
+        arrival: Arrival,
+    },
+    Resized(EntryId, Size),
+    /// A block got bytes that did not come from a device.
+    Filled(EntryId),
+    /// A user asked to load this block, so its version is the current one at this path.
+    Loaded(EntryId, FilePath),
+    /// A copy was read again.
+    Read(EntryId),
+    /// A block is in use and must stay (true), or no longer (false).
+    Held(EntryId, bool),
+    Retained(EntryId, Retention),
+    /// Answers [`Command::Evict`]: the block is in use again, and stays.
+    Spared(EntryId),
+    /// A block cannot be freed, because clients keep it mapped. Also answers [`Command::Evict`].
+    Mapped(EntryId),
+    /// The last of these clients has unmapped it.
+    Unmapped(EntryId),
+    /// A block left memory, or a copy on a device is damaged or unwanted. Also answers [`Command::Evict`].
+    Removed(EntryId),
+    /// A written file is persisted under a new key.
+    Rekeyed {
+        from: FileKey,
+        to: FileKey,
+    },
+
+    /// A copy was found on a device at start.
+    Restored {
+        id: EntryId,
+        device: usize,
+        block: BlockId,
+        file: FilePath,
+        bytes: u64,
+    },
+    /// Answers [`Command::Store`] with the size of the new file, or `None` if there is none.
+    Stored {
+        target: EntryId,
+        bytes: Option<u64>,
+    },
+    /// The file system of a device has no space, although the cache is below its capacity.
+    DeviceFull(usize),
+    DeviceFailed(usize),
+
+    /// The pins and this worker's shares of the quotas have changed.
+    Rules(Vec<CacheRule>),
+    /// Files at or below this path were deleted or renamed.
+    PathFreed(FilePath),
+    /// Time has passed, on a monotonic clock.
+    Tick {
+        now_ms: u64,
+    },
+}
+
+/// Something to do.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Command {
+    /// The requested pages belong to the shard, until [`Event::Freed`].
+    Grant(Ticket),
+    Refuse(Ticket, Refusal),
+    /// Remove a block from memory.
+    Evict {
+        shard: u16,
+        id: EntryId,
+    },
+    /// Free the pages of removed blocks.
+    Trim {
+        shard: u16,
+    },
+    /// Write a new file with the bytes of a block in memory, of an older file, or of both.
+    Store {
+        target: EntryId,
+        device: usize,
+        memory: Option<(u16, EntryId)>,
+        file: Option<EntryId>,
+    },
+    /// Enter a file into the index of its device, so that it is found after a restart.
+    Record {
+        id: EntryId,
+        block: BlockId,
+        file: FilePath,
+    },
+    /// Delete a file.
+    Delete(EntryId),
+}
+
+/// Why there is no memory. Displays as a message for users.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Refusal {
+    Full(MemoryUsage),
+    Quota { limit_bytes: u64 },
+}
+
+/// The memory that cannot be evicted, by reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct MemoryUsage {
+    pub(crate) capacity_bytes: u64,
+    pub(crate) unpersisted_bytes: u64,
+    pub(crate) writing_bytes: u64,
+    pub(crate) pinned_bytes: u64,
+    pub(crate) mapped_bytes: u64,
+    pub(crate) fetching_bytes: u64,
+}
+
+impl MemoryUsage {
+    /// Bytes of writes that are not in an under-store.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.unpersisted_bytes + self.writing_bytes
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        let usage = match self {
+            Self::Full(usage) => usage,
+            Self::Quota { limit_bytes } => {
+                let limit = mib(*limit_bytes);
+                return write!(
+                    f,
+                    "the block does not fit into a quota of {limit} MiB on this worker: see `citius quota`"
+                );
+            }
+        };
+        let reasons = [
+            (usage.unpersisted_bytes, "hold unpersisted files", "persist or delete must-cache files"),
+            (usage.writing_bytes, "are being written", "write fewer files at once"),
+            (usage.pinned_bytes, "are pinned", "unpin files"),
+            (usage.mapped_bytes, "are mapped by clients", "close maps and views"),
+            (usage.fetching_bytes, "are being fetched", "try again"),
+        ];
+        let reasons = || reasons.iter().filter(|(bytes, ..)| *bytes > 0);
+        write!(f, "the memory tier is full: it has {} MiB", mib(usage.capacity_bytes))?;
+        reasons().try_for_each(|(bytes, reason, _)| write!(f, ", {} MiB {reason}", mib(*bytes)))?;
+        write!(f, ". Give the worker more with --memory")?;
+        reasons().try_for_each(|(.., advice)| write!(f, ", or {advice}"))
+    }
+}

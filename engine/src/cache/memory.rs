@@ -1,0 +1,307 @@
+//! The memory budget: who gets pages, which blocks make room, and who is refused.
+//!
+//! Pages are counted from their grant until a shard has really freed them, whoever uses them meanwhile. The sizes of blocks
+//! only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an evicted block.
+
+use super::Cache;
+use super::entries::Class;
+use super::event::{Command, EntryId, MemoryUsage, Purpose, Refusal, Ticket};
+use super::writers::WriteRequest;
+use std::collections::{BTreeMap, VecDeque};
+
+/// How long writers and loads wait for memory that others will release, while none of their kind gets any.
+const WAIT_TIMEOUT_MS: u64 = 300_000;
+/// How long a writer waits when only clients can help, by unmapping blocks or receiving their replies.
+const CLIENT_TIMEOUT_MS: u64 = 5_000;
+/// The same for a load, whose client can read without the cache.
+const UNMAP_TIMEOUT_MS: u64 = 100;
+/// How long a read waits for evictions before it bypasses the cache.
+const READ_TIMEOUT_MS: u64 = 1_000;
+/// Blocks are evicted for waiting requests of at most one part in this many of the memory, so a long queue does not empty it.
+const DEMAND_PART: u64 = 8;
+/// Loads evict nothing while one part in this many of the memory is being fetched.
+const FETCHING_PART: u64 = 2;
+/// Local writers get whole blocks while unfinished blocks take at most one part in this many of the room.
+const MAP_WRITE_PART: u64 = 4;
+
+/// A waiting read or load.
+#[derive(Clone, Copy)]
+struct ReadRequest {
+    ticket: Ticket,
+    entry: Option<EntryId>,
+    bytes: u64,
+    since_ms: u64,
+    is_load: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Budget {
+    capacity_bytes: u64,
+    memfds_max: u64,
+    granted_bytes: u64,
+    reads: VecDeque<ReadRequest>,
+    /// Bytes that a trim of each shard may free, before and after it was ordered.
+    spare: BTreeMap<u16, u64>,
+    trimming: BTreeMap<u16, u64>,
+    /// Former victims that clients have unmapped since, with their last use then. They go first, unless they were used again.
+    pub(super) unmapped: BTreeMap<EntryId, u64>,
+    write_granted_ms: u64,
+    read_granted_ms: u64,
+    /// See [`Cache::tick_budget`].
+    hopeful_ms: u64,
+}
+
+impl Budget {
+    pub(super) fn new(capacity_bytes: u64, memfds_max: u64) -> Self {
+        Self { capacity_bytes, memfds_max, ..Self::default() }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.capacity_bytes - self.granted_bytes
+    }
+
+    pub(super) fn release(&mut self, bytes: u64) {
+        self.granted_bytes = self.granted_bytes.checked_sub(bytes).expect("only granted pages are freed");
+    }
+
+    pub(super) fn add_spare(&mut self, shard: u16, bytes: u64) {
+        let spare = self.spare.entry(shard).or_default();
+        *spare = (*spare + bytes).min(self.capacity_bytes);
+    }
+
+    pub(super) fn end_trim(&mut self, shard: u16) {
+        self.trimming.remove(&shard);
+    }
+}
+
+impl Cache {
+    /// The memory that cannot be evicted, by reason.
+    pub(crate) fn memory_usage(&self) -> MemoryUsage {
+        let totals = self.entries.memory();
+        MemoryUsage {
+            capacity_bytes: self.budget.capacity_bytes,
+            unpersisted_bytes: totals.of(Class::Kept) + totals.of(Class::Draining),
+            writing_bytes: self.writers.held_bytes(),
+            pinned_bytes: totals.of(Class::Pinned),
+            mapped_bytes: totals.of(Class::Mapped),
+            fetching_bytes: totals.busy_bytes,
+        }
+    }
+
+    pub(crate) fn waiting_writers(&self) -> usize {
+        self.writers.requests().count()
+    }
+
+    /// Whether a writer or a reader waits for blocks to leave memory. Loads do not count: they are background work too.
+    pub(crate) fn is_urgent(&self) -> bool {
+        !self.writers.admitted.is_empty() || self.budget.reads.iter().any(|request| !request.is_load)
+    }
+
+    pub(super) fn reserve(&mut self, ticket: Ticket, bytes: u64, purpose: Purpose) {
+        let since_ms = self.now_ms;
+        match purpose {
+            Purpose::Write { writer, claim_bytes } => {
+                self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, claim_bytes);
+            }
+            Purpose::MapWrite(writer) if self.writers.held_bytes() + bytes <= self.room() / MAP_WRITE_PART => {
+                self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, bytes);
+            }
+            Purpose::MapWrite(_) => self.refuse(ticket),
+            Purpose::Read(entry) | Purpose::Load(entry) => {
+                let is_load = matches!(purpose, Purpose::Load(_));
+                self.enqueue_read(ReadRequest { ticket, entry, bytes, since_ms, is_load });
+            }
+        }
+    }
+
+    fn enqueue_read(&mut self, request: ReadRequest) {
+        let entry = request.entry.and_then(|id| self.entries.get(id));
+        if let Some(limit_bytes) = entry.and_then(|entry| self.entries.rules().quota_in_the_way(entry, request.bytes)) {
+            return self.commands.push(Command::Refuse(request.ticket, Refusal::Quota { limit_bytes }));
+        }
+        // Nothing is evicted for a request that cannot fit anyway.
+        let own_bytes = entry.filter(|entry| entry.class() == Class::Evictable).map_or(0, |entry| entry.size.bytes);
+        let written_bytes = self.writers.held_bytes() + self.entries.memory().of(Class::Draining);
+        if own_bytes + request.bytes + written_bytes > self.room_max() {
+            return self.refuse(request.ticket);
+        }
+        if let Some(id) = request.entry {
+            self.entries.update(id, |entry| entry.requests += 1);
+        }
+        self.budget.reads.push_back(request);
+    }
+
+    /// Removes a request from its queue.
+    pub(super) fn withdraw(&mut self, ticket: Ticket) {
+        let reads = &mut self.budget.reads;
+        match reads.iter().position(|request| request.ticket == ticket).and_then(|at| reads.remove(at)) {
+            Some(ReadRequest { entry: Some(id), .. }) => self.entries.update(id, |entry| entry.requests -= 1),
+            Some(_) => {}
+            None => self.writers.withdraw(ticket),
+        }
+    }
+
+    pub(super) fn refuse(&mut self, ticket: Ticket) {
+        self.withdraw(ticket);
+        self.commands.push(Command::Refuse(ticket, Refusal::Full(self.memory_usage())));
+    }
+
+    /// The memory that can be had by waiting, if clients unmap their blocks.
+    fn room_max(&self) -> u64 {
+        let totals = self.entries.memory();
+        let can_move_pins = self.entries.movable_pins().next().is_some_and(|(_, entry)| self.fits_below(entry));
+        let pinned = if can_move_pins { 0 } else { totals.of(Class::Pinned) };
+        self.budget.capacity_bytes.saturating_sub(totals.of(Class::Kept) + pinned)
+    }
+
+    /// The memory that can be had by waiting.
+    fn room(&self) -> u64 {
+        self.room_max().saturating_sub(self.entries.memory().of(Class::Mapped))
+    }
+
+    /// Grants free pages: to writers first, because readers can bypass the cache, and to each kind in order.
+    pub(super) fn grant(&mut self) {
+        self.writers.admit(self.room(), self.now_ms);
+        while let Some(&WriteRequest { ticket, bytes, .. }) = self.writers.admitted.front() {
+            if !self.try_grant(ticket, bytes) {
+                return;
+            }
+            self.writers.grant_first(self.now_ms);
+            self.budget.write_granted_ms = self.now_ms;
+        }
+        while let Some(&ReadRequest { ticket, bytes, .. }) = self.budget.reads.front()
+            && self.try_grant(ticket, bytes)
+        {
+            self.withdraw(ticket);
+            self.budget.read_granted_ms = self.now_ms;
+        }
+    }
+
+    fn try_grant(&mut self, ticket: Ticket, bytes: u64) -> bool {
+        let is_free = bytes <= self.budget.free_bytes();
+        if is_free {
+            self.budget.granted_bytes += bytes;
+            self.commands.push(Command::Grant(ticket));
+        }
+        is_free
+    }
+
+    /// Evicts blocks for the waiting requests, for the headroom, and for the limit on memfds.
+    pub(super) fn make_room(&mut self) {
+        let mut shortage = self.demand().saturating_sub(self.budget.free_bytes());
+        if shortage > 0 {
+            shortage = shortage.saturating_sub(self.trim());
+        }
+        let staying_max = self.budget.capacity_bytes - self.headroom(self.budget.capacity_bytes, 0);
+        loop {
+            let totals = self.entries.memory();
+            let is_short = totals.of(Class::Leaving) < shortage;
+            let lacks_headroom = staying_max < self.budget.capacity_bytes && totals.staying() > staying_max;
+            if !is_short && !lacks_headroom && totals.files <= self.budget.memfds_max {
+                return;
+            }
+            let Some(victim) = self.victim().or_else(|| self.pinned_victim().filter(|_| is_short)) else { return };
+            self.demote(victim);
+        }
+    }
+
+    /// Bytes of the requests that are next in line.
+    fn demand(&self) -> u64 {
+        let capacity = self.budget.capacity_bytes;
+        let may_load = self.entries.memory().busy_bytes < capacity / FETCHING_PART;
+        let reads = self.budget.reads.iter().take_while(|request| may_load || !request.is_load);
+        let mut demand = 0;
+        for bytes in self.writers.admitted.iter().map(|request| request.bytes).chain(reads.map(|request| request.bytes))
+        {
+            demand += bytes;
+            if demand > self.budget.free_bytes().max(capacity / DEMAND_PART) {
+                break;
+            }
+        }
+        demand
+    }
+
+    /// Has the shards free their spare pages, and returns how many bytes that may bring.
+    fn trim(&mut self) -> u64 {
+        let Budget { spare, trimming, .. } = &mut self.budget;
+        spare.retain(|&shard, &mut bytes| {
+            let is_trimming = trimming.contains_key(&shard);
+            if !is_trimming {
+                trimming.insert(shard, bytes);
+                self.commands.push(Command::Trim { shard });
+            }
+            is_trimming
+        });
+        spare.values().chain(trimming.values()).sum()
+    }
+
+    fn victim(&mut self) -> Option<EntryId> {
+        while let Some((id, used_at)) = self.budget.unmapped.pop_first() {
+            let entry = self.entries.get(id).expect("a removed block leaves this list");
+            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at == used_at {
+                return Some(id);
+            }
+        }
+        self.entries.victim(None)
+    }
+
+    fn pinned_victim(&self) -> Option<EntryId> {
+        let (id, entry) = self.entries.movable_pins().find(|(_, entry)| !entry.is_held)?;
+        self.fits_below(entry).then_some(id)
+    }
+
+    /// A request that has nothing to wait for, or has waited too long.
+    pub(super) fn hopeless_request(&self) -> Option<Ticket> {
+        self.hopeless_read().or_else(|| self.hopeless_write())
+    }
+
+    fn is_evicting(&self) -> bool {
+        self.entries.memory().leaving > 0 || !self.budget.trimming.is_empty()
+    }
+
+    fn hopeless_read(&self) -> Option<Ticket> {
+        let is_evicting = self.is_evicting();
+        let is_releasing = is_evicting || self.entries.memory().busy_bytes > 0;
+        let load_timeout_ms = if is_releasing { WAIT_TIMEOUT_MS } else { UNMAP_TIMEOUT_MS };
+        let ends_ms = |request: &ReadRequest| match request.is_load {
+            true => request.since_ms.max(self.budget.read_granted_ms) + load_timeout_ms,
+            false if is_evicting => request.since_ms + READ_TIMEOUT_MS,
+            false => 0,
+        };
+        self.budget.reads.iter().find(|request| self.now_ms >= ends_ms(request)).map(|request| request.ticket)
+    }
+
+    fn hopeless_write(&self) -> Option<Ticket> {
+        let (writers, totals) = (&self.writers, self.entries.memory());
+        let oldest = writers.requests().min_by_key(|request| request.since_ms)?;
+        let room_max = self.room_max();
+        if let Some(request) = writers.queued.iter().find(|request| writers.bytes_after(request) > room_max) {
+            return Some(request.ticket);
+        }
+        if writers.is_deadlocked() && totals.of(Class::Mapped) == 0 {
+            // One has to give up its pages: the one that began last.
+            let holders = writers.queued.iter().filter(|request| writers.bytes_after(request) > request.bytes);
+            return holders.max_by_key(|request| request.writer).map(|request| request.ticket);
+        }
+        let since_ms = oldest.since_ms.max(self.budget.write_granted_ms);
+        let ends_ms = (since_ms + WAIT_TIMEOUT_MS).min(since_ms.max(self.budget.hopeful_ms) + CLIENT_TIMEOUT_MS);
+        (self.now_ms >= ends_ms).then_some(oldest.ticket)
+    }
+
+    /// Notes whether waiting writers can still expect memory without the help of clients.
+    pub(super) fn tick_budget(&mut self) {
+        let totals = self.entries.memory();
+        if self.is_evicting() || totals.busy_bytes + totals.of(Class::Draining) > 0 || self.writers.is_any_running() {
+            self.budget.hopeful_ms = self.now_ms;
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn validate_budget(&self) {
+        assert!(self.budget.granted_bytes <= self.budget.capacity_bytes);
+        let first_write = self.writers.admitted.front().map(|request| request.bytes);
+        let first = first_write.or(self.budget.reads.front().map(|request| request.bytes));
+        assert!(first.is_none_or(|bytes| bytes > self.budget.free_bytes()), "nobody waits for free pages");
+        assert!(self.budget.unmapped.keys().all(|id| self.entries.get(*id).is_some()));
+    }
+}

@@ -1,0 +1,185 @@
+//! Single decisions of the cache, with shards and devices that obey at once.
+
+use super::writers::TURN_MS;
+use super::*;
+use citius_wire::{CacheRule, MountId};
+use std::collections::{BTreeMap, VecDeque};
+
+const MIB: u64 = 1 << 20;
+const BLOCK: u64 = 64 * MIB;
+
+struct Rig {
+    cache: Cache,
+    answers: BTreeMap<Ticket, Result<(), Refusal>>,
+    numbers: u64,
+}
+
+fn block(key: u8) -> BlockId {
+    BlockId { file: FileKey([key; 16]), index: 0 }
+}
+
+fn rule(path: &str, is_pinned: bool, quota_bytes: Option<u64>) -> Event {
+    Event::Rules(vec![CacheRule { mount: MountId(1), path: path.into(), is_pinned, quota_bytes }])
+}
+
+impl Rig {
+    /// Memory, and tiers of one device each, in MiB.
+    fn new(memory: u64, tiers: &[u64]) -> Self {
+        let eviction = Eviction::Lru;
+        let devices =
+            tiers.iter().enumerate().map(|(tier, mib)| DeviceLimits { tier, capacity_bytes: mib * MIB, eviction });
+        let config = CacheConfig { memory_bytes: memory * MIB, memfds_max: 100, eviction, devices: devices.collect() };
+        Self { cache: Cache::new(&config), answers: BTreeMap::new(), numbers: 0 }
+    }
+
+    fn send(&mut self, events: impl IntoIterator<Item = Event>) {
+        let mut commands = VecDeque::from(self.cache.handle(events));
+        while let Some(command) = commands.pop_front() {
+            let mut events = Vec::new();
+            match command {
+                Command::Grant(ticket) => self.answers.extend([(ticket, Ok(()))]),
+                Command::Refuse(ticket, refusal) => self.answers.extend([(ticket, Err(refusal))]),
+                Command::Evict { id, .. } => events.extend([Event::Removed(id), Event::Freed { bytes: BLOCK }]),
+                Command::Trim { shard } => events.push(Event::Trimmed { shard }),
+                Command::Store { target, .. } => events.push(Event::Stored { target, bytes: Some(BLOCK) }),
+                Command::Record { .. } | Command::Delete(_) => {}
+            }
+            commands.extend(self.cache.handle(events));
+            self.cache.validate();
+        }
+    }
+
+    /// Returns the answer, or `None` if the request waits.
+    fn request(&mut self, bytes: u64, purpose: Purpose) -> Option<Result<(), Refusal>> {
+        self.numbers += 1;
+        self.send([Event::Reserve { ticket: Ticket(self.numbers), bytes, purpose }]);
+        self.last_answer()
+    }
+
+    fn last_answer(&self) -> Option<Result<(), Refusal>> {
+        self.answers.get(&Ticket(self.numbers)).cloned()
+    }
+
+    fn write(&mut self, writer: u64, mib: u64) -> Option<Result<(), Refusal>> {
+        self.request(mib * MIB, Purpose::Write { writer: WriterId(writer), claim_bytes: BLOCK })
+    }
+
+    /// Loads a file of one block.
+    fn load(&mut self, key: u8, path: &str) {
+        let is_stored = self.cache.stored(block(key)).is_some();
+        assert_eq!(self.request(BLOCK, Purpose::Load(None)), Some(Ok(())));
+        let (id, file, size) =
+            (EntryId(self.numbers), FilePath::new(MountId(1), path), Size { bytes: BLOCK, has_file: true });
+        self.send([Event::Inserted { id, shard: 0, block: block(key), file, size, arrival: Arrival::Fetched }]);
+        self.send((!is_stored).then_some(Event::Filled(id)).into_iter().chain([Event::Held(id, false)]));
+    }
+
+    fn scan(&mut self, keys: std::ops::Range<u8>) {
+        keys.for_each(|key| self.load(key, &format!("scan/{key}")));
+    }
+
+    fn locations(&self, key: u8) -> Vec<Location> {
+        self.cache.entries.of_block(block(key)).map(|(_, entry)| entry.location).collect()
+    }
+}
+
+const MEMORY: Location = Location::Memory { shard: 0 };
+
+/// Two slow writers with 4 MiB each once kept a file of 2 MB waiting for 300 s.
+#[test]
+fn slow_writers_keep_only_what_they_have_written() {
+    let mut rig = Rig::new(128, &[]);
+    assert_eq!([rig.write(1, 4), rig.write(2, 4), rig.write(3, 2)], [Some(Ok(())), Some(Ok(())), None]);
+    rig.send([Event::Tick { now_ms: TURN_MS }]);
+    assert_eq!(rig.last_answer(), Some(Ok(())));
+    assert_eq!(rig.write(3, 62), Some(Ok(())));
+}
+
+#[test]
+fn a_writer_waits_if_nobody_could_finish_otherwise() {
+    let mut rig = Rig::new(96, &[]);
+    rig.write(1, 40);
+    rig.send([Event::Tick { now_ms: TURN_MS }]);
+    assert_eq!([rig.write(2, 32), rig.write(2, 2)], [Some(Ok(())), None], "24 MiB are left for the first");
+    assert_eq!(rig.write(1, 24), Some(Ok(())));
+    rig.send([Event::WriteEnded(WriterId(1)), Event::Freed { bytes: BLOCK }]);
+    assert_eq!(rig.cache.waiting_writers(), 0);
+    assert!(rig.answers.values().all(Result::is_ok));
+}
+
+#[test]
+fn one_thread_writes_two_files_into_less_than_a_block() {
+    let mut rig = Rig::new(32, &[]);
+    assert_eq!([rig.write(1, 2), rig.write(2, 2)], [Some(Ok(())), None]);
+    rig.send([Event::Tick { now_ms: 2_000 }]);
+    assert_eq!(rig.last_answer(), Some(Ok(())));
+}
+
+#[test]
+fn a_refusal_says_what_holds_the_memory() {
+    let mut rig = Rig::new(64, &[]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot/a");
+    let message = rig.write(1, 2).unwrap().unwrap_err().to_string();
+    assert!(message.contains("64 MiB are pinned") && message.contains("unpin"), "{message}");
+}
+
+#[test]
+fn blocks_sink_through_the_tiers_and_rise_when_read() {
+    let mut rig = Rig::new(150, &[150, 300]);
+    rig.scan(0..9);
+    let found = [0, 2, 6, 8].map(|key| rig.locations(key));
+    assert_eq!(found, [vec![], vec![Location::Device(1)], vec![Location::Device(0)], vec![MEMORY]]);
+    rig.scan(4..5);
+    assert_eq!(rig.locations(4), [MEMORY, Location::Device(1)]);
+    rig.scan(20..22);
+    assert_eq!(rig.locations(4), [Location::Device(0)]);
+}
+
+#[test]
+fn pinned_blocks_leave_memory_last_and_the_cache_never() {
+    let mut rig = Rig::new(150, &[200]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot/a");
+    rig.scan(10..20);
+    assert_eq!(rig.locations(1), [MEMORY]);
+    rig.load(2, "hot/b");
+    rig.load(3, "hotter");
+    rig.scan(20..30);
+    assert_eq!([1, 2, 3].map(|key| rig.locations(key)), [vec![Location::Device(0)], vec![MEMORY], vec![]]);
+    rig.send([Event::PathFreed(FilePath::new(MountId(1), "hot"))]);
+    assert_eq!([1, 2].map(|key| rig.locations(key)), [[], []]);
+}
+
+#[test]
+fn a_pin_passes_to_the_next_version() {
+    let mut rig = Rig::new(200, &[]);
+    rig.send([rule("model", true, None)]);
+    rig.load(1, "model");
+    rig.load(2, "model");
+    rig.send([rule("model", true, Some(1 << 40))]);
+    rig.scan(10..20);
+    assert_eq!([1, 2].map(|key| rig.locations(key)), [vec![], vec![MEMORY]]);
+}
+
+#[test]
+fn a_quota_evicts_only_its_own_directory() {
+    let mut rig = Rig::new(256, &[]);
+    rig.load(1, "other");
+    rig.send([rule("scan", false, Some(2 * BLOCK))]);
+    rig.scan(10..20);
+    assert_eq!([1, 17, 18, 19].map(|key| rig.locations(key).len()), [1, 0, 1, 1]);
+}
+
+#[test]
+fn a_full_device_keeps_its_size_for_a_while() {
+    let mut rig = Rig::new(150, &[1000]);
+    rig.scan(0..6);
+    rig.send([Event::DeviceFull(0)]);
+    assert_eq!(rig.cache.device_usage(0).1, 4, "it loses nothing");
+    rig.scan(6..12);
+    assert!((3..=4).contains(&rig.cache.device_usage(0).1));
+    rig.send([Event::Tick { now_ms: 60_000 }]);
+    rig.scan(12..16);
+    assert!(rig.cache.device_usage(0).1 >= 7);
+}

@@ -1,0 +1,306 @@
+//! Moves between tiers: where a victim goes, and what makes room for it there.
+//!
+//! A block has at most one file. The file stays when the block is read into memory, so that evicting it again costs nothing,
+//! unless it has grown or its file is in a lower tier. Then a new file replaces the old one; this is how blocks move up from
+//! one disk tier to another.
+
+use super::Cache;
+use super::entries::{Class, Entry, Location, State};
+use super::event::{Command, EntryId, Retention, Size};
+use crate::store::key_hash;
+use citius_wire::units::SECTOR_BYTES;
+use std::collections::{BTreeMap, VecDeque};
+
+/// A tier with another below keeps one part in this many free, so that few arrivals wait for a move.
+const HEADROOM_PART: u64 = 16;
+/// Files on one device. Each costs about 600 bytes of heap.
+const DEVICE_FILES_MAX: u64 = 4 << 20;
+/// Files that are being written to one device.
+const DEVICE_MOVES_MAX: usize = 64;
+/// How long a device stays at its size after its file system was full.
+const FULL_INTERVAL_MS: u64 = 60_000;
+
+struct Device {
+    tier: usize,
+    capacity_bytes: u64,
+    /// The capacity now: less while the file system is full, 0 after a failure.
+    limit_bytes: u64,
+    full_until_ms: u64,
+    moves: usize,
+}
+
+struct Move {
+    source: EntryId,
+    device: usize,
+}
+
+pub(super) struct Tiers {
+    /// Sorted by tier.
+    devices: Vec<Device>,
+    /// For each disk tier, the victims of the tier above that wait for room.
+    queues: Vec<VecDeque<EntryId>>,
+    /// By target.
+    moves: BTreeMap<EntryId, Move>,
+    target_next: EntryId,
+}
+
+impl Tiers {
+    /// `devices` has the tier and the capacity in bytes of each.
+    pub(super) fn new(devices: impl Iterator<Item = (usize, u64)>) -> Self {
+        let device =
+            |(tier, bytes)| Device { tier, capacity_bytes: bytes, limit_bytes: bytes, full_until_ms: 0, moves: 0 };
+        let devices: Vec<_> = devices.map(device).collect();
+        assert!(devices.is_sorted_by_key(|device| device.tier));
+        let queues = vec![VecDeque::new(); devices.last().map_or(0, |device| device.tier + 1)];
+        Self { devices, queues, moves: BTreeMap::new(), target_next: EntryId::OWN_MIN }
+    }
+
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        for device in self.devices.iter_mut().filter(|device| now_ms >= device.full_until_ms) {
+            device.limit_bytes = device.capacity_bytes;
+        }
+    }
+
+    /// The number of the first disk tier below a location.
+    fn below(&self, location: Location) -> usize {
+        match location {
+            Location::Memory { .. } => 0,
+            Location::Device(device) => self.devices[device].tier + 1,
+        }
+    }
+}
+
+/// The space to reserve for the file of a copy. Its real size is known when it is written.
+fn file_bytes(entry: &Entry) -> u64 {
+    let (bytes, sector) = (entry.size.bytes, SECTOR_BYTES as u64);
+    match entry.location {
+        Location::Memory { .. } => bytes + (bytes / sector * size_of::<u32>() as u64).max(1).next_multiple_of(sector),
+        Location::Device(_) => bytes,
+    }
+}
+
+impl Cache {
+    /// Bytes to keep free in a space whose victims go to `tier_below`.
+    pub(super) fn headroom(&self, capacity_bytes: u64, tier_below: usize) -> u64 {
+        let has_below = self.tiers.devices.iter().any(|device| device.tier >= tier_below && device.limit_bytes > 0);
+        if has_below { capacity_bytes / HEADROOM_PART } else { 0 }
+    }
+
+    /// The devices below a copy that could make room for it, best tier first.
+    fn devices_below(&self, entry: &Entry) -> impl Iterator<Item = (usize, &Device)> + Clone {
+        let (tier, bytes) = (self.tiers.below(entry.location), file_bytes(entry));
+        self.tiers.devices.iter().enumerate().filter(move |(number, device)| {
+            device.tier >= tier && self.entries.device(*number).of(Class::Pinned) + bytes <= device.limit_bytes
+        })
+    }
+
+    pub(super) fn fits_below(&self, entry: &Entry) -> bool {
+        self.devices_below(entry).next().is_some()
+    }
+
+    /// Chooses a device in the best tier: by the hash of the block and in proportion to capacity, so that a policy sees a
+    /// block return; but a device with free space before one without.
+    fn choose_device(&self, entry: &Entry) -> Option<usize> {
+        let tier = self.devices_below(entry).next()?.1.tier;
+        let devices = self.devices_below(entry).take_while(|(_, device)| device.tier == tier);
+        let mut point =
+            key_hash::of_block(entry.block) % devices.clone().map(|(_, device)| device.limit_bytes).sum::<u64>();
+        let hashed = devices
+            .clone()
+            .find(|(_, device)| point.checked_sub(device.limit_bytes).map(|rest| point = rest).is_none())?;
+        let mut order = [hashed].into_iter().chain(devices).map(|(number, _)| number);
+        Some(order.find(|number| self.has_space(*number, file_bytes(entry))).unwrap_or(hashed.0))
+    }
+
+    fn has_space(&self, device: usize, bytes: u64) -> bool {
+        self.entries.device(device).all() + bytes <= self.tiers.devices[device].limit_bytes
+    }
+
+    /// Makes a victim leave its tier: downwards if that gains anything, or else out of the cache.
+    pub(super) fn demote(&mut self, id: EntryId) {
+        let entry = self.entries.get(id).expect("a victim exists");
+        let best_tier = self.devices_below(entry).next().map(|(_, device)| device.tier);
+        let stored_on = || self.entries.stored(entry.block).and_then(|(_, file)| file.stored_on());
+        let gains =
+            |tier| entry.has_unstored_bytes || stored_on().is_some_and(|old| self.tiers.devices[old].tier > tier);
+        if !entry.can_demote || !best_tier.is_some_and(gains) {
+            return self.discard(id);
+        }
+        let below = self.tiers.below(entry.location);
+        self.tiers.queues[below].push_back(id);
+        self.entries.update(id, |entry| entry.state = State::Queued);
+    }
+
+    /// Drops a copy, unless it has become indispensable since it was chosen.
+    pub(super) fn discard(&mut self, id: EntryId) {
+        let Some(entry) = self.entries.get(id) else { return };
+        match entry.location {
+            _ if entry.is_held || entry.must_stay_cached() || entry.retention != Retention::Clean => {
+                self.entries.update(id, |entry| entry.state = State::Resident);
+            }
+            Location::Memory { shard } => {
+                self.entries.update(id, |entry| entry.state = State::Evicting);
+                self.commands.push(Command::Evict { shard, id });
+            }
+            Location::Device(_) => self.remove(id),
+        }
+    }
+
+    /// Starts the moves for which there is room, and makes room for the next. Returns whether a victim left a queue.
+    pub(super) fn start_moves(&mut self) -> bool {
+        let mut has_changed = false;
+        for number in 0..self.tiers.devices.len() {
+            let device = &self.tiers.devices[number];
+            self.free_space(number, self.headroom(device.limit_bytes, device.tier + 1));
+        }
+        for tier in 0..self.tiers.queues.len() {
+            while let Some(&id) = self.tiers.queues[tier].front()
+                && self.dequeue(id)
+            {
+                self.tiers.queues[tier].pop_front();
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Starts the move of a queued victim, or gives it up. Returns false if it has to wait.
+    fn dequeue(&mut self, id: EntryId) -> bool {
+        let Some(entry) = self.entries.get(id).filter(|entry| entry.state == State::Queued) else { return true };
+        let bytes = file_bytes(entry);
+        let Some(device) = self.choose_device(entry) else {
+            self.discard(id);
+            return true;
+        };
+        self.free_space(device, bytes);
+        let can_start = self.has_space(device, bytes) && self.tiers.devices[device].moves < DEVICE_MOVES_MAX;
+        if can_start {
+            self.start_move(id, device, bytes);
+        }
+        can_start
+    }
+
+    /// Chooses victims until `bytes` will be free on a device.
+    fn free_space(&mut self, device: usize, bytes: u64) {
+        loop {
+            let totals = self.entries.device(device);
+            if totals.staying() + bytes <= self.tiers.devices[device].limit_bytes && totals.files <= DEVICE_FILES_MAX {
+                return;
+            }
+            let Some(victim) = self.entries.victim(Some(device)) else { return };
+            self.demote(victim);
+        }
+    }
+
+    fn start_move(&mut self, source: EntryId, device: usize, bytes: u64) {
+        let target = self.tiers.target_next;
+        self.tiers.target_next.0 += 1;
+        self.tiers.moves.insert(target, Move { source, device });
+        self.tiers.devices[device].moves += 1;
+        let entry = self.entries.get(source).expect("a queued victim exists").clone();
+        let memory = match entry.location {
+            Location::Memory { shard } => Some((shard, source)),
+            Location::Device(_) => None,
+        };
+        let file = self.entries.stored(entry.block).map(|(id, _)| id);
+        self.commands.push(Command::Store { target, device, memory, file });
+        self.entries
+            .update(source, |entry| (entry.state, entry.has_unstored_bytes) = (State::Moving, memory.is_none()));
+        let copy = Entry {
+            location: Location::Device(device),
+            size: Size { bytes, has_file: true },
+            state: State::Writing,
+            retention: Retention::Clean,
+            requests: 0,
+            is_held: false,
+            has_unstored_bytes: true,
+            ..entry
+        };
+        self.entries.insert(target, copy);
+    }
+
+    /// Ends a move. `bytes` is the size of the new file, if there is one.
+    pub(super) fn finish_move(&mut self, target: EntryId, bytes: Option<u64>) {
+        let moved = self.tiers.moves.remove(&target).inspect(|moved| self.tiers.devices[moved.device].moves -= 1);
+        // If the source is gone, its file was freed or deleted, or a newer file has replaced it.
+        let source = moved.map(|moved| moved.source).filter(|source| self.entries.get(*source).is_some());
+        match bytes.filter(|_| source.is_some() && self.entries.get(target).is_some()) {
+            Some(bytes) => {
+                self.entries.update(target, |entry| (entry.state, entry.size.bytes) = (State::Resident, bytes));
+                self.remove_other_files(target);
+                self.record(target);
+            }
+            None => {
+                self.entries.remove(target);
+                self.commands.extend(bytes.map(|_| Command::Delete(target)));
+                if let Some(source) = source {
+                    // A second attempt could fail in the same way, for ever.
+                    self.entries.update(source, |entry| (entry.has_unstored_bytes, entry.can_demote) = (true, false));
+                }
+            }
+        }
+        let Some((source, entry)) = source.and_then(|id| Some((id, self.entries.get(id)?))) else { return };
+        match entry.state {
+            State::Moving if entry.has_unstored_bytes && entry.can_demote => {
+                // It has grown meanwhile, so it is in use.
+                self.entries.update(source, |entry| entry.state = State::Resident);
+            }
+            State::Moving => self.discard(source),
+            _ => {}
+        }
+    }
+
+    /// Makes a file the only one of its block.
+    pub(super) fn remove_other_files(&mut self, id: EntryId) {
+        let Some(entry) = self.entries.get(id) else { return };
+        let files =
+            self.entries.of_block(entry.block).filter(|(other, file)| *other != id && file.stored_on().is_some());
+        for other in files.map(|(other, _)| other).collect::<Vec<_>>() {
+            self.remove(other);
+        }
+    }
+
+    /// Has a file entered into the index of its device, once its key is final.
+    pub(super) fn record(&mut self, id: EntryId) {
+        if let Some(entry) = self.entries.get(id).filter(|entry| !entry.is_provisional) {
+            self.commands.push(Command::Record { id, block: entry.block, file: entry.file.clone() });
+        }
+    }
+
+    /// Limits a device to the files that it has.
+    pub(super) fn limit_device(&mut self, number: usize) {
+        let (totals, device) = (self.entries.device(number), &mut self.tiers.devices[number]);
+        device.limit_bytes = device.limit_bytes.min(totals.all() - totals.of(Class::Draining));
+        device.full_until_ms = self.now_ms + FULL_INTERVAL_MS;
+    }
+
+    /// Takes a device out of use. Nobody waits for its moves any more, because it may hang.
+    pub(super) fn fail_device(&mut self, number: usize) {
+        let device = &mut self.tiers.devices[number];
+        (device.capacity_bytes, device.limit_bytes) = (0, 0);
+        for id in self.entries.select(|entry| entry.stored_on() == Some(number)) {
+            self.remove(id);
+        }
+        let targets = self.tiers.moves.iter().filter(|(_, moved)| moved.device == number).map(|(target, _)| *target);
+        for target in targets.collect::<Vec<_>>() {
+            self.finish_move(target, None);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn validate_tiers(&self) {
+        let Tiers { devices, queues, moves, .. } = &self.tiers;
+        for (number, device) in devices.iter().enumerate() {
+            assert_eq!(device.moves, moves.values().filter(|moved| moved.device == number).count());
+        }
+        for id in self.entries.select(|entry| entry.state != State::Resident) {
+            match self.entries.get(id).expect("selected").state {
+                State::Writing => assert!(moves.contains_key(&id)),
+                State::Moving => assert!(moves.values().any(|moved| moved.source == id)),
+                State::Queued => assert!(queues.iter().any(|queue| queue.contains(&id))),
+                State::Resident | State::Evicting | State::Mapped => {}
+            }
+        }
+        assert!(!moves.is_empty() || queues.iter().all(VecDeque::is_empty), "victims wait only for running moves");
+    }
+}

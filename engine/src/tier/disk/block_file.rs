@@ -1,0 +1,152 @@
+//! The file of one block. It is written once, and never changed.
+//!
+//! ```text
+//! 0                                        length     whole sectors
+//! | bytes | hole: not cached | bytes ...   | zeros | table: CRC32 of each sector, u32 LE | zeros |
+//! ```
+//!
+//! Bytes have the same offsets as in the block. The index knows which ranges exist, and the checksum of the table.
+
+use super::buffer::Buffer;
+use super::folder::{DiskError, Folder};
+use crate::store::{sectors_of, verify_sectors};
+use citius_wire::units::SECTOR_BYTES;
+use rkyv::{Archive, Deserialize, Serialize};
+use rustix::fs::OFlags;
+use std::fs::File;
+use std::ops::Range;
+
+/// Describes a file.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BlockFile {
+    /// Its name.
+    pub(super) number: u64,
+    /// Length of the whole block.
+    pub(crate) length: u32,
+    /// The bytes that it has: whole grains, sorted, not adjacent.
+    pub(crate) ranges: Vec<Range<u32>>,
+    pub(super) table_crc: u32,
+}
+
+/// Valid bytes of a block in memory, at an address that is a multiple of a sector.
+pub(crate) struct Piece {
+    pub(crate) range: Range<u32>,
+    pub(crate) bytes: Box<dyn AsRef<[u8]> + Send>,
+    pub(crate) crcs: Vec<u32>,
+}
+
+pub(super) fn name_of(number: u64) -> String {
+    format!("{number:016x}")
+}
+
+pub(super) fn number_of(name: &str) -> Option<u64> {
+    u64::from_str_radix(name, 16).ok().filter(|number| name_of(*number) == name)
+}
+
+fn padded(bytes: usize) -> u64 {
+    bytes.next_multiple_of(SECTOR_BYTES) as u64
+}
+
+impl BlockFile {
+    /// Bytes of the block that it has.
+    pub(crate) fn valid_bytes(&self) -> u64 {
+        self.ranges.iter().map(|range| range.len() as u64).sum()
+    }
+
+    /// The space that it takes.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        padded(self.valid_bytes() as usize) + padded(self.table_bytes())
+    }
+
+    pub(crate) fn contains(&self, range: &Range<u32>) -> bool {
+        let at = self.ranges.partition_point(|own| own.end <= range.start);
+        self.ranges.get(at).is_some_and(|own| own.start <= range.start && range.end <= own.end)
+    }
+
+    /// Cuts a range into parts that the file has either completely or not at all.
+    pub(crate) fn cut(&self, range: Range<u32>) -> Vec<Range<u32>> {
+        let edges = self.ranges.iter().flat_map(|own| [own.start, own.end]);
+        let ends = edges.filter(|edge| range.start < *edge && *edge < range.end).chain([range.end]);
+        ends.scan(range.start, |start, end| Some(std::mem::replace(start, end)..end)).collect()
+    }
+
+    /// Opens the file, and reads the checksums of its sectors. Blocks.
+    pub(crate) fn open(&self, folder: &Folder) -> Result<(File, Vec<u32>), DiskError> {
+        let file = folder.open(&name_of(self.number), OFlags::RDONLY | OFlags::DIRECT | OFlags::NOATIME)?;
+        let mut buffer = Buffer::new(self.table_bytes());
+        folder.read(&file, &mut buffer, padded(self.length as usize))?;
+        let table = &buffer[..self.table_bytes()];
+        if crc32fast::hash(table) != self.table_crc {
+            return Err(DiskError::Damaged("its table of checksums is corrupt"));
+        }
+        Ok((file, table.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()))
+    }
+
+    fn table_bytes(&self) -> usize {
+        (self.length as usize).div_ceil(SECTOR_BYTES) * size_of::<u32>()
+    }
+}
+
+/// A file that is being written.
+pub(super) struct FileWriter<'a> {
+    folder: &'a Folder,
+    file: File,
+    crcs: Vec<u32>,
+    /// What it has so far.
+    pub(super) written: BlockFile,
+}
+
+impl<'a> FileWriter<'a> {
+    pub(super) fn create(folder: &'a Folder, number: u64, length: u32) -> Result<Self, DiskError> {
+        let file = folder.open(&name_of(number), OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::DIRECT)?;
+        let crcs = vec![0; (length as usize).div_ceil(SECTOR_BYTES)];
+        Ok(Self { folder, file, crcs, written: BlockFile { number, length, ranges: Vec::new(), table_crc: 0 } })
+    }
+
+    /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied.
+    pub(super) fn write(&mut self, offset: u32, bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
+        verify_sectors(bytes, crcs).map_err(|_| DiskError::Damaged("a sector does not match its checksum"))?;
+        let (sectors, tail) = bytes.split_at(bytes.len() / SECTOR_BYTES * SECTOR_BYTES);
+        if !sectors.is_empty() {
+            self.folder.write(&self.file, sectors, u64::from(offset))?;
+        }
+        if !tail.is_empty() {
+            self.folder.write(&self.file, &Buffer::padded(tail), u64::from(offset) + sectors.len() as u64)?;
+        }
+        let range = offset..offset + bytes.len() as u32;
+        self.crcs[sectors_of(&range)].copy_from_slice(crcs);
+        let ranges = &mut self.written.ranges;
+        ranges.insert(ranges.partition_point(|other| other.start < offset), range);
+        ranges.dedup_by(|next, before| (before.end == next.start).then(|| before.end = next.end).is_some());
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Result<BlockFile, DiskError> {
+        if self.written.ranges.is_empty() {
+            return Err(DiskError::Damaged("none of its bytes could be read"));
+        }
+        let table: Vec<u8> = self.crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect();
+        self.folder.write(&self.file, &Buffer::padded(&table), padded(self.written.length as usize))?;
+        Ok(BlockFile { table_crc: crc32fast::hash(&table), ..self.written })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cuts_ranges_at_the_edges_of_its_parts() {
+        let file = BlockFile { number: 1, length: 50, ranges: vec![10..20, 30..50], table_crc: 0 };
+        let parts = file.cut(5..40);
+        assert_eq!(parts, [5..10, 10..20, 20..30, 30..40]);
+        assert_eq!(parts.iter().map(|part| file.contains(part)).collect::<Vec<_>>(), [false, true, false, true]);
+        assert!(!file.contains(&(15..35)));
+    }
+
+    #[test]
+    fn takes_only_its_own_names_for_blocks() {
+        assert_eq!(number_of(&name_of(0xabc)), Some(0xabc));
+        assert_eq!(["abc", "index", "+000000000000abc"].map(number_of), [None; 3]);
+    }
+}

@@ -1,0 +1,159 @@
+//! The folder of a device. Every operation on it passes through here, where faults are injected and errors classified.
+
+use super::DeviceConfig;
+use super::faults::Faults;
+use crate::uring::{SpanMut, UringHandle};
+use citius_wire::units::SECTOR_BYTES;
+use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Citius deletes files only in a folder of this name.
+const FOLDER_NAME: &str = "citius-cache";
+
+/// A failed operation, by its consequence.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiskError {
+    /// One copy of a block is unusable.
+    #[error("{0}")]
+    Damaged(&'static str),
+    #[error("the file system is full")]
+    Full,
+    /// The process is short of something, or stopping. The device is fine.
+    #[error("{0}")]
+    Busy(io::Error),
+    /// The device is not to be used any more.
+    #[error("{0}")]
+    Failed(io::Error),
+}
+
+impl From<io::Error> for DiskError {
+    fn from(error: io::Error) -> Self {
+        match error.raw_os_error() {
+            Some(libc::ENOSPC | libc::EDQUOT) => Self::Full,
+            Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EAGAIN | libc::EINTR | libc::ECANCELED) | None => {
+                Self::Busy(error)
+            }
+            Some(_) => Self::Failed(error),
+        }
+    }
+}
+
+impl From<Errno> for DiskError {
+    fn from(errno: Errno) -> Self {
+        io::Error::from(errno).into()
+    }
+}
+
+/// An open folder, locked against other workers.
+pub(crate) struct Folder {
+    directory: File,
+    faults: Option<Arc<Faults>>,
+    pub(crate) read_bytes: AtomicU64,
+    pub(crate) written_bytes: AtomicU64,
+    /// The part of `read_bytes` that went straight to readers.
+    pub(crate) served_bytes: AtomicU64,
+}
+
+impl Folder {
+    pub(super) fn lock(config: &DeviceConfig) -> io::Result<Self> {
+        let path = config.path.join(FOLDER_NAME);
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let directory = File::from(rustix::fs::open(&path, flags, Mode::empty())?);
+        let metadata = directory.metadata()?;
+        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
+            return Err(io::Error::other(format!("other users can write to {FOLDER_NAME} in it")));
+        }
+        rustix::fs::flock(&directory, FlockOperation::NonBlockingLockExclusive).map_err(|errno| match errno {
+            Errno::WOULDBLOCK => io::Error::other("another worker or tier uses it"),
+            errno => errno.into(),
+        })?;
+        let zero = AtomicU64::default;
+        Ok(Self {
+            directory,
+            faults: config.faults.clone(),
+            read_bytes: zero(),
+            written_bytes: zero(),
+            served_bytes: zero(),
+        })
+    }
+
+    pub(super) fn unlock(&self) {
+        // Otherwise the lock ends with the process.
+        let _ = rustix::fs::flock(&self.directory, FlockOperation::Unlock);
+    }
+
+    /// Begins an operation on `bytes` bytes, and returns how many it may transfer.
+    fn begin(&self, bytes: usize) -> io::Result<usize> {
+        let allowed = self.faults.as_ref().map_or(Ok(bytes), |faults| faults.next(bytes))?;
+        Ok(if bytes.is_multiple_of(SECTOR_BYTES) { allowed / SECTOR_BYTES * SECTOR_BYTES } else { allowed })
+    }
+
+    /// Opens a file. `DIRECT` is left out where the file system refuses it, as ZFS and older tmpfs do.
+    pub(super) fn open(&self, name: &str, flags: OFlags) -> Result<File, DiskError> {
+        self.begin(0)?;
+        let open = |flags| rustix::fs::openat(&self.directory, name, flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        match open(flags) {
+            Err(Errno::INVAL) => Ok(open(flags - OFlags::DIRECT)?.into()),
+            Err(Errno::NOENT) if !flags.contains(OFlags::CREATE) => Err(DiskError::Damaged("its file is missing")),
+            opened => Ok(opened?.into()),
+        }
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), DiskError> {
+        self.begin(0)?;
+        match rustix::fs::unlinkat(&self.directory, name, AtFlags::empty()) {
+            Err(Errno::NOENT) => Ok(()),
+            removed => Ok(removed?),
+        }
+    }
+
+    pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        self.begin(0)?;
+        Ok(rustix::fs::renameat(&self.directory, from, &self.directory, to)?)
+    }
+
+    pub(super) fn names(&self) -> Result<impl Iterator<Item = String>, DiskError> {
+        self.begin(0)?;
+        Ok(Dir::read_from(&self.directory)?
+            .map_while(Result::ok)
+            .map(|entry| entry.file_name().to_string_lossy().into_owned()))
+    }
+
+    /// Writes all bytes. A file system writes fewer only when it is full.
+    pub(super) fn write(&self, file: &File, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
+        let count = file.write_at(&bytes[..self.begin(bytes.len())?], offset)?;
+        self.written_bytes.fetch_add(count as u64, Ordering::Relaxed);
+        if count == bytes.len() { Ok(()) } else { Err(DiskError::Full) }
+    }
+
+    /// Fills `into`.
+    pub(super) fn read(&self, file: &File, into: &mut [u8], offset: u64) -> Result<(), DiskError> {
+        let (wanted, allowed) = (into.len(), self.begin(into.len())?);
+        self.check_read(file.read_at(&mut into[..allowed], offset)?, wanted)
+    }
+
+    /// Fills `into` through the io_uring of a shard. Address, length and offset must be whole sectors.
+    pub(crate) async fn read_async(
+        &self,
+        uring: &UringHandle,
+        file: &Rc<File>,
+        into: SpanMut,
+        offset: u64,
+    ) -> Result<SpanMut, DiskError> {
+        let (wanted, allowed) = (into.len(), self.begin(into.len())?);
+        let (count, span) = uring.read_at(file, into.split_at(allowed).0, offset).await;
+        self.check_read(count?, wanted).map(|()| span)
+    }
+
+    fn check_read(&self, count: usize, wanted: usize) -> Result<(), DiskError> {
+        self.read_bytes.fetch_add(count as u64, Ordering::Relaxed);
+        if count == wanted { Ok(()) } else { Err(DiskError::Damaged("its file is too short")) }
+    }
+}
