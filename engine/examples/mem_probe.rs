@@ -23,7 +23,7 @@ fn main() {
     for backing in [Backing::Hugetlb, Backing::Thp, Backing::Collapsed, Backing::Small] {
         let uring = Uring::new(256).expect("io_uring");
         let began = Instant::now();
-        match PagePool::start(uring.handle(), BackingChoice::Only(backing), POOL_BYTES, 1) {
+        match PagePool::start(uring.handle(), BackingChoice::Only(backing), POOL_BYTES) {
             Ok((pool, grant)) if u64::from(grant.pages) * PAGE_BYTES as u64 == POOL_BYTES => {
                 report(backing, "start of the pool, 96 pages", began.elapsed());
                 probe(&uring, &pool);
@@ -64,7 +64,7 @@ fn probe(uring: &Uring, pool: &PagePool) {
         });
     }
     let slab = Slab::new(pool.clone());
-    block_on(uring, pool.wait_free(64));
+    block_on(uring, pool.trim());
     let mut small = vec![];
     let make = |times: &mut Vec<Duration>| timed(times, || block_on(uring, slab.object(4096)).expect("an object"));
     let objects: Vec<_> = (0..10_000).map(|_| make(&mut small)).collect();

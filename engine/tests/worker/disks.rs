@@ -208,7 +208,6 @@ fn fail_every_nth_operation(fault: Fault) {
         }
         assert!(fault == Fault::Error(libc::EIO) || !has_failed(&rig), "only EIO takes a device out");
         if faults.operations() < n {
-            println!("{fault:?}: {n} runs");
             return assert!(n > 40 && rig.cluster.counters().disk_hits > 0, "the workload has only {n} operations");
         }
     }

@@ -15,6 +15,7 @@
 
 pub(crate) mod cold;
 pub(crate) mod creates;
+pub(crate) mod disk;
 pub(crate) mod many;
 pub(crate) mod mapped;
 pub(crate) mod reads;

@@ -3,15 +3,15 @@
 //! Both verify the checksums of the data, as all readers of Citius do.
 
 use super::Citius;
-use super::server::{CALL_TIMEOUT, has_expected_words};
+use super::server::{CALL_TIMEOUT, WORKING_SET, has_expected_words};
 use crate::context::Context;
 use crate::measure::{Latencies, Side};
 use crate::offsets::Offsets;
 use crate::raw::tcp::{Metric, Workload};
 use anyhow::{Context as _, Result, bail, ensure};
 use citius_client::raw::{Connection, Deadline};
-use citius_client::{Config, File, Local, Operation, Outcome};
-use citius_wire::{Access, Handle, Read, ReadMode};
+use citius_client::{Config, File, Local};
+use citius_wire::{Handle, Read, ReadMode};
 use std::collections::VecDeque;
 use std::hint::black_box;
 
@@ -74,16 +74,7 @@ impl Pipeline {
     pub(crate) fn new(context: &Context, workload: Workload, metric: Metric) -> Result<Option<Self>> {
         let Some(citius) = Citius::start(context)? else { return Ok(None) };
         citius.fill(context.working_set_bytes)?;
-        let client = citius.client(remote())?;
-        let file = citius.working_set(remote())?;
-        let open = Operation::Open { path: file.path().to_string(), stale: None };
-        let opened = match client.batch(vec![open]).pop().context("no reply to an open")?? {
-            Outcome::Opened(opened) => opened,
-            other => bail!("opening a file returned {other:?}"),
-        };
-        let mut connection = citius.shard(&file)?;
-        let deadline = Deadline::after(CALL_TIMEOUT);
-        let handle = connection.attach(opened.info.version, Access::Read, &opened.capability, deadline)?;
+        let (connection, handle) = citius.attach(WORKING_SET)?;
         Ok(Some(Self { citius, connection, handle, set_bytes: context.working_set_bytes, workload, metric }))
     }
 

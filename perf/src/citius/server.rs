@@ -5,8 +5,8 @@ use crate::cpu;
 use crate::memory::word_at;
 use anyhow::{Context as _, Result, bail, ensure};
 use citius_client::raw::{Address, Connection, Deadline};
-use citius_client::{Client, Config, CreateOptions, Endpoint, File, WriteType};
-use citius_wire::{ClientId, Hello};
+use citius_client::{Client, Config, CreateOptions, Endpoint, File, Operation, Outcome, WriteType};
+use citius_wire::{Access, ClientId, Handle, Hello};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -25,7 +25,7 @@ const EXTRA_BYTES: usize = 256 << 20;
 /// Bytes of each write call.
 const CHUNK_BYTES: usize = 4 << 20;
 /// Path of the file with the working set.
-const WORKING_SET: &str = "/working-set";
+pub(crate) const WORKING_SET: &str = "/working-set";
 /// Client id of the raw connections.
 const CLIENT: ClientId = ClientId([7; 16]);
 
@@ -55,11 +55,21 @@ impl Citius {
     }
 
     fn start_on(context: &Context, cores: &[usize]) -> Result<Option<Self>> {
+        Self::start_with(context, cores, Self::memory_bytes(context.working_set_bytes), &[])
+    }
+
+    /// Starts Citius with further flags of `citius local`.
+    pub(crate) fn start_with(
+        context: &Context,
+        cores: &[usize],
+        memory_bytes: usize,
+        flags: &[&str],
+    ) -> Result<Option<Self>> {
         let Some(program) = &context.citius else { return Ok(None) };
         let folder = tempfile::Builder::new().prefix("citius-perf-").tempdir().context("making a folder")?;
         let mut command = Command::new(program);
         command.arg("--home").arg(folder.path().join("home")).args(["local", "--ephemeral", "--listen", "127.0.0.1:0"]);
-        command.args(["--shards", "1", "--memory", &(context.working_set_bytes + EXTRA_BYTES).to_string()]);
+        command.args(["--shards", "1", "--memory", &memory_bytes.to_string()]).args(flags);
         cpu::pin_command(&mut command, cores);
         let log = std::fs::File::create(folder.path().join("stderr")).context("making a log")?;
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
@@ -156,10 +166,18 @@ impl Citius {
         Ok(Connection::connect(&Address::Tcp(endpoint.master), &self.hello()?, Deadline::after(CALL_TIMEOUT))?)
     }
 
-    /// Connects to the shard over TCP.
-    pub(crate) fn shard(&self, file: &File) -> Result<Connection> {
-        let place = file.locations(0..1)?.pop().context("the working set has no owner")?;
-        Ok(Connection::connect(&Address::Tcp(place.address), &self.hello()?, Deadline::after(CALL_TIMEOUT))?)
+    /// Connects to the shard over TCP, and attaches a file for reading.
+    pub(crate) fn attach(&self, path: &str) -> Result<(Connection, Handle)> {
+        let (client, deadline) = (self.client(Config::default())?, Deadline::after(CALL_TIMEOUT));
+        let place = client.open(path)?.locations(0..1)?.pop().context("the file has no owner")?;
+        let open = Operation::Open { path: path.to_owned(), stale: None };
+        let opened = match client.batch(vec![open]).pop().context("no reply to an open")?? {
+            Outcome::Opened(opened) => opened,
+            other => bail!("opening a file returned {other:?}"),
+        };
+        let mut connection = Connection::connect(&Address::Tcp(place.address), &self.hello()?, deadline)?;
+        let handle = connection.attach(opened.info.version, Access::Read, &opened.capability, deadline)?;
+        Ok((connection, handle))
     }
 
     /// The first request on each connection, which authenticates it.

@@ -3,6 +3,7 @@
 //! Each function sets up both sides and returns one result. To add a ratio, add a function and an entry in [`ALL`].
 
 mod cold;
+mod disk;
 mod meta;
 mod shm;
 mod small;
@@ -22,12 +23,15 @@ pub(crate) struct Ratio {
 }
 
 /// All ratios, in the order in which they run.
-pub(crate) const ALL: [Ratio; 20] = [
+pub(crate) const ALL: [Ratio; 23] = [
     Ratio { name: shm::READ_4K_P50.name, run: shm::read_4k_p50 },
     Ratio { name: shm::READ_1M.name, run: shm::read_1m },
     Ratio { name: tcp::READ_4K_D1_P50.name, run: tcp::read_4k_d1_p50 },
     Ratio { name: tcp::READ_4K_D32.name, run: tcp::read_4k_d32 },
     Ratio { name: tcp::READ_1M_D4.name, run: tcp::read_1m_d4 },
+    Ratio { name: disk::READ_4K.name, run: disk::read_4k },
+    Ratio { name: disk::READ_1M.name, run: disk::read_1m },
+    Ratio { name: disk::MOVING.name, run: disk::moving },
     Ratio { name: cold::READ_SEQ.name, run: cold::read_seq },
     Ratio { name: cold::READ_4K_BYTES.name, run: cold::read_4k_bytes },
     Ratio { name: cold::READ_RANGES.name, run: cold::read_ranges },

@@ -2,6 +2,7 @@
 //! checksums, tiers or access control. Servers run in separate processes, on one core.
 
 pub(crate) mod echo;
+pub(crate) mod fio;
 pub(crate) mod get;
 pub(crate) mod log;
 pub(crate) mod memcpy;

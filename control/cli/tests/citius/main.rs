@@ -21,3 +21,4 @@ mod s3;
 mod semantics;
 mod support;
 mod systems;
+mod tiers;

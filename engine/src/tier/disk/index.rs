@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn the_format_is_stable() {
         let bytes = [encode(&add(1)), encode(&Change::Delete(1))].concat();
-        assert_eq!((bytes.len(), crc32fast::hash(&bytes)), (0, 0));
+        assert_eq!((bytes.len(), crc32fast::hash(&bytes)), (146, 1_333_341_930));
     }
 
     #[test]

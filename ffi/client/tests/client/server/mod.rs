@@ -417,7 +417,7 @@ impl Session<'_> {
             }
             Kind::Warm => reply!(Warm, self.warm(&head.read::<Warm>().unwrap())),
             // This worker never needs its memory back.
-            Kind::Recall => {}
+            Kind::Recall => reply!(citius_wire::Recall, Err(Failure::new(Status::Unsupported, "no recalls"))),
             Kind::Free => reply!(Free, Ok(Freed { bytes: 10 })),
             Kind::Resident => reply!(Resident, self.resident(&head.read::<Resident>().unwrap())),
             kind => panic!("unexpected {kind:?}"),

@@ -1,0 +1,144 @@
+//! The bound on memory, writers that wait their turn, and disk tiers over a crash.
+
+use crate::support::{Process, noise, poll, put};
+use citius_client::{Client, Config, CreateOptions, Local, Status};
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use tempfile::TempDir;
+
+const MIB: usize = 1 << 20;
+
+/// Starts `citius local` with a folder at `/data`.
+fn start(memory: &str, shards: &str, more: &[&str]) -> (Process, TempDir) {
+    let data = tempfile::tempdir().unwrap();
+    let mount = format!("/data={}", data.path().display());
+    let arguments = ["local", "--listen", "127.0.0.1:0", "--memory", memory, "--shards", shards, "--mount", &mount];
+    (Process::start(&[&arguments, more].concat()), data)
+}
+
+fn put_zeros(path: &Path, mib: usize) {
+    std::fs::File::create(path).unwrap().set_len((mib * MIB) as u64).unwrap();
+    // A file that was just changed is not cached.
+    std::thread::sleep(std::time::Duration::from_millis(50));
+}
+
+fn write(client: &Client, path: &str, mib: usize) -> Result<(), citius_client::Error> {
+    let (mut writer, piece) = (client.create(path, CreateOptions::default())?, vec![7; MIB]);
+    (0..mib).try_for_each(|_| writer.append(&piece))?;
+    writer.close().map(drop)
+}
+
+/// Bytes in the blocks that a worker has open or that this process maps, as the kernel sees them.
+fn block_bytes(worker: &Process) -> u64 {
+    let mut by_inode = HashMap::new();
+    for line in std::fs::read_to_string("/proc/self/maps").unwrap().lines().filter(|line| line.contains("citius-block"))
+    {
+        by_inode.insert(line.split_whitespace().nth(4).unwrap().parse().unwrap(), 64 * MIB as u64);
+    }
+    for entry in std::fs::read_dir(format!("/proc/{}/fd", worker.id())).unwrap().map_while(Result::ok) {
+        if std::fs::read_link(entry.path()).is_ok_and(|name| name.to_string_lossy().contains("citius-block")) {
+            by_inode.extend(std::fs::metadata(entry.path()).map(|file| (file.ino(), file.blocks() * 512)));
+        }
+    }
+    by_inode.values().sum()
+}
+
+/// One `cat` of 3 GiB once took 3.3 GiB with `--memory 256MiB`, because the reader kept evicted blocks mapped.
+#[test]
+fn mapped_blocks_count_against_the_memory_and_are_recalled() {
+    let (local, data) = start("128MiB", "2", &[]);
+    put_zeros(&data.path().join("big"), 512);
+    // Without read-ahead nothing changes while the memory is measured.
+    let reader = local.client_with(Config { readahead_blocks: 0, ..Config::default() });
+    let (file, mut buffer) = (reader.open("/data/big").unwrap(), vec![1; 32 * MIB]);
+    for offset in (0..file.len()).step_by(buffer.len()) {
+        assert_eq!(file.read_at(&mut buffer, offset).unwrap(), buffer.len());
+        let held = block_bytes(&local);
+        assert!(held > 0 && held <= 128 * MIB as u64, "{held} bytes at {offset}");
+    }
+    assert!(reader.stats().maps > 2, "{:?}", reader.stats());
+    // The reader is idle, with all memory mapped.
+    write(&local.client(), "/data/new", 100).unwrap();
+}
+
+#[test]
+fn a_file_map_keeps_its_memory_until_it_is_dropped() {
+    let (local, data) = start("64MiB", "1", &[]);
+    put_zeros(&data.path().join("model"), 64);
+    let client = local.client();
+    let map = client.open("/data/model").unwrap().map().unwrap();
+    local.run(&["free", "/data/model"]);
+    let error = write(&client, "/data/new", 4).unwrap_err();
+    assert!(error.status() == Status::NoSpace && error.to_string().contains("64 MiB are mapped by clients"), "{error}");
+    assert_eq!(map[64 * MIB - 1], 0);
+    drop(map);
+    write(&client, "/data/new", 4).unwrap();
+}
+
+/// Writers once took pages until none could finish its block, and failed with "the memory tier is full".
+#[test]
+fn many_writers_in_a_small_tier_all_finish() {
+    let (local, data) = start("128MiB", "3", &[]);
+    let client = &local.client();
+    std::thread::scope(|scope| {
+        for number in 0..8 {
+            scope.spawn(move || write(client, &format!("/data/{number}"), 70).unwrap());
+        }
+    });
+    assert!(
+        (0..8).all(|number| std::fs::metadata(data.path().join(number.to_string())).unwrap().len() == 70 * MIB as u64)
+    );
+}
+
+#[test]
+fn nobody_waits_for_slow_writers() {
+    let (local, _data) = start("128MiB", "1", &[]);
+    let client = local.client_with(Config { transfer_timeout: crate::support::TIMEOUT, ..Config::default() });
+    let mut slow = ["/data/a", "/data/b", "/data/c"].map(|path| client.create(path, CreateOptions::default()).unwrap());
+    slow.iter_mut().for_each(|writer| writer.append(&vec![1; 8 * MIB]).unwrap());
+    write(&client, "/data/fast", 130).unwrap();
+    assert!(slow.into_iter().all(|writer| writer.close().is_ok()));
+}
+
+#[test]
+fn shards_share_the_memory() {
+    let (local, _data) = start("128MiB", "12", &[]);
+    write(&local.client(), "/data/x", 100).unwrap();
+    assert_eq!(local.json(&["stat", "/data/x"])["cached_bytes"], 100 * MIB);
+}
+
+#[test]
+fn disk_tiers_serve_after_a_crash_without_the_under_store() {
+    let disks = tempfile::tempdir().unwrap();
+    let tier = format!("ssd={0}/a:200MiB,{0}/b:200MiB", disks.path().display());
+    let (mut local, data) = start("96MiB", "2", &["--tier", &tier, "--eviction", "lru"]);
+    let (read, written) = (noise(10 * MIB + 3, 1), noise(MIB + 1, 2).repeat(130));
+    put(data.path().join("read"), &read);
+    put_zeros(&data.path().join("filler"), 128);
+    local.run(&["load", "/data/read"]);
+    let mut writer = local.client().create("/data/written", CreateOptions::default()).unwrap();
+    writer.append(&written).unwrap();
+    writer.close().unwrap();
+    // The second block of the filler gets its memory when all older blocks are on the disks.
+    local.run(&["load", "/data/filler"]);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    local.kill();
+    local.restart();
+
+    let remote = local.client_with(Config { local: Local::Never, ..Config::default() });
+    for (path, bytes) in [("/data/read", &read), ("/data/written", &written)] {
+        let mut found = vec![0; bytes.len()];
+        assert_eq!(remote.open(path).unwrap().read_at(&mut found, 0).unwrap(), bytes.len());
+        assert!(found == *bytes && local.run(&["cat", path]) == *bytes, "{path}");
+    }
+    let counters = poll("the worker has reported its reads", || {
+        let counters = remote.cluster().unwrap().workers[0].counters;
+        if counters.promoted_bytes >= 128 * MIB as u64 { Ok(counters) } else { Err(format!("{counters:?}")) }
+    });
+    assert!(counters.disk_hits >= 140 && counters.fetched_bytes == 0, "{counters:?}");
+
+    let mut second = crate::support::citius();
+    second.args(["local", "--listen", "127.0.0.1:0", "--tier", &tier, "--home"]).arg(disks.path().join("home"));
+    assert!(String::from_utf8(second.output().unwrap().stderr).unwrap().contains("another worker or tier uses it"));
+}

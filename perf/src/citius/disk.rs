@@ -1,0 +1,125 @@
+//! Reads from a disk tier over TCP. The reader verifies the checksums, as all readers of Citius do.
+
+use super::Citius;
+use super::server::{CALL_TIMEOUT, has_expected_words};
+use crate::context::Context;
+use crate::measure::Side;
+use crate::memory::word_at;
+use crate::offsets::Offsets;
+use crate::raw::tcp::Workload;
+use anyhow::{Context as _, Result, ensure};
+use citius_client::raw::Deadline;
+use citius_wire::{CountersRequest, Free, Load, Read, ReadMode};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+/// Eight times the memory, so that random reads move nothing up.
+const SET_BYTES: usize = 1 << 30;
+const MEMORY_BYTES: usize = 128 << 20;
+/// Blocks of a file of zeros, which is loaded to push other blocks down.
+const FILLER_BLOCKS: u32 = 96;
+
+/// A folder with the file to read.
+pub(crate) struct DataSet(tempfile::TempDir);
+
+impl DataSet {
+    pub(crate) fn new() -> Result<Self> {
+        let set = Self(tempfile::Builder::new().prefix("citius-perf-disk-").tempdir().context("making a folder")?);
+        File::create(set.0.path().join("filler"))?.set_len(u64::from(FILLER_BLOCKS) << 26)?;
+        let mut file = BufWriter::with_capacity(1 << 20, File::create(set.file())?);
+        (0..SET_BYTES as u64 / 8).try_for_each(|index| file.write_all(&word_at(index).to_le_bytes()))?;
+        file.into_inner()?.sync_all()?;
+        Ok(set)
+    }
+
+    pub(crate) fn file(&self) -> PathBuf {
+        self.0.path().join("set")
+    }
+}
+
+/// A Citius that has the data set on its disk tier, and none of it in memory.
+pub(crate) struct DiskTier(Citius);
+
+impl DiskTier {
+    pub(crate) fn start(context: &Context, data: &DataSet) -> Result<Option<Self>> {
+        let folder = data.0.path().display();
+        let flags =
+            ["--mount", &format!("/data={folder}"), "--tier", &format!("ssd={folder}:8GiB"), "--eviction", "lru"];
+        let Some(citius) = Citius::start_with(context, &[context.cores.server], MEMORY_BYTES, &flags)? else {
+            return Ok(None);
+        };
+        citius.run_command(context, &["load", "/data/set"])?;
+        let tier = Self(citius);
+        tier.push_down(|index| index < 3)?;
+        Ok(Some(tier))
+    }
+
+    /// Loads blocks of the filler as long as `goes_on` says so, and frees them again.
+    fn push_down(&self, goes_on: impl Fn(u32) -> bool) -> Result<()> {
+        let (mut connection, handle) = self.0.attach("/data/filler")?;
+        for index in (0..).take_while(|index| goes_on(*index)) {
+            connection.call(&Load { handle, index }, Deadline::after(CALL_TIMEOUT))?;
+        }
+        connection.call(&Free { handle }, Deadline::after(CALL_TIMEOUT))?;
+        // Lets the last move and the deletions end.
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        rustix::fs::sync();
+        Ok(())
+    }
+
+    /// Returns reads per second.
+    fn read(&self, Workload { requests, length, depth }: Workload, seed: u64) -> Result<f64> {
+        let ((mut connection, handle), deadline) = (self.0.attach("/data/set")?, Deadline::after(CALL_TIMEOUT));
+        let (mut offsets, mut in_flight, mut target) =
+            (Offsets::new(seed, SET_BYTES, length), HashMap::new(), vec![0; length]);
+        let before = connection.call(&CountersRequest {}, deadline)?.disk_hits;
+        let started = Instant::now();
+        for received in 0..requests {
+            if connection.buffered() < length {
+                while in_flight.len() < depth.min(requests - received) {
+                    let offset = offsets.next();
+                    in_flight.insert(
+                        connection.queue(&Read { handle, length: length as u32, offset, mode: ReadMode::Cache }),
+                        offset,
+                    );
+                }
+                connection.flush(deadline)?;
+            }
+            let offset = in_flight
+                .remove(&connection.receive(length, deadline)?.request_id)
+                .context("a reply without a request")?;
+            connection.read_sectors(offset..offset + length as u64, 0, &mut target, deadline)?;
+            ensure!(has_expected_words(&target[..64], offset), "the bytes read differ from those written");
+        }
+        let rate = requests as f64 / started.elapsed().as_secs_f64();
+        let disk_hits = connection.call(&CountersRequest {}, deadline)?.disk_hits - before;
+        ensure!(disk_hits == requests as u64, "only {disk_hits} of {requests} reads came from the disk");
+        Ok(rate)
+    }
+}
+
+pub(crate) struct DiskReads<'a> {
+    pub(crate) tier: &'a DiskTier,
+    pub(crate) workload: Workload,
+    /// Whether other blocks move down meanwhile.
+    pub(crate) is_moving: bool,
+}
+
+impl Side for DiskReads<'_> {
+    fn round(&mut self, seed: u64) -> Result<f64> {
+        if !self.is_moving {
+            return self.tier.read(self.workload, seed);
+        }
+        let is_reading = AtomicBool::new(true);
+        std::thread::scope(|scope| {
+            let mover = scope.spawn(|| self.tier.push_down(|_| is_reading.load(Ordering::Relaxed)));
+            let rate = self.tier.read(self.workload, seed);
+            is_reading.store(false, Ordering::Relaxed);
+            mover.join().ok().context("the load has panicked")?.and(rate)
+        })
+    }
+}
