@@ -79,7 +79,7 @@ impl Entry {
             (State::Queued | State::Moving | State::Evicting, _) => Class::Leaving,
             (_, Retention::Kept) => Class::Kept,
             (_, Retention::Draining) => Class::Draining,
-            _ if self.must_stay_cached() => Class::Pinned,
+            _ if self.is_pinned => Class::Pinned,
             (State::Writing, _) => Class::Draining,
             (State::Resident, _) => Class::Evictable,
         }
@@ -148,8 +148,8 @@ pub(super) struct Entries {
     by_block: BTreeSet<(BlockId, EntryId)>,
     /// Memory, and then each device.
     spaces: Vec<Space>,
-    /// Pinned blocks in memory that could move to a device, the least recently used first.
-    pinned: BTreeSet<(u64, EntryId)>,
+    /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used first.
+    pinned: BTreeSet<(bool, u64, EntryId)>,
     /// The version that is pinned at a path. Older versions would otherwise stay for ever.
     pinned_versions: BTreeMap<FilePath, FileKey>,
     rules: Rules,
@@ -163,7 +163,9 @@ fn space_of(location: Location) -> usize {
 }
 
 fn is_movable_pin(entry: &Entry) -> bool {
-    entry.class() == Class::Pinned && entry.can_demote && matches!(entry.location, Location::Memory { .. })
+    entry.class() == Class::Pinned
+        && (entry.can_demote || !entry.has_unstored_bytes)
+        && matches!(entry.location, Location::Memory { .. })
 }
 
 /// Lookups.
@@ -222,7 +224,7 @@ impl Entries {
 
     /// See [`Entries::pinned`].
     pub(super) fn movable_pins(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
-        self.pinned.iter().map(|(_, id)| (*id, &self.by_id[id]))
+        self.pinned.iter().map(|(.., id)| (*id, &self.by_id[id]))
     }
 }
 
@@ -338,7 +340,7 @@ impl Entries {
                 set_member(&mut self.by_block, (entry.block, id), sign > 0);
             }
             if is_movable_pin(entry) {
-                set_member(&mut self.pinned, (entry.used_at, id), sign > 0);
+                set_member(&mut self.pinned, (entry.has_unstored_bytes, entry.used_at, id), sign > 0);
             }
         }
         match [old, new].map(|entry| entry.filter(|entry| entry.class() == Class::Evictable)) {
@@ -358,14 +360,14 @@ impl Entries {
         for (id, entry) in &self.by_id {
             totals[space_of(entry.location)].count(entry, 1);
             assert!(self.by_block.contains(&(entry.block, *id)));
-            assert_eq!(self.pinned.contains(&(entry.used_at, *id)), is_movable_pin(entry));
+            assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
             if entry.stored_on().is_some() {
                 assert_eq!(self.stored(entry.block).map(|(first, _)| first), Some(*id), "one file for each block");
             }
         }
         assert!(self.spaces.iter().map(|space| &space.totals).eq(&totals));
         assert_eq!(self.by_block.len(), self.by_id.len());
-        assert!(self.pinned.iter().all(|(_, id)| self.by_id.contains_key(id)));
+        assert!(self.pinned.iter().all(|(.., id)| self.by_id.contains_key(id)));
         assert!(self.pinned_versions.values().all(|key| self.of_file(*key).next().is_some()));
         self.rules.validate(&self.by_id);
     }

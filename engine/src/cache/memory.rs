@@ -4,7 +4,7 @@
 //! only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an evicted block.
 
 use super::Cache;
-use super::entries::Class;
+use super::entries::{Class, Entry};
 use super::event::{Command, EntryId, MemoryUsage, Purpose, Refusal, Ticket};
 use super::writers::WriteRequest;
 use std::collections::{BTreeMap, VecDeque};
@@ -149,7 +149,7 @@ impl Cache {
     /// The memory that can be had by waiting, if clients unmap their blocks.
     fn room_max(&self) -> u64 {
         let totals = self.entries.memory();
-        let can_move_pins = self.entries.movable_pins().next().is_some_and(|(_, entry)| self.fits_below(entry));
+        let can_move_pins = self.entries.movable_pins().next().is_some_and(|(_, entry)| self.can_leave_memory(entry));
         let pinned = if can_move_pins { 0 } else { totals.of(Class::Pinned) };
         self.budget.capacity_bytes.saturating_sub(totals.of(Class::Kept) + pinned)
     }
@@ -200,7 +200,11 @@ impl Cache {
             if !is_short && !lacks_headroom && totals.files <= self.budget.memfds_max {
                 return;
             }
-            let Some(victim) = self.victim().or_else(|| self.pinned_victim().filter(|_| is_short)) else { return };
+            let Some(victim) =
+                self.victim().or_else(|| self.pinned_victim().filter(|_| is_short && self.must_move_pins()))
+            else {
+                return;
+            };
             self.demote(victim);
         }
     }
@@ -247,7 +251,23 @@ impl Cache {
 
     fn pinned_victim(&self) -> Option<EntryId> {
         let (id, entry) = self.entries.movable_pins().find(|(_, entry)| !entry.is_held)?;
-        self.fits_below(entry).then_some(id)
+        self.can_leave_memory(entry).then_some(id)
+    }
+
+    /// Whether a pinned block is on a device, or could move to one.
+    fn can_leave_memory(&self, entry: &Entry) -> bool {
+        !entry.has_unstored_bytes || self.fits_below(entry)
+    }
+
+    /// Whether the next request may push pinned blocks to a device. An unpinned block that fits beside them may not: it waits
+    /// for the blocks that are being fetched, or else a parallel load would displace all pins.
+    fn must_move_pins(&self) -> bool {
+        let Some(read) = self.budget.reads.front().filter(|_| self.writers.admitted.is_empty()) else { return true };
+        let entry = read.entry.and_then(|id| self.entries.get(id));
+        let usage = self.memory_usage();
+        let fixed_bytes = usage.pinned_bytes + usage.unpersisted_bytes + usage.writing_bytes;
+        entry.is_some_and(|entry| entry.is_pinned)
+            || fixed_bytes + entry.map_or(0, |entry| entry.size.bytes) + read.bytes > usage.capacity_bytes
     }
 
     /// A request that has nothing to wait for, or has waited too long.

@@ -91,7 +91,7 @@ fn check_size(global: &GlobalArgs, cluster: &ClusterInfo, bytes: u64) -> Result<
     }
     if bytes > capacity.memory_bytes && !global.json && !global.quiet {
         let memory = human_bytes(capacity.memory_bytes);
-        eprint_line!("warning: {size} are more than the workers' memory of {memory}; the rest will be on disk");
+        eprint_line!("warning: {size} are more than the workers' memory of {memory}; the rest has to go to disk");
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod bucket;
+mod cache_control;
 mod cluster;
 mod commands;
 mod corruption;
