@@ -30,6 +30,10 @@
 // Write type: the file is only in the memory of workers, and lost when they lose it.
 #define CITIUS_WRITE_MUST_CACHE 3
 
+// Write type: the file survives the crash of any one machine when citius_writer_close() returns, and is written to the
+// under-store in the background.
+#define CITIUS_WRITE_ASYNC_THROUGH 4
+
 // Kind of a file.
 #define CITIUS_FILE 1
 
@@ -44,6 +48,9 @@
 
 // The file was only in the memory of workers, and every copy is lost.
 #define CITIUS_LOST 3
+
+// The file was written with CITIUS_WRITE_ASYNC_THROUGH, and has not reached the under-store yet.
+#define CITIUS_PENDING 4
 
 // Options of one citius_mount() at most.
 #define CITIUS_MOUNT_OPTIONS_MAX 1024
@@ -128,7 +135,7 @@ typedef struct {
     uint64_t modified_ms;
     // CITIUS_FILE or CITIUS_DIRECTORY.
     uint32_t kind;
-    // CITIUS_PERSISTED, CITIUS_MEMORY_ONLY or CITIUS_LOST.
+    // CITIUS_PERSISTED, CITIUS_PENDING, CITIUS_MEMORY_ONLY or CITIUS_LOST.
     uint32_t persistence;
     // Block size of a file in bytes; 0 for a directory.
     uint32_t block_bytes;

@@ -62,6 +62,8 @@ const RPC_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=16_384;
 const RPC_IDLE_MS_DEFAULT: u64 = 600_000;
 /// Default validity of a capability.
 const CAPABILITY_MS_DEFAULT: u64 = 3_600_000;
+/// Default limit of the backlog.
+const BACKLOG_BYTES_DEFAULT: u64 = 16 << 30;
 
 /// The under-store to mount at `/` when a home is started for the first time.
 #[derive(Clone, PartialEq, Eq)]
@@ -107,6 +109,8 @@ pub struct MasterConfig {
     pub heartbeats_missed_max: u32,
     /// How long a capability is valid.
     pub capability_ms: u64,
+    /// New `async-through` writers wait while this many bytes wait to be persisted.
+    pub backlog_bytes_max: u64,
     /// Largest number of entries in the cache of under-store metadata.
     pub cache_entries_max: usize,
     /// The number of RPC threads, at most 4; 0 for half the number of cores.
@@ -142,6 +146,7 @@ impl MasterConfig {
             heartbeat_ms: HEARTBEAT_MS_DEFAULT,
             heartbeats_missed_max: HEARTBEATS_MISSED_MAX_DEFAULT,
             capability_ms: CAPABILITY_MS_DEFAULT,
+            backlog_bytes_max: BACKLOG_BYTES_DEFAULT,
             cache_entries_max: CACHE_ENTRIES_DEFAULT,
             rpc_threads: 0,
             rpc_connections_max: part_of_open_files(RPC_CONNECTIONS_DIVISOR, RPC_CONNECTIONS_RANGE),
@@ -251,6 +256,11 @@ impl Master {
         self.service.check_read_lease().is_ok()
     }
 
+    /// The number of files that wait to be persisted.
+    pub fn backlog_files(&self) -> u64 {
+        self.service.state(|state| state.backlog().files() as u64)
+    }
+
     /// The current warnings of the cluster.
     pub fn warnings(&self) -> Vec<String> {
         self.service.cluster_info().warnings
@@ -279,6 +289,7 @@ fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
         heartbeat_ms: config.heartbeat_ms,
         heartbeats_missed_max: config.heartbeats_missed_max,
         capability_ms: config.capability_ms,
+        backlog_bytes_max: config.backlog_bytes_max,
         cache_entries_max: config.cache_entries_max,
         under_stores: config.under_stores,
         fault: config.fault.clone(),

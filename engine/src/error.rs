@@ -28,6 +28,14 @@ pub enum Error {
         /// The error of the system.
         source: io::Error,
     },
+    /// The folder of the journal cannot be created or read.
+    #[error("cannot open the journal {path}: {source}. Choose its folder with --journal", path = path.display())]
+    Journal {
+        /// Path of the folder.
+        path: PathBuf,
+        /// The error of the system.
+        source: io::Error,
+    },
     /// The executor or the io_uring of a shard cannot start.
     #[error("shard {shard} cannot start: {reason}. {advice}")]
     Shard {

@@ -18,6 +18,7 @@
 //! | `driver` | the event loop of a shard; reads, writes, fetches and maps blocks |
 //! | `net` | listeners, connections, replies |
 //! | `agent` | registration, heartbeats, publishing to under-stores |
+//! | `journal` | durable copies of `async-through` blocks, until they are persisted |
 //! | `fault` | fault injection for tests |
 //! | `inbox` | message queue from other threads to a shard |
 
@@ -28,6 +29,7 @@ mod error;
 mod executor;
 mod fault;
 mod inbox;
+mod journal;
 mod net;
 mod shard;
 pub mod store;

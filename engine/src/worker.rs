@@ -4,11 +4,12 @@
 //! bound next, so that a port in use is found before the worker registers. Then the node registers. Connections are
 //! accepted only after that, so every client finds a worker that knows its cluster.
 
-use crate::agent::{Node, NodeConfig};
+use crate::agent::{Node, NodeConfig, run_persister};
 use crate::cache::policy::Eviction;
 use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::error::{Error, Result};
 use crate::executor::{SHARD_ADVICE, ShardThread};
+use crate::journal::Journal;
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
@@ -59,6 +60,8 @@ pub struct WorkerConfig {
     pub advertise: Option<String>,
     /// Path of the Unix socket for local clients. `None` for no such socket.
     pub socket_path: Option<PathBuf>,
+    /// Folder for the journal of `async-through` files. Each worker uses a subfolder of its own.
+    pub journal_dir: PathBuf,
     /// Name of this host.
     pub host: String,
     /// Number of shards.
@@ -119,6 +122,7 @@ impl Worker {
             return Err(Error::Config("a worker needs at least one shard".into()));
         }
         let runtime = Handle::current();
+        let journal = open_journal(&config)?;
         let listener = TcpListener::bind(&config.data_listen).await.map_err(|source| Error::Listen {
             address: config.data_listen.clone(),
             flag: "--data-listen",
@@ -148,6 +152,7 @@ impl Worker {
         let node = Node::new(NodeConfig {
             member,
             master: config.master,
+            journal,
             token: config.token.clone(),
             shards: shards.clone(),
             backing: memory.backing.to_owned(),
@@ -182,6 +187,7 @@ impl Worker {
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
+        tasks.push(tokio::spawn(run_persister(Arc::clone(&node))));
         let heartbeat_node = Arc::clone(&node);
         tasks.push(tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await }));
         Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory })
@@ -215,6 +221,7 @@ impl Worker {
     /// Tells the master that the worker leaves, finishes running operations, and stops.
     pub async fn stop(self) {
         self.node.leave().await;
+        self.node.journal.flush().await;
         for task in &self.tasks {
             task.abort();
         }
@@ -289,6 +296,11 @@ async fn stop_shards(shards: &[Arc<ShardInbox>], threads: Vec<ShardThread>) {
     if let Err(error) = joined {
         tracing::error!(%error, "cannot wait for the threads of the shards");
     }
+}
+
+fn open_journal(config: &WorkerConfig) -> Result<Arc<Journal>> {
+    let path = config.journal_dir.join(WorkerId(config.worker).to_string());
+    Journal::open(&path, Handle::current()).map_err(|source| Error::Journal { path, source })
 }
 
 fn open_socket(path: &Path) -> Result<tokio::net::UnixListener> {

@@ -86,7 +86,7 @@ pub(crate) enum Command {
     /// List directories.
     ///
     /// With --long, the state of a file says where its content is: persisted (complete in the under-store),
-    /// memory-only, or LOST (it was in memory only, and every copy is gone).
+    /// pending (on its way there), memory-only, or LOST (it was not persisted, and every copy is gone).
     Ls(LsArgs),
     /// Print files to standard output.
     ///
@@ -117,6 +117,11 @@ pub(crate) enum Command {
     ///
     /// The parent directory must exist, unless --parents is given.
     Mkdir(MkdirArgs),
+    /// Write files to their under-store, and wait until they are there.
+    ///
+    /// This persists must-cache files, and waits for them and for pending async-through files. It fails if attempts
+    /// fail and no file is persisted for --timeout; the cluster keeps trying.
+    Persist(PersistArgs),
     /// Show metadata of files and directories, and which blocks are cached in which tier.
     ///
     /// A cached block is complete, partial (some of its ranges are cached) or dirty (not yet in the under-store).
@@ -178,7 +183,7 @@ pub(crate) struct LocalArgs {
     #[command(flatten)]
     pub(crate) mounts: MountArgs,
     #[command(flatten)]
-    pub(crate) listen: MasterListen,
+    pub(crate) listen: MasterFlags,
     #[command(flatten)]
     pub(crate) worker: WorkerFlags,
     /// Keep all state in a temporary directory, and remove it at exit.
@@ -205,13 +210,16 @@ pub(crate) struct MountArgs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct MasterListen {
+pub(crate) struct MasterFlags {
     /// Address to listen on for metadata requests; port 0 picks free ports for all listeners.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7700")]
     pub(crate) listen: String,
     /// Address to listen on for HTTP: /healthz, /metrics and /api/v1/status [default: 127.0.0.1:7702].
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http_listen: Option<String>,
+    /// New async-through writers wait while this much data waits to be persisted [default: 16GiB].
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub(crate) backlog_limit: Option<u64>,
 }
 
 #[derive(Args, Debug)]
@@ -219,6 +227,9 @@ pub(crate) struct WorkerFlags {
     /// Address to listen on for reads and writes [default: 127.0.0.1:7701].
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) data_listen: Option<String>,
+    /// Folder on a local disk for async-through files until they are persisted [default: journal in the home directory].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) journal: Option<PathBuf>,
     /// Memory for cached data, such as 512MiB or 8GiB [default: a quarter of this machine's memory].
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) memory: Option<u64>,
@@ -241,7 +252,7 @@ pub(crate) struct MasterArgs {
     #[command(flatten)]
     pub(crate) mounts: MountArgs,
     #[command(flatten)]
-    pub(crate) listen: MasterListen,
+    pub(crate) listen: MasterFlags,
 }
 
 #[derive(Args, Debug)]
@@ -317,6 +328,8 @@ pub(crate) enum WriteTypeFlag {
     Through,
     /// In memory only; the file is lost when its worker stops.
     MustCache,
+    /// On two workers, or on the disk of the only one; written to the under-store in the background.
+    AsyncThrough,
 }
 
 #[derive(Args, Debug)]
@@ -418,6 +431,16 @@ pub(crate) struct StatArgs {
     pub(crate) paths: Vec<String>,
 }
 
+#[derive(Args, Debug)]
+#[command(before_help = "Examples:
+  citius persist /data/out
+  citius persist /              wait for everything, for example before a worker is retired")]
+pub(crate) struct PersistArgs {
+    /// Files to persist, or directories with all files below them.
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<String>,
+}
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum MountCommand {
     /// Mount an under-store at a path of the namespace.
@@ -442,7 +465,7 @@ pub(crate) enum MountCommand {
     Set(MountSetArgs),
     /// Remove a mount; the files stay in the under-store.
     ///
-    /// This fails while files in the mount are being written, if some exist only in memory, or if there is another
+    /// This fails while files in the mount are being written, if some are not persisted, or if there is another
     /// mount below.
     #[command(before_help = "Example:
   citius mount rm /lake")]

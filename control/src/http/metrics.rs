@@ -11,6 +11,7 @@
 //! | `citius_master_cache_*` | the cache of under-store metadata |
 //! | `citius_master_log_*` | the replicated log |
 //! | `citius_master_inodes`, `_intents`, `_publications`, `_remains`, `_tasks` | sizes of the state, and pending work |
+//! | `citius_backlog_*` | files that wait to be persisted |
 //! | `citius_ring_epoch`, `citius_workers_live` | the ring |
 //! | `citius_worker_*{worker}` | all fields of [`Counters`], from heartbeats |
 //! | `citius_tier_*{worker,tier}` | capacity and use of each tier, memory included |
@@ -21,7 +22,9 @@
 
 use std::fmt::Write;
 
-use citius_wire::{Counters, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo};
+use citius_wire::{
+    BacklogInfo, Counters, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo,
+};
 
 use crate::service::Service;
 
@@ -101,6 +104,7 @@ pub(super) fn text(service: &Service) -> String {
     let live = cluster.workers.iter().filter(|worker| worker.live).count() as u64;
     metrics.gauge("citius_workers_live", "Workers in the ring", live);
 
+    metrics.backlog(&cluster.backlog);
     metrics.workers(&cluster.workers);
     let live_workers: Vec<_> = cluster.workers.iter().filter(|worker| worker.live).collect();
     metrics.tiers(&live_workers);
@@ -115,6 +119,14 @@ struct MetricsPage {
 }
 
 impl MetricsPage {
+    fn backlog(&mut self, backlog: &BacklogInfo) {
+        self.gauge("citius_backlog_files", "Files that wait to be persisted", backlog.files);
+        self.gauge("citius_backlog_bytes", "Bytes that wait to be persisted", backlog.bytes);
+        self.gauge("citius_backlog_limit_bytes", "Size of the backlog at which writers wait", backlog.bytes_max);
+        self.gauge("citius_backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000);
+        self.gauge("citius_backlog_failing_files", "Files whose last attempt failed", backlog.failing_files);
+    }
+
     fn gauge(&mut self, name: &str, help: &str, value: u64) {
         self.head(name, help, "gauge");
         self.line(format_args!("{name} {value}"));

@@ -32,7 +32,7 @@ struct UnfinishedWrite {
     record: Vec<u8>,
 }
 
-/// Settles publications whose worker is gone.
+/// Settles publications whose worker is gone or has given up.
 pub(super) async fn settle_publications(service: &Arc<Service>) {
     let publications: Vec<UnfinishedWrite> = service.state(|state| {
         let publication = |file: &WrittenFile| match &file.phase {
@@ -41,7 +41,11 @@ pub(super) async fn settle_publications(service: &Arc<Service>) {
             }
             _ => None,
         };
-        state.unsettled().filter_map(publication).take(WRITES_PER_ROUND_MAX).collect()
+        let given_up = state.backlog().attempts().filter(|(_, attempt)| attempt.publisher.is_none());
+        let given_up = given_up.filter_map(|(key, attempt)| {
+            Some(UnfinishedWrite { file: attempt.id, mount: state.file(key)?.mount, record: attempt.record.clone() })
+        });
+        state.unsettled().filter_map(publication).chain(given_up).take(WRITES_PER_ROUND_MAX).collect()
     });
     for_each_by_mount(publications, |write| settle_publication(service, write)).await;
 }
@@ -64,6 +68,7 @@ async fn settle_publication(service: &Arc<Service>, write: UnfinishedWrite) -> C
         Ok(_) => tracing::info!(%file, "settled a publication whose worker is gone: the file was not published"),
         Err(failure) => tracing::warn!(%file, %failure, "cannot log a settled publication; retrying"),
     }
+    service.unlock_settled_attempts();
     ControlFlow::Continue(())
 }
 
@@ -146,8 +151,11 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>) {
     join_all(service.mounts().into_iter().map(|mounted| async move {
         let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };
         let key_prefix = service.key_prefix();
-        let is_known =
-            |FileId(id)| !id.starts_with(&key_prefix) || service.state(|state| state.file(FileKey(id)).is_some());
+        let is_known = |FileId(id)| {
+            !id.starts_with(&key_prefix)
+                || service.is_attempt(FileKey(id))
+                || service.state(|state| state.file(FileKey(id)).is_some())
+        };
         let is_orphan = |remnant: &OrphanedWrite| is_orphaned(remnant, service.now_ms(), is_known);
         match store.sweep(&is_orphan).await {
             Ok(swept) if swept.removed > 0 => {

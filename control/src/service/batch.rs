@@ -40,6 +40,8 @@ enum Class {
     File,
     /// Changes of mounts, executed one by one.
     Mount,
+    /// Changes of the backlog, executed one by one.
+    Backlog,
 }
 
 /// An operation of a batch.
@@ -88,8 +90,9 @@ impl From<Change> for Prepared {
 type Outcomes = Vec<Result<Outcome, Failure>>;
 
 impl Class {
-    fn of(operation: &Operation) -> Self {
+    fn of(operation: &Operation, service: &Service) -> Self {
         match operation {
+            _ if service.is_backlog_change(operation) => Self::Backlog,
             Operation::Create { .. }
             | Operation::Put { .. }
             | Operation::Mkdir { .. }
@@ -127,13 +130,13 @@ impl Service {
             .peekable();
         let mut results: Outcomes = Vec::with_capacity(count);
         while let Some(item) = items.next() {
-            let class = Class::of(&item.operation);
+            let class = Class::of(&item.operation, self);
             let mut paths = GroupPaths::default();
             // An operation with an invalid path forms its own group, and fails there.
             let is_single = class == Class::Mount || !paths.try_add(&item);
             let mut group = vec![item];
             while !is_single && group.len() < GROUP_OPERATIONS_MAX {
-                match items.next_if(|next| Class::of(&next.operation) == class && paths.try_add(next)) {
+                match items.next_if(|next| Class::of(&next.operation, self) == class && paths.try_add(next)) {
                     Some(item) => group.push(item),
                     None => break,
                 }
@@ -146,6 +149,7 @@ impl Service {
     async fn execute_group(self: &Arc<Self>, class: Class, group: Vec<Item>) -> Outcomes {
         match class {
             Class::Read => join_bounded(group.len(), CONCURRENT_MAX, |i| self.read(&group[i].operation)).await,
+            Class::Backlog => join_bounded(group.len(), 1, |i| self.change_backlog(&group[i].operation)).await,
             Class::Mount => {
                 let mut results = Vec::new();
                 for item in group {

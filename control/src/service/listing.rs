@@ -72,17 +72,17 @@ impl Service {
         let mounted = self.mounts.find(mount)?;
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);
-        let mut store_cursor = self.open_store_cursor(&mounted, &path, &list.after)?;
-        match self.refill_from_store(&path, &mut store_cursor).await {
-            Err(failure) if failure.status == Status::NotFound && is_known_directory => store_cursor.pages = None,
-            other => other?,
-        }
+        let mut store_cursor = self.open_store_cursor(&mounted, &path, &list.after, is_known_directory).await?;
 
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
         while remaining > 0 {
-            if state_cursor.chunk.is_empty() {
+            if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
+                let (after, unnameable) = (state_cursor.after.clone(), store_cursor.unnameable);
                 self.refill_from_state(&path, &mut state_cursor);
+                // A file that was persisted since the store's page was read is in neither of them.
+                store_cursor = self.open_store_cursor(&mounted, &path, &after, true).await?;
+                store_cursor.unnameable = store_cursor.unnameable.max(unnameable);
             }
             if store_cursor.entries.is_empty() {
                 self.refill_from_store(&path, &mut store_cursor).await?;
@@ -103,17 +103,26 @@ impl Service {
         Ok(page)
     }
 
-    fn open_store_cursor(&self, mounted: &Mounted, path: &NamespacePath, after: &str) -> Result<StoreCursor, Failure> {
+    /// Starts to list the under-store, and reads the first page.
+    async fn open_store_cursor(
+        &self,
+        mounted: &Mounted,
+        path: &NamespacePath,
+        after: &str,
+        may_be_missing: bool,
+    ) -> Result<StoreCursor, Failure> {
         let pages = mounted.store()?.list(&parse_store_path(mounted, path)?, after);
         let asked = self.cache.listing_stamp(self.now_ms());
-        Ok(StoreCursor { pages: Some(pages), entries: VecDeque::new(), unnameable: 0, asked })
+        let mut cursor = StoreCursor { pages: Some(pages), entries: VecDeque::new(), unnameable: 0, asked };
+        match self.refill_from_store(path, &mut cursor).await {
+            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.pages = None,
+            other => other?,
+        }
+        Ok(cursor)
     }
 
     /// Reads the next chunk of names from the state.
     fn refill_from_state(&self, path: &NamespacePath, state_cursor: &mut StateCursor) {
-        if state_cursor.is_finished {
-            return;
-        }
         state_cursor.chunk = self.state(|state| {
             let children = state.children(path, &state_cursor.after).take(LIST_PAGE_ENTRIES_MAX);
             children.map(|(name, overlay)| state_entry(state, name, overlay)).collect()

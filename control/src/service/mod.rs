@@ -14,6 +14,7 @@
 //! | `join` | a bounded join of futures |
 //! | `locks` | path locks |
 //! | `writing` | files being written: create, renew, publish |
+//! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
 //! | `pending_intents` | intents that wait for their under-store, and why |
 //! | `workers`, `registry` | registration and heartbeats; the worker registry with its task queues |
@@ -26,6 +27,7 @@
 //! persisted files the under-store is the source of truth.
 
 mod attributes;
+mod backlog;
 mod batch;
 mod batch_cache;
 mod cache_rules;
@@ -39,6 +41,7 @@ mod locks;
 mod mount_changes;
 mod mounts;
 mod pending_intents;
+mod persist_plan;
 mod reading;
 mod registry;
 mod report;
@@ -71,6 +74,7 @@ use crate::raft::Raft;
 use crate::rpc::RpcCounters;
 use crate::state::{Applied, Caller, Change, Command, Effect, IntentId, Reply, State};
 use crate::sync::MetadataCache;
+use backlog::Persisting;
 use batch_cache::KeyPrefix;
 use locks::PathLocks;
 use mounts::{MountTable, Mounted};
@@ -96,6 +100,7 @@ pub(crate) struct ServiceConfig {
     pub(crate) heartbeat_ms: u32,
     pub(crate) heartbeats_missed_max: u32,
     pub(crate) capability_ms: u64,
+    pub(crate) backlog_bytes_max: u64,
     pub(crate) cache_entries_max: usize,
     /// The URI of the folder that [`HOME_ROOT`] stands for.
     pub(crate) home_root: String,
@@ -124,6 +129,7 @@ pub(crate) struct Service {
     cache: MetadataCache,
     locks: PathLocks,
     pending_intents: PendingIntents,
+    persisting: Persisting,
     /// Small files that are staged, by the intent that will publish them.
     staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
     registry: WorkerRegistry,
@@ -148,6 +154,7 @@ impl Service {
             cache: MetadataCache::new(config.cache_entries_max),
             locks: PathLocks::default(),
             pending_intents: PendingIntents::default(),
+            persisting: Persisting::default(),
             staged_files: Mutex::default(),
             registry: WorkerRegistry::default(),
             config,

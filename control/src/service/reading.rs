@@ -6,11 +6,12 @@
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin, Outcome,
-    Persistence, Place, Right, Ring, Status,
+    Persistence, Place, Right, Ring, Status, WriteType,
 };
 
 use super::Service;
 use super::attributes::add_attributes;
+use super::backlog::unpersisted_origin;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::sync::{Found, FoundFile, SyncInterval};
 
@@ -130,6 +131,10 @@ impl Service {
                 Ok(Outcome::Checkup(Box::new(self.check_mount(&path, *may_write).await?)))
             }
             Operation::CacheRules => Ok(Outcome::CacheRules(self.cache_rule_infos())),
+            Operation::Backlog { path, until_ms } => {
+                Ok(Outcome::Backlog(Box::new(self.backlog_info(&NamespacePath::parse(path)?, *until_ms))))
+            }
+            Operation::PersistedKey { file } => self.persisted_key(*file),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),
@@ -161,12 +166,12 @@ impl Service {
             }
             PathEntry::MemoryFile(file) if file.is_lost => {
                 let message = format!(
-                    "{path} is lost: it was in memory only, and a worker that held part of it is gone; write it again, or \
+                    "{path} is lost: it was not persisted, and every copy of a part of it is gone; write it again, or \
                      delete it"
                 );
                 return Err(Failure::new(Status::DataLost, message));
             }
-            PathEntry::MemoryFile(file) => (Origin::Memory { epoch: file.epoch }, file.place, file.epoch),
+            PathEntry::MemoryFile(file) => (unpersisted_origin(file.write_type, file.epoch), file.place, file.epoch),
             PathEntry::Missing | PathEntry::Directory { .. } => {
                 let message = format!("{path} is a directory, not a file: list it with `citius ls {path}`");
                 return Err(Failure::new(Status::IsADirectory, message));
@@ -216,14 +221,20 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
         PathEntry::Directory { modified_ms, is_mount } => {
             Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
         }
-        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, is_lost, .. }) => Some(FileInfo {
-            kind: EntryKind::File,
-            length,
-            version: key,
-            persistence: if is_lost { Persistence::Lost } else { Persistence::MemoryOnly },
-            block_bytes,
-            ..directory_info(mount, modified_ms)
-        }),
+        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, is_lost, .. }) => {
+            Some(FileInfo {
+                kind: EntryKind::File,
+                length,
+                version: key,
+                persistence: match write_type {
+                    _ if is_lost => Persistence::Lost,
+                    WriteType::AsyncThrough => Persistence::Pending,
+                    _ => Persistence::MemoryOnly,
+                },
+                block_bytes,
+                ..directory_info(mount, modified_ms)
+            })
+        }
         PathEntry::StoredFile(ref file) => Some(stored_file_info(mount, file)),
     }
 }

@@ -197,6 +197,7 @@ mod tests {
             cache: CacheUsage::default(),
             traffic: Vec::new(),
             dirty: Vec::new(),
+            journaled: Vec::new(),
             leaving: false,
         }
     }

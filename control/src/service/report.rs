@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use citius_wire::{
-    BreakerState, ClusterId, ClusterInfo, Failure, MountId, MountInfo, MountTraffic, Status, WorkerInfo,
+    BacklogInfo, BreakerState, ClusterId, ClusterInfo, Failure, MountId, MountInfo, MountTraffic, NamespacePath,
+    Status, WorkerInfo,
 };
 
 use super::mounts::Mounted;
@@ -65,6 +66,7 @@ impl Service {
             })
             .collect();
         let mounts = self.mount_infos();
+        let backlog = self.backlog_info(&NamespacePath::root(), u64::MAX);
         ClusterInfo {
             cluster,
             release: RELEASE.to_owned(),
@@ -75,13 +77,14 @@ impl Service {
             uptime_ms: millis(self.started.elapsed()),
             applied_index: self.raft.metrics().applied_next_index,
             inodes,
-            warnings: self.warnings(&workers, &mounts),
+            warnings: self.warnings(&workers, &mounts, &backlog),
+            backlog,
             workers,
             mounts,
         }
     }
 
-    fn warnings(&self, workers: &[WorkerInfo], mounts: &[MountInfo]) -> Vec<String> {
+    fn warnings(&self, workers: &[WorkerInfo], mounts: &[MountInfo], backlog: &BacklogInfo) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Err(failure) = self.check_read_lease() {
             warnings.push(failure.message);
@@ -104,6 +107,13 @@ impl Service {
                     traffic.breaker_reason
                 ));
             }
+        }
+        if let Some(failure) = &backlog.failure {
+            warnings
+                .push(format!("retrying {} of the files in the backlog; last error: {failure}", backlog.failing_files));
+        }
+        if backlog.files > 0 && backlog.bytes >= backlog.bytes_max {
+            warnings.push("the backlog has reached --backlog-limit: new async-through writers wait".to_owned());
         }
         let (intents, unsettled, remains) =
             self.state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));

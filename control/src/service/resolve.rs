@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use citius_understore::{Kind, LocalDirectory, LocalStat, StorePath, UnderStore};
-use citius_wire::{Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status};
+use citius_wire::{Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status, WriteType};
 
 use super::batch_cache::{BatchCache, Directory};
 use super::mounts::Mounted;
@@ -30,13 +30,13 @@ pub(super) enum PathEntry {
     Missing,
     /// A directory.
     Directory { modified_ms: u64, is_mount: bool },
-    /// A complete file that is in worker memory only.
+    /// A complete file that only workers have.
     MemoryFile(MemoryFile),
     /// A file in the under-store.
     StoredFile(FoundFile),
 }
 
-/// A complete file that is in worker memory only, as the state records it.
+/// A complete file that only workers have, as the state records it.
 #[derive(Clone, Copy)]
 pub(super) struct MemoryFile {
     pub(super) key: FileKey,
@@ -45,6 +45,7 @@ pub(super) struct MemoryFile {
     pub(super) length: u64,
     pub(super) modified_ms: u64,
     pub(super) block_bytes: u32,
+    pub(super) write_type: WriteType,
     pub(super) is_lost: bool,
 }
 
@@ -65,6 +66,7 @@ impl MemoryFile {
             length: file.length,
             modified_ms: file.modified_ms,
             block_bytes: file.block_bytes,
+            write_type: file.write_type,
             is_lost: state.is_lost(file),
         }
     }

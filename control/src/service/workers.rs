@@ -33,7 +33,9 @@ impl Service {
     /// Records a heartbeat. The reply has the worker's next tasks, and the cluster view if the worker's is outdated.
     pub(crate) async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatReply, Failure> {
         self.check_read_lease()?;
-        if heartbeat.task_done > TASK_NUMBER_MAX || heartbeat.dirty.len() > DIRTY_FILES_MAX {
+        if heartbeat.task_done > TASK_NUMBER_MAX
+            || heartbeat.dirty.len().max(heartbeat.journaled.len()) > DIRTY_FILES_MAX
+        {
             let message =
                 format!("invalid heartbeat: over {DIRTY_FILES_MAX} dirty files, or a task number out of range");
             return Err(Failure::new(Status::InvalidArgument, message));
@@ -45,14 +47,17 @@ impl Service {
         }
         if heartbeat.leaving {
             self.remove_worker(publisher).await?;
-            return Ok(HeartbeatReply { view: None, tasks: Vec::new(), now_ms: self.now_ms() });
+            return Ok(HeartbeatReply { view: None, tasks: Vec::new(), has_backlog: false, now_ms: self.now_ms() });
         }
-        let work: Vec<Work> =
-            self.state(|state| heartbeat.dirty.iter().filter_map(|key| work_for_dirty_file(state, *key)).collect());
+        // A worker that has joined the wrong cluster by mistake keeps the journal of its own.
+        let prefix = self.key_prefix();
+        let held = heartbeat.dirty.iter().chain(heartbeat.journaled.iter().filter(|key| key.0.starts_with(&prefix)));
+        let work: Vec<Work> = self.state(|state| held.filter_map(|key| work_for_dirty_file(state, *key)).collect());
         let tasks = self.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
         let is_behind = self.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));
-        Ok(HeartbeatReply { view, tasks, now_ms: self.now_ms() })
+        let has_backlog = self.state(|state| state.backlog().files() > 0);
+        Ok(HeartbeatReply { view, tasks, has_backlog, now_ms: self.now_ms() })
     }
 
     /// Removes a worker from the ring.

@@ -21,7 +21,7 @@ use crate::sync::{Found, FoundFile};
 
 /// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
 /// that were forgotten.
-const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+pub(super) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// The options of a `create`.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +44,9 @@ impl Service {
         if !is_block_bytes(block_bytes) {
             let message = format!("{path}: blocks of {block_bytes} bytes are not whole pages of 2 MiB up to 1 GiB");
             return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        if options.write_type == WriteType::AsyncThrough {
+            self.check_backlog_room(path)?;
         }
         let (resolved, replaces) = self.resolve_target(path, options.overwrite, options.parents, batch_cache).await?;
         let create = Create {
@@ -170,7 +173,7 @@ impl Service {
     /// logged, because the state then forgets the file.
     pub(super) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
         let answer = self.state(|state| {
-            let file = state.file(file)?;
+            let file = state.file(state.backlog().attempt(file).map_or(file, |(key, _)| key))?;
             let path = state.path_of(file);
             let mount = state.mount(file.mount)?;
             let store_path = path.relative_to(&mount.path)?.to_owned();
@@ -186,7 +189,11 @@ impl Service {
     /// Logs a publication that succeeded although its worker did not report it.
     pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
         let published = self.published_file(file, &token)?;
-        self.propose(None, Change::PublishDone { file, token }).await?;
+        let change = Change::PublishDone { file, token };
+        if self.is_attempt(file) {
+            return self.log_attempt_step(file, Prepared { published, ..change.into() }).await.map(drop);
+        }
+        self.propose(None, change).await?;
         if let Some(Published { mount, store_path, found }) = published {
             self.record_change(mount, &store_path, Some(found));
         }

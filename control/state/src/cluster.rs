@@ -106,7 +106,10 @@ impl State {
             let (status, text) = if links.mount.is_some() {
                 (Status::InvalidArgument, format!("another mount is below it, at {}: remove that one first", at()))
             } else if links.file.is_some() {
-                (Status::NotEmpty, format!("{} exists only in memory and would be lost: move or delete it first", at()))
+                (
+                    Status::NotEmpty,
+                    format!("{} is not persisted and would be lost: run `citius persist {path}` first", at()),
+                )
             } else if links.writer.is_some() || links.claim.is_some() {
                 (Status::FileBusy, format!("{} is being written or changed: try again when that is done", at()))
             } else {
@@ -168,6 +171,7 @@ impl State {
 
     /// Aborts the writes whose publisher is gone. Writes with a logged intent stay; the master settles them.
     fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
+        self.fail_attempts_of(gone, effects);
         let is_its = |file: &&WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
         let keys: Vec<FileKey> = self.files.leased().filter(is_its).map(|file| file.key).collect();
         for key in keys {

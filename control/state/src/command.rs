@@ -91,7 +91,7 @@ pub enum Change {
         /// Duration of the lease, from now.
         lease_ms: u32,
     },
-    /// Completes a must-cache file. Returns [`Reply::Done`].
+    /// Completes a must-cache or async-through file. Returns [`Reply::Done`].
     Complete {
         /// The file.
         file: FileKey,
@@ -191,6 +191,27 @@ pub enum Change {
         path: String,
         /// The quota; `None` removes it.
         quota_bytes: Option<u64>,
+    },
+    /// Adds the must-cache files at and below a path to the backlog. Returns [`Reply::Done`].
+    PersistRequest {
+        /// The path.
+        path: String,
+    },
+    /// Begins an attempt to persist a file of the backlog. Returns [`Reply::Done`].
+    PersistBegin {
+        /// The file.
+        file: FileKey,
+        /// The id of the attempt, which stands for the file in the commands from `StageStarted` to `PublishFailed`.
+        attempt: FileKey,
+        /// The worker that makes the attempt.
+        publisher: WorkerIncarnation,
+    },
+    /// Records that a worker has given up an attempt. Returns [`Reply::Done`].
+    PersistFailed {
+        /// The id of the attempt.
+        attempt: FileKey,
+        /// Whether no worker has a good copy of one of the file's blocks.
+        is_lost: bool,
     },
 }
 

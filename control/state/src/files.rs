@@ -5,7 +5,7 @@
 //!            StageStarted        PublishIntent          PublishDone
 //!  Writing -------------> Staging ------------> Intent ------------> removed; the under-store has the file
 //!     |  \__________________________________/     |
-//!     | Complete (must-cache only)                | PublishFailed
+//!     | Complete (must-cache, async-through)      | PublishFailed
 //!     v                                           v
 //!  Complete                     aborted: removed; staged data is an `OrphanedUpload` until it is cleaned up
 //! ```
@@ -49,7 +49,7 @@ pub enum Phase {
     Staging(Box<StagedWrite>),
     /// The publisher may make it visible at any moment, or has done so.
     Intent(Box<PublishIntent>),
-    /// It is complete, and exists only in memory.
+    /// It is complete, and only workers have it.
     Complete,
 }
 
@@ -326,11 +326,11 @@ impl Files {
             assert_eq!(file.is_unsettled(), self.unsettled.contains(&file.key));
             leased += usize::from(file.is_leased());
             unsettled += usize::from(file.is_unsettled());
-            let must_cache = file.write_type == WriteType::MustCache;
-            assert!(must_cache || !file.is_complete(), "a complete file in the state exists only in memory");
+            let is_published = file.write_type.is_persisted_at_close();
+            assert!(!is_published || !file.is_complete(), "a complete file in the state is in no under-store");
             assert!(
-                !must_cache || file.is_complete() || file.phase == Phase::Writing,
-                "must-cache files are not published"
+                is_published || file.is_complete() || file.phase == Phase::Writing,
+                "only the backlog publishes other files"
             );
         }
         assert_eq!((leased, unsettled), (self.leases.len(), self.unsettled.len()));

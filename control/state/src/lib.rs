@@ -6,6 +6,7 @@
 //! | `command` | the commands, their replies and their effects |
 //! | `cluster` | commands for the cluster, mounts and workers |
 //! | `write` | commands for writes, from create to the end |
+//! | `backlog` | complete files that are persisted in the background |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode and times that users set |
 //! | `cache_rules` | pins and quotas |
@@ -29,6 +30,7 @@
 //! - The ring of a file's epoch is kept as long as the file.
 
 mod attributes;
+mod backlog;
 mod cache_rules;
 mod children;
 mod cluster;
@@ -50,6 +52,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
@@ -67,7 +70,7 @@ pub use workers::Worker;
 
 use attributes::AttributeTable;
 use cache_rules::RuleTable;
-use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status, WriteType};
+use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
 use files::{Files, WriteOutcomes};
 use intents::Intents;
 use mounts::Mounts;
@@ -90,6 +93,7 @@ pub struct State {
     workers: Workers,
     namespace: Namespace,
     files: Files,
+    backlog: Backlog,
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
@@ -114,6 +118,7 @@ impl State {
             workers: Workers::new(),
             namespace: Namespace::new(),
             files: Files::default(),
+            backlog: Backlog::default(),
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
@@ -172,10 +177,13 @@ impl State {
             Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, now_ms, out)?,
             Change::StageStarted { file, record, publisher } => self.stage_started(*file, record, *publisher)?,
             Change::PublishIntent { file, length, record, publisher } => {
-                self.publish_intent(*file, *length, record, *publisher)?
+                self.publish_intent(*file, *length, record, *publisher, out)?
             }
             Change::PublishDone { file, token } => self.publish_done(*file, token, out)?,
             Change::PublishFailed { file } => self.publish_failed(*file, out)?,
+            Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
+            Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,
+            Change::PersistFailed { attempt, is_lost } => self.persist_failed(*attempt, *is_lost, out),
             Change::OrphanedUploadCleaned { file } => {
                 self.orphaned_uploads.remove(file);
                 Reply::Done
@@ -209,6 +217,7 @@ impl State {
         self.rules.validate();
         self.sessions.validate();
         self.validate_links();
+        self.validate_backlog();
 
         for (ring, files) in self.workers.rings() {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();
@@ -241,7 +250,7 @@ impl State {
                 assert!(!self.namespace.has_children(inode), "{path}: a file has no children");
                 let longest = written.block_count(written.length);
                 assert!(longest.is_some(), "{path}: the number of its blocks fits");
-                assert!(written.write_type != WriteType::MustCache || written.is_leased() || written.is_complete());
+                assert!(written.write_type.is_persisted_at_close() || written.is_leased() || written.is_complete());
             }
             if let Some(id) = mount {
                 mounts += 1;

@@ -87,6 +87,7 @@ impl State {
             Action::Put { path, overwrite, record } => {
                 let path = NamespacePath::parse(path)?;
                 self.check_put(&path, begun, *overwrite, record)?;
+                self.cancel_attempts_below(&path, effects);
                 let action =
                     Action::Put { path: path.as_str().to_owned(), overwrite: *overwrite, record: record.clone() };
                 Ok(self.claim(begun, action, &[path], false))
@@ -94,6 +95,7 @@ impl State {
             Action::Delete { path, recursive } => {
                 let path = NamespacePath::parse(path)?;
                 let affected = self.check_delete(&path, mount, *recursive)?;
+                self.cancel_attempts_below(&path, effects);
                 let action = Action::Delete { path: path.as_str().to_owned(), recursive: *recursive };
                 let reply = self.claim(begun, action, &[path], false);
                 affected.writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Deleted, effects));
@@ -102,6 +104,8 @@ impl State {
             Action::Rename { from, to, overwrite } => {
                 let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
                 let (writers, moves_overlay_file) = self.check_rename(&from, &to, mount, *overwrite)?;
+                self.cancel_attempts_below(&from, effects);
+                self.cancel_attempts_below(&to, effects);
                 let (from_text, to_text) = (from.as_str().to_owned(), to.as_str().to_owned());
                 let action = Action::Rename { from: from_text, to: to_text, overwrite: *overwrite };
                 let reply = self.claim(begun, action, &[from, to], moves_overlay_file);
@@ -149,7 +153,7 @@ impl State {
             let text = format!("{path} is a directory: write to a name inside it");
             return Err(Failure::new(Status::IsADirectory, text));
         }
-        if links.file.is_some() && !overwrite { Err(exists_failure(path)) } else { Ok(()) }
+        if links.file.is_some() && !overwrite { Err(exists_failure(path)) } else { self.check_not_persisting(inode) }
     }
 
     fn check_delete(&self, path: &NamespacePath, mount: MountId, recursive: bool) -> Result<AffectedFiles, Failure> {
@@ -244,6 +248,7 @@ impl State {
             if links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled()) {
                 return Err(publishing_failure(&self.namespace.path(member)));
             }
+            self.check_not_persisting(member)?;
             affected.files.extend(links.file);
             affected.writers.extend(links.writer);
             affected.path_bytes_max = affected.path_bytes_max.max(path_bytes);

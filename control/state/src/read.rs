@@ -10,7 +10,7 @@ use super::sessions::Answer;
 use super::workers::Worker;
 use super::write::claimed_failure;
 use super::{Identity, not_initialized};
-use citius_wire::{ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status};
+use citius_wire::{ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WriteType};
 use std::sync::Arc;
 
 /// The state's information about a path, which is looked up before its under-store.
@@ -107,6 +107,10 @@ impl State {
 
     /// Whether a complete file has lost a block, because a worker that held it is gone.
     pub fn is_lost(&self, file: &WrittenFile) -> bool {
+        if file.write_type == WriteType::AsyncThrough {
+            // A worker that is gone may return with its journal, so only a failed search for the block proves a loss.
+            return self.backlog.get(file.key).is_some_and(|entry| entry.is_lost);
+        }
         let blocks = file.block_count(file.length).expect("the length was checked when the file was completed");
         file.is_complete() && self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
     }

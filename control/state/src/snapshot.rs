@@ -15,6 +15,7 @@
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
 use super::attributes::AttributeEntry;
+use super::backlog::BacklogEntry;
 use super::cache_rules::Rule;
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::files::{FileSlot, FrozenFiles, OrphanedUpload, Phase, WriteOutcome, WrittenFile};
@@ -69,6 +70,8 @@ enum Section {
     Attributes(Vec<(MountId, String, AttributeEntry)>),
     /// Pins and quotas; since version 5.
     Rules(Vec<(MountId, String, Rule)>),
+    /// Since version 5.
+    Backlog(Vec<(FileKey, BacklogEntry)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -175,6 +178,9 @@ impl State {
         write_all(to, uploads, |(_, upload)| upload.store_path.len() + upload.record.len(), Section::OrphanedUploads)?;
         let outcomes = self.write_outcomes.clone();
         to.defer(move |to| write_all(to, outcomes.iter(), |_| 0, Section::WriteOutcomes));
+        let backlog: Vec<_> = self.backlog.iter().map(|(key, entry)| (key, entry.clone())).collect();
+        let record_bytes = |(_, entry): &(_, BacklogEntry)| entry.attempt.as_ref().map_or(0, |it| it.record.len());
+        to.defer(move |to| write_all(to, backlog.into_iter(), record_bytes, Section::Backlog));
         write_all(
             to,
             self.intents().cloned(),
@@ -263,6 +269,7 @@ struct Contents {
     rings: Vec<Ring>,
     nodes: Vec<NodeRecord>,
     free: Vec<(u32, u32)>,
+    backlog: Vec<(FileKey, BacklogEntry)>,
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
@@ -287,6 +294,7 @@ impl Contents {
             Section::Rings(items) => self.rings.extend(items),
             Section::Nodes(items) => self.nodes.extend(items),
             Section::Free(items) => self.free.extend(items),
+            Section::Backlog(items) => self.backlog.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
@@ -341,6 +349,10 @@ impl Contents {
             state.rules.set(mount, path, rule);
         }
         restore_names(&mut state, self.nodes, &self.free)?;
+        for (key, entry) in self.backlog {
+            let file = state.files.by_key(key).filter(|file| file.is_complete());
+            state.backlog.insert(file.ok_or_else(|| invalid("the backlog holds an unknown file"))?, entry);
+        }
         restore_sessions(&mut state, self.sessions)?;
         Ok(state)
     }

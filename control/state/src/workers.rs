@@ -138,6 +138,12 @@ impl Workers {
         !retained.gone.is_empty() && any_owner(&retained.ring, place, blocks, |member| retained.gone[member])
     }
 
+    /// Whether a worker that holds the second copy of one of the first `blocks` blocks is gone.
+    pub(super) fn is_any_replica_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
+        let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
+        !gone.is_empty() && (0..blocks).filter_map(|index| ring.replica(place, index)).any(|it| gone[it.member])
+    }
+
     /// Whether this incarnation of a worker owns block 0, and therefore publishes the file.
     pub(super) fn is_publisher(&self, epoch: Epoch, place: Place, publisher: WorkerIncarnation) -> bool {
         let ring = &self.rings[&epoch].ring;

@@ -103,15 +103,16 @@ impl State {
 
     /// Checks that another file fits, and that its key is new. A write that replaces an expired one needs no extra
     /// room.
-    fn check_room(&self, key: FileKey, replaces_expired: bool) -> Result<(), Failure> {
+    pub(super) fn check_room(&self, key: FileKey, replaces_expired: bool) -> Result<(), Failure> {
         let is_used = self.files.find(key).is_some() || self.write_outcomes.get(key).is_some();
-        if is_used || self.orphaned_uploads.contains_key(&key) {
+        if is_used || self.orphaned_uploads.contains_key(&key) || self.backlog.attempt(key).is_some() {
             return Err(Failure::new(
                 Status::InvalidArgument,
                 format!("file key {key} was used before: generate another"),
             ));
         }
-        if self.files.writes_count() + self.orphaned_uploads.len() >= WRITES_MAX && !replaces_expired {
+        let writes = self.files.writes_count() + self.backlog.attempts().len();
+        if writes + self.orphaned_uploads.len() >= WRITES_MAX && !replaces_expired {
             let text = format!("{WRITES_MAX} files are being written or cleaned up: try again when some are done");
             return Err(Failure::new(Status::Busy, text));
         }
@@ -150,7 +151,7 @@ impl State {
         self.check_writer(slot, caller)?;
         let file = self.files.get(slot);
         let path = || self.namespace.path(file.inode);
-        if file.write_type != WriteType::MustCache {
+        if file.write_type.is_persisted_at_close() {
             let text = format!("{} has the write type {}: publish it instead", path(), file.write_type.name());
             return Err(Failure::new(Status::InvalidArgument, text));
         }
@@ -162,15 +163,21 @@ impl State {
             return Err(Failure::new(Status::InvalidArgument, text));
         }
         let blocks = self.check_length(file, length)?;
-        if self.workers.is_any_owner_gone(file.epoch, file.place, blocks) {
+        let is_async = file.write_type == WriteType::AsyncThrough;
+        if self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
+            || is_async && self.workers.is_any_replica_gone(file.epoch, file.place, blocks)
+        {
             let text = format!("{} has lost blocks, because a worker that held them is gone: write it again", path());
             return Err(Failure::new(Status::DataLost, text));
         }
+        self.check_not_persisting(file.inode)?;
 
         if self.has_attributes(file.mount) {
             self.attributes.content_changed(file.mount, self.store_path(file.mount, &path()));
         }
         let inode = file.inode;
+        let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
+        let since_ms = replaced.map_or(now_ms, |entry| entry.since_ms);
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
@@ -180,6 +187,9 @@ impl State {
             file.phase = Phase::Complete;
         });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
+        if is_async {
+            self.backlog.add(self.files.get(slot), since_ms);
+        }
         Ok(Reply::Done)
     }
 
@@ -218,6 +228,9 @@ impl State {
         publisher: Option<WorkerIncarnation>,
     ) -> Result<Reply, Failure> {
         check_record(record)?;
+        if let Some((file, _)) = self.backlog.attempt(key) {
+            return Ok(self.persist_staged(file, record));
+        }
         let slot = self.find_write(key)?;
         let file = self.files.get(slot);
         self.check_published(file)?;
@@ -244,12 +257,18 @@ impl State {
         length: u64,
         record: &[u8],
         publisher: WorkerIncarnation,
+        effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         check_record(record)?;
+        if let Some((file, _)) = self.backlog.attempt(key) {
+            return self.persist_intent(file, record, publisher);
+        }
         let slot = self.find_write(key)?;
         let file = self.files.get(slot);
         self.check_published(file)?;
         self.check_length(file, length)?;
+        self.check_not_persisting(file.inode)?;
+        let replaced = self.complete_file_at(file.inode).map(|old| old.key);
         let condition = Reply::Condition { replaces: file.replaces.as_deref().map(Vec::from) };
         match &file.phase {
             Phase::Intent(intent)
@@ -268,6 +287,9 @@ impl State {
                 file.phase = Phase::Intent(Box::new(PublishIntent { record: record.to_vec(), publisher }));
             }),
         }
+        if let Some(replaced) = replaced {
+            self.cancel_attempt(replaced, effects);
+        }
         Ok(condition)
     }
 
@@ -278,6 +300,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         check_token(token)?;
+        if let Some((file, _)) = self.backlog.attempt(key) {
+            return self.persist_done(file, token, effects);
+        }
         if let (None, Some(WriteOutcome::Persisted(to))) = (self.files.find(key), self.write_outcomes.get(key)) {
             return Ok(Reply::Persisted(to));
         }
@@ -309,6 +334,10 @@ impl State {
     }
 
     pub(super) fn publish_failed(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+        if let Some((file, _)) = self.backlog.attempt(key) {
+            self.backlog.take_attempt(file);
+            return Ok(Reply::Done);
+        }
         let Some(slot) = self.files.find(key) else { return Ok(Reply::Done) };
         self.check_published(self.files.get(slot))?;
         // The publisher has checked that nothing is left in the under-store.
@@ -342,8 +371,10 @@ impl State {
 
     /// Removes a complete file.
     pub(super) fn remove_complete_file(&mut self, slot: FileSlot, effects: &mut Vec<Effect>) {
+        self.cancel_attempt(self.files.get(slot).key, effects);
         let file = self.files.remove(slot);
         assert!(file.is_complete());
+        self.backlog.remove(&file);
         effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
@@ -376,11 +407,14 @@ impl State {
     }
 
     fn check_published(&self, file: &WrittenFile) -> Result<(), Failure> {
-        if file.write_type != WriteType::MustCache {
+        if file.write_type.is_persisted_at_close() {
             return Ok(());
         }
-        let text =
-            format!("{} is must-cache and is never published: complete it instead", self.namespace.path(file.inode));
+        let text = format!(
+            "{} is {}, so its writer does not publish it: complete it instead",
+            self.namespace.path(file.inode),
+            file.write_type.name()
+        );
         Err(Failure::new(Status::InvalidArgument, text))
     }
 

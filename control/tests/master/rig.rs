@@ -136,6 +136,7 @@ pub(crate) fn heartbeat(worker: u64, incarnation: u64) -> Heartbeat {
         cache: citius_wire::CacheUsage::default(),
         traffic: vec![],
         dirty: vec![],
+        journaled: Vec::new(),
         leaving: false,
     }
 }

@@ -6,17 +6,21 @@
 mod clock;
 mod master;
 mod peers;
+mod persist;
 mod publish;
+mod replicas;
 mod round_robin;
 mod rpc;
 mod view;
 
+pub(crate) use persist::run_persister;
 pub(crate) use publish::{CopySource, Publisher, Step};
 pub(crate) use view::View;
 
 use crate::cache::{Event, FilePath};
 use crate::driver::{ShardInbox, ShardMessage, SharedBlock, SharedCache, keeps_blocks};
 use crate::error::{Error, Result};
+use crate::journal::Journal;
 use bytes::Bytes;
 use citius_understore::{Registry, UnderStore};
 use citius_wire::{
@@ -34,7 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long a starting worker tries to register.
@@ -63,6 +67,9 @@ pub(crate) struct Node {
     pub(crate) master: MasterClient,
     pub(crate) publisher: Publisher,
     pub(crate) cache: Arc<SharedCache>,
+    pub(crate) journal: Arc<Journal>,
+    /// Notified when the master has files to persist.
+    has_backlog: Notify,
     pub(crate) epoch: Arc<AtomicU64>,
     shards: Vec<Arc<ShardInbox>>,
     member: Member,
@@ -82,11 +89,14 @@ pub(crate) struct Node {
     last_refresh: tokio::sync::Mutex<Option<Instant>>,
     /// Selects the dirty files for the next heartbeat.
     dirty_round_robin: Mutex<RoundRobin>,
+    /// The same for the files in the journal.
+    journal_round_robin: Mutex<RoundRobin>,
 }
 
 pub(crate) struct NodeConfig {
     pub(crate) member: Member,
     pub(crate) master: String,
+    pub(crate) journal: Arc<Journal>,
     pub(crate) token: Token,
     pub(crate) shards: Vec<Arc<ShardInbox>>,
     pub(crate) backing: String,
@@ -106,6 +116,8 @@ impl Node {
             master: MasterClient::new(config.master, config.token.clone(), worker, incarnation),
             publisher: Publisher::default(),
             cache: config.cache,
+            journal: config.journal,
+            has_backlog: Notify::new(),
             epoch: Arc::new(AtomicU64::new(0)),
             shards: config.shards,
             member: config.member,
@@ -121,6 +133,7 @@ impl Node {
             is_leaving: AtomicBool::new(false),
             last_refresh: tokio::sync::Mutex::new(None),
             dirty_round_robin: Mutex::default(),
+            journal_round_robin: Mutex::default(),
         })
     }
 
@@ -231,6 +244,7 @@ impl Node {
             cache: self.cache.usage(),
             traffic: self.traffic(),
             dirty: self.dirty_files().await,
+            journaled: self.journaled_files(),
             leaving: is_leaving,
         };
         let reply = self.master.call(&heartbeat).await?;
@@ -239,6 +253,9 @@ impl Node {
         // worker has to register again, and registration accepts any version.
         if let Some(view) = reply.view.filter(|view| view.version > self.view().version) {
             self.install_view(*view);
+        }
+        if reply.has_backlog {
+            self.has_backlog.notify_one();
         }
         // A task that did not reach every shard is sent again with the next reply.
         let _ = reply.tasks.iter().try_for_each(|task| self.run_task(task).then_some(()));
@@ -251,13 +268,14 @@ impl Node {
             return true;
         }
         let is_sent = match task.work {
-            Work::Rekey { from, to } => self.broadcast(|| ShardMessage::Rekey { from, to }),
+            Work::Rekey { from, to } => self.rekey(from, to),
             Work::Free { mount, ref path } => {
                 self.cache.send([Event::PathFreed(FilePath::new(mount, path))]);
                 true
             }
             Work::Drop { file } => {
                 self.publisher.forget(file);
+                self.journal.remove(file);
                 self.broadcast(|| ShardMessage::Drop { file })
             }
         };
@@ -265,6 +283,12 @@ impl Node {
             self.task_done.store(task.number, Ordering::Relaxed);
         }
         is_sent
+    }
+
+    /// Releases the copies of a file that is persisted now. Returns whether all shards were told.
+    fn rekey(&self, from: FileKey, to: FileKey) -> bool {
+        self.journal.remove(from);
+        self.broadcast(|| ShardMessage::Rekey { from, to })
     }
 
     /// Installs a view and notifies the shards. The old view stays in use until the new under-stores are open, because
@@ -295,6 +319,11 @@ impl Node {
             self.query_shards(|reply| ShardMessage::Dirty { age: DIRTY_AGE_MIN, reply }).await.into_iter().flatten();
         let mut round_robin = self.dirty_round_robin.lock().unwrap_or_else(PoisonError::into_inner);
         round_robin.next_page(files.collect(), DIRTY_FILES_MAX)
+    }
+
+    fn journaled_files(&self) -> Vec<FileKey> {
+        let mut round_robin = self.journal_round_robin.lock().unwrap_or_else(PoisonError::into_inner);
+        round_robin.next_page(self.journal.files(), DIRTY_FILES_MAX)
     }
 
     /// Sends a question to every shard, and returns the replies that arrive in time.

@@ -43,7 +43,7 @@ const ABORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Published files whose new keys are remembered.
 const PUBLISHED_MAX: usize = 4096;
 /// How long a step tries to reach the master before it fails.
-const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a writer waits for the outcome of a publication whose reply was lost. After that the writer gets a failure,
 /// and the outcome is determined without it.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);

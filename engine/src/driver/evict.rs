@@ -7,7 +7,7 @@ use super::cached_block::CachedBlock;
 use super::{Shard, add};
 use crate::cache::{EntryId, Event, Retention};
 use crate::shard::AttachedFile;
-use crate::store::BlockStat;
+use crate::store::{BlockStat, BlockState};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{BlockId, FileKey, Freed, Recalled};
 use std::rc::Rc;
@@ -111,7 +111,9 @@ impl Shard {
         let block_bytes = self.writes.block_bytes(from);
         self.writes.forget(from);
         self.remove_blocks(from, |stat| {
-            !block_bytes.is_some_and(|bytes| survives_rekey(bytes, stat.id.index, stat.length))
+            // Readers of the new key could not wait for fetches that run under the old one.
+            stat.state == BlockState::Filling
+                || !block_bytes.is_some_and(|bytes| survives_rekey(bytes, stat.id.index, stat.length))
         });
         let moving: Vec<_> = self.blocks.borrow().blocks_of(from).map(|stat| BlockId { file: to, ..stat.id }).collect();
         moving.iter().for_each(|block| self.remove_block(*block));

@@ -80,7 +80,7 @@ impl Shard {
         fill: Fill,
     ) -> Result<Hold, Failure> {
         for _ in 0..FETCH_ROUNDS_MAX {
-            if file.token.is_none() && !self.is_cached(wanted) {
+            if !file.has_source() && !self.is_cached(wanted) {
                 return Err(no_source_failure(file, wanted.block));
             }
             let (hold, memory) = self.hold_block(file, wanted, fill).await?;
@@ -269,6 +269,9 @@ impl Shard {
         into: SpanMut,
         purpose: Use,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        if file.is_pending() {
+            return self.fetch_unpersisted(file, offset, into).await;
+        }
         if store.capabilities().descriptors
             && let Some(open) = self.open(file, store).await?
         {
@@ -566,7 +569,7 @@ pub(super) fn no_source_failure(file: &AttachedFile, block: BlockId) -> Failure 
         Origin::Writer { .. } => {
             Failure::new(Status::NotFound, format!("block {} of {} is not written yet", block.index, file.right.path))
         }
-        Origin::Memory { .. } | Origin::UnderStore { .. } => Failure::new(
+        Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } => Failure::new(
             Status::DataLost,
             format!("{} was only in memory and is lost: delete it or write it again", file.right.path),
         ),

@@ -91,7 +91,7 @@ impl Shard {
         let is_here = self.blocks.borrow().crcs(block).is_some();
         if !is_here && mode != MapMode::Copy {
             self.check_owner(file, block.index).await?;
-        } else if !is_here && file.token.is_none() && !self.owns(file, block.index)? {
+        } else if !is_here && !file.has_source() && !self.owns(file, block.index)? {
             let message = format!("block {block} is only in the memory of another worker, and is not copied");
             return Err(Failure::new(Status::Unsupported, message));
         }

@@ -13,12 +13,14 @@
 //! | `evict` | takes blocks out of memory, and recalls those that clients map |
 //! | `disk` | reads from disk tiers, and lends them blocks to write |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
+//! | `backlog` | journals and fetches blocks of `async-through` files |
 //! | `map` | exports complete blocks to local clients |
 //! | `files` | open files of local under-stores |
 //! | `shared_block` | complete blocks that the publisher is reading |
 //!
 //! Only the shard's own thread touches its state. `RefCell` borrows never live across an await.
 
+mod backlog;
 mod cached_block;
 mod disk;
 mod evict;
@@ -49,7 +51,7 @@ use crate::tier::mem::{Changes, Grant, Limits, Loans, PagePool, Slab};
 use crate::uring::{Uring, UringHandle};
 use cached_block::{CacheLink, CachedBlock};
 use citius_understore::{Bridge, UnderStore};
-use citius_wire::{Counters, Failure, MountId, Origin, Status};
+use citius_wire::{Counters, Failure, MountId, Status};
 use disk::DiskFiles;
 use files::OpenFiles;
 use futures::FutureExt;
@@ -298,7 +300,7 @@ impl Shard {
 
     /// Refuses a block of an under-store file that belongs to another shard.
     async fn check_owner(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
-        if !matches!(file.right.origin, Origin::UnderStore { .. }) || self.owns(file, index)? {
+        if !file.has_source() || self.owns(file, index)? {
             return Ok(());
         }
         // The client may use a newer ring than this worker.

@@ -98,6 +98,9 @@ impl Shard {
             add(&self.counters.disk_hits, 1);
             return Ok(answer);
         }
+        if read.mode == ReadMode::Resident && file.is_pending() {
+            return self.read_own_copy(file, &wanted).await;
+        }
         if read.mode == ReadMode::Resident {
             return Err(Failure::new(Status::NotFound, format!("block {} is not completely cached", wanted.block)));
         }
@@ -178,7 +181,7 @@ impl Shard {
 
     /// Reads from the under-store into a buffer that lives only as long as the reply.
     async fn read_uncached(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
-        if file.token.is_none() {
+        if !file.has_source() {
             return Err(no_source_failure(file, wanted.block));
         }
         let store = self.store(file.right.mount).await?;
@@ -210,7 +213,7 @@ impl Shard {
         drop(blocks);
         add(&self.counters.refetched_sectors, 1);
         tracing::error!(block = %wanted.block, sector, "a cached sector does not match its checksum");
-        if file.token.is_none() {
+        if !file.has_source() {
             return Err(Failure::new(
                 Status::Corrupt,
                 format!("{} is damaged in memory, and there is no other copy", file.right.path),

@@ -45,6 +45,11 @@ impl AsRef<[u8]> for SharedBlock {
 }
 
 impl SharedBlock {
+    /// The checksums of its sectors.
+    pub(crate) fn crcs(&self) -> &[u32] {
+        &self.crcs
+    }
+
     /// Compares the bytes with the checksums that were computed when the bytes arrived. Call it before sending the
     /// bytes on: the under-store has no other check of them.
     ///

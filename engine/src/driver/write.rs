@@ -479,7 +479,10 @@ impl Shard {
 
 /// Whether the blocks of a file being written go to an under-store.
 fn is_write_through(right: &Right) -> bool {
-    matches!(right.origin, Origin::Writer { write_type: WriteType::CacheThrough | WriteType::Through, .. })
+    matches!(
+        right.origin,
+        Origin::Writer { write_type: WriteType::CacheThrough | WriteType::Through | WriteType::AsyncThrough, .. }
+    )
 }
 
 /// Whether the blocks of a written file stay cached after they are staged.

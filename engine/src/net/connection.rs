@@ -18,9 +18,9 @@ use crate::shard::{AttachedFile, Handles};
 use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
-    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, CountersRequest, Detach, Done, Failure, FrameBuffer,
-    FrameError, Free, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, Publish, Published, Read,
-    Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
+    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, Failure,
+    FrameBuffer, FrameError, Free, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, Publish,
+    Published, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -250,8 +250,16 @@ impl Connection {
                 head.read::<Seal>()?,
                 |request| request.handle,
                 |shard, file, request| async move {
-                    shard.seal(&file, request.index, request.length).await.map(|()| Done {})
+                    shard.seal(&file, request.index, request.length).await?;
+                    shard.journal(&file, request.index).map(|()| Done {})
                 },
+            ),
+            Kind::Commit => self.spawn_request(
+                shard,
+                id,
+                head.read::<Commit>()?,
+                |request| request.handle,
+                |shard, file, request| async move { shard.commit(&file, request.must_sync).await.map(|()| Done {}) },
             ),
             Kind::Stage => self.spawn_request(
                 shard,

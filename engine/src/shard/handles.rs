@@ -119,9 +119,19 @@ impl AttachedFile {
             Origin::UnderStore { token } => {
                 Some(VersionToken::new(token).map_err(|error| store_failure(&right, &error))?)
             }
-            Origin::Memory { .. } | Origin::Writer { .. } => None,
+            Origin::Memory { .. } | Origin::Backlog { .. } | Origin::Writer { .. } => None,
         };
         Ok(Self { right: Arc::new(right), path, token, readahead: Readahead::default() })
+    }
+
+    /// Whether it is an `async-through` file that was not persisted when it was opened.
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(self.right.origin, Origin::Backlog { .. })
+    }
+
+    /// Whether blocks that are not cached can be fetched.
+    pub(crate) fn has_source(&self) -> bool {
+        self.token.is_some() || self.is_pending()
     }
 
     /// The right to write the file.
@@ -186,7 +196,9 @@ impl AttachedFile {
         let block = BlockId { file: right.file, index };
         let block_length = match right.origin {
             Origin::Writer { .. } => block_length_known(block).unwrap_or(0),
-            Origin::UnderStore { .. } | Origin::Memory { .. } => block_length(right.length, right.block_bytes, index),
+            Origin::UnderStore { .. } | Origin::Memory { .. } | Origin::Backlog { .. } => {
+                block_length(right.length, right.block_bytes, index)
+            }
         };
         let start = (offset % block_bytes) as u32;
         if start >= block_length {

@@ -94,6 +94,7 @@ impl Cluster {
             data_listen: "127.0.0.1:0".into(),
             advertise: None,
             socket_path: Some(socket.clone()),
+            journal_dir: folder.path().join("journal"),
             host: "here".into(),
             shards: 1,
             cores: Vec::new(),
@@ -272,7 +273,8 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     let beat: Heartbeat = head.read().unwrap();
                     state.tasks.retain(|task| task.number > beat.task_done);
                     let view = (beat.view_version < state.view.version).then(|| Box::new(state.view.clone()));
-                    let reply = HeartbeatReply { view, tasks: state.tasks.clone(), now_ms: now_ms() };
+                    let reply =
+                        HeartbeatReply { view, tasks: state.tasks.clone(), has_backlog: false, now_ms: now_ms() };
                     encoder.reply::<Heartbeat>(&mut out, id, &Ok(reply));
                 }
                 kind => panic!("the test's master does not support {kind:?}"),

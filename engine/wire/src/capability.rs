@@ -71,6 +71,11 @@ pub enum Origin {
         /// The epoch of the ring that places the blocks.
         epoch: Epoch,
     },
+    /// The workers that got the blocks of an `async-through` file, which keep them until the file is persisted.
+    Backlog {
+        /// The epoch of the ring that placed the blocks.
+        epoch: Epoch,
+    },
 }
 
 /// Where a written file is stored when `close` returns.
@@ -85,6 +90,8 @@ pub enum WriteType {
     Through = 2,
     /// Complete in the memory of workers only; lost when they lose it.
     MustCache = 3,
+    /// Complete in the memory of workers on two hosts, or else synced to a worker's disk; persisted in the background.
+    AsyncThrough = 4,
 }
 
 impl WriteType {
@@ -94,11 +101,28 @@ impl WriteType {
             Self::CacheThrough => "cache-through",
             Self::Through => "through",
             Self::MustCache => "must-cache",
+            Self::AsyncThrough => "async-through",
         }
     }
 
     /// All write types, in the order of the documentation.
-    pub const ALL: [Self; 3] = [Self::CacheThrough, Self::Through, Self::MustCache];
+    pub const ALL: [Self; 4] = [Self::CacheThrough, Self::Through, Self::MustCache, Self::AsyncThrough];
+
+    /// Whether `close` waits until the file is in the under-store.
+    pub const fn is_persisted_at_close(self) -> bool {
+        matches!(self, Self::CacheThrough | Self::Through)
+    }
+}
+
+impl core::str::FromStr for WriteType {
+    type Err = Failure;
+
+    fn from_str(name: &str) -> Result<Self, Failure> {
+        Self::ALL.into_iter().find(|write_type| write_type.name() == name).ok_or_else(|| {
+            let names = Self::ALL.map(Self::name).join(", ");
+            Failure::new(Status::InvalidArgument, format!("{name:?} is not a write type: use one of {names}"))
+        })
+    }
 }
 
 /// The signed content of a capability.

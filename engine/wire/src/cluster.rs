@@ -100,6 +100,8 @@ pub struct Heartbeat {
     /// the following heartbeats. The master answers with [`Work::Drop`] or [`Work::Rekey`] for each file that it knows
     /// to be deleted or persisted. So a lost task never leaves dirty blocks that cannot be evicted.
     pub dirty: Vec<FileKey>,
+    /// Files with blocks in its journal, limited and answered like `dirty`.
+    pub journaled: Vec<FileKey>,
     /// Set in the last heartbeat before a planned shutdown.
     pub leaving: bool,
 }
@@ -111,6 +113,8 @@ pub struct HeartbeatReply {
     pub view: Option<Box<ClusterView>>,
     /// Tasks in the order to do them; each is sent again until the worker reports it as completed.
     pub tasks: Vec<Task>,
+    /// Whether files wait to be persisted. The worker then sends a [`crate::PersistReport`].
+    pub has_backlog: bool,
     /// The master's clock, as in [`Registered`].
     pub now_ms: u64,
 }

@@ -261,6 +261,21 @@ impl Request for Publish {
     type Reply = Published;
 }
 
+/// Has a worker promise to keep its sealed blocks of an `async-through` file until the file is persisted. The writer
+/// sends it to one shard of each such worker before it completes the file.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct Commit {
+    /// The file.
+    pub handle: Handle,
+    /// Whether the reply waits until the blocks are synced to the worker's journal.
+    pub must_sync: bool,
+}
+
+impl Request for Commit {
+    const KIND: Kind = Kind::Commit;
+    type Reply = Done;
+}
+
 /// Loads one complete block into memory.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct Load {

@@ -87,11 +87,13 @@ pub enum Kind {
     StageCopy = 31,
     /// Waits until the worker wants its clients to unmap other blocks (Unix socket only).
     Recall = 32,
+    /// Has a worker commit to its blocks of an `async-through` file.
+    Commit = 33,
 }
 
 impl Kind {
     /// Every kind, for tests and tables.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Hello,
         Self::Batch,
         Self::List,
@@ -114,6 +116,7 @@ impl Kind {
         Self::Warm,
         Self::StageCopy,
         Self::Recall,
+        Self::Commit,
     ];
 
     const fn from_byte(byte: u8) -> Option<Self> {
@@ -342,7 +345,7 @@ mod tests {
     #[test]
     fn encodes_golden_bytes() {
         let expected: [u8; 32] = [
-            b'C', b'T', b'I', b'U', 5, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
+            b'C', b'T', b'I', b'U', 6, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
             1,
         ];
         let mut found = prelude().to_bytes();

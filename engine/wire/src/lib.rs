@@ -27,6 +27,7 @@
 #![forbid(unsafe_code)]
 
 mod attributes;
+mod backlog;
 mod cache;
 mod capability;
 mod checkup;
@@ -47,6 +48,7 @@ mod traffic;
 pub mod units;
 
 pub use attributes::Attributes;
+pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
     is_at_or_below,
@@ -58,9 +60,9 @@ pub use cluster::{
 };
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
-    Attach, Attached, CountersRequest, Detach, Done, Free, Freed, Hello, Load, Map, MapMode, MapWrite, Mapped, Publish,
-    Published, Read, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply,
-    Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Welcome, Write,
+    Attach, Attached, Commit, CountersRequest, Detach, Done, Free, Freed, Hello, Load, Map, MapMode, MapWrite, Mapped,
+    Publish, Published, Read, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock,
+    ResidentReply, Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Welcome, Write,
 };
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, HELLO_FRAME_BYTES_MAX, Kind, MAGIC,

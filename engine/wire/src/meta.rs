@@ -5,6 +5,7 @@
 //! client and serial, so a retry after a lost reply returns the result of the first attempt.
 
 use crate::attributes::Attributes;
+use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, DeviceUsage, ReadType};
 use crate::capability::{Redacted, WriteType};
 use crate::checkup::MountCheckup;
@@ -83,7 +84,7 @@ pub enum Operation {
         /// The file being written.
         file: FileKey,
     },
-    /// Completes a `must-cache` file whose blocks are all sealed. Returns [`Outcome::Done`].
+    /// Completes a `must-cache` or `async-through` file whose blocks are all sealed. Returns [`Outcome::Done`].
     Complete {
         /// The file being written.
         file: FileKey,
@@ -166,7 +167,8 @@ pub enum Operation {
         /// The under-store's record of the staged write; its format is known only to the under-store.
         record: Vec<u8>,
     },
-    /// Logs that a publisher has staged the complete file and is about to make it visible. Returns [`Outcome::Intent`].
+    /// Logs that a publisher has staged the complete file and is about to make it visible. Returns [`Outcome::Intent`],
+    /// or [`Outcome::Done`] for a [`crate::PersistJob`], which has no condition.
     PublishIntent {
         /// The file being written.
         file: FileKey,
@@ -231,6 +233,25 @@ pub enum Operation {
     },
     /// Lists all pins and quotas. Returns [`Outcome::CacheRules`].
     CacheRules,
+    /// Adds the `must-cache` files at and below a path to the backlog. Returns [`Outcome::Done`].
+    Persist {
+        /// The path.
+        path: String,
+    },
+    /// Describes a part of the backlog. Returns [`Outcome::Backlog`].
+    Backlog {
+        /// Only files at and below this path count.
+        path: String,
+        /// Only files that entered the backlog until this time count; see [`BacklogInfo::now_ms`].
+        until_ms: u64,
+    },
+    /// Looks up the new key of a file that was persisted recently. Returns [`Outcome::Persisted`].
+    PersistedKey {
+        /// The key that it was written under.
+        file: FileKey,
+    },
+    /// Asks for files to persist. Returns [`Outcome::PersistOrders`].
+    PersistReport(Box<PersistReport>),
 }
 
 impl Operation {
@@ -245,6 +266,8 @@ impl Operation {
                 | Self::MountCheck { .. }
                 | Self::Cluster
                 | Self::Ring { .. }
+                | Self::Backlog { .. }
+                | Self::PersistedKey { .. }
         )
     }
 
@@ -260,6 +283,7 @@ impl Operation {
                 | Self::PublishIntent { .. }
                 | Self::PublishDone { .. }
                 | Self::PublishFailed { .. }
+                | Self::PersistReport(_)
         )
     }
 }
@@ -294,6 +318,10 @@ impl fmt::Debug for Operation {
             Self::PublishIntent { file, .. } => ("PublishIntent", file),
             Self::PublishDone { file, .. } => ("PublishDone", file),
             Self::PublishFailed { file } => ("PublishFailed", file),
+            Self::Persist { path } => ("Persist", path),
+            Self::Backlog { path, .. } => ("Backlog", path),
+            Self::PersistedKey { file } => ("PersistedKey", file),
+            Self::PersistReport(report) => ("PersistReport", &report.worker),
         };
         f.debug_tuple(name).field(subject).finish()
     }
@@ -333,6 +361,10 @@ pub enum Outcome {
     Checkup(Box<MountCheckup>),
     /// All pins and quotas, sorted by path.
     CacheRules(Vec<CacheRuleInfo>),
+    /// Files that wait to be persisted.
+    Backlog(Box<BacklogInfo>),
+    /// The attempts that a worker must start and cancel.
+    PersistOrders(Box<PersistOrders>),
 }
 
 /// The type of a directory entry.
@@ -357,6 +389,8 @@ pub enum Persistence {
     MemoryOnly = 2,
     /// Nowhere: it was only in memory, and every copy is lost.
     Lost = 3,
+    /// On workers, which keep this `async-through` file until it has reached the under-store.
+    Pending = 4,
 }
 
 /// A file or directory, as `stat` and `list` show it.
@@ -489,6 +523,8 @@ pub struct ClusterInfo {
     pub applied_index: u64,
     /// Number of inodes that exist only in the log: unpersisted files, directories, and writes in progress.
     pub inodes: u64,
+    /// Files that wait to be persisted.
+    pub backlog: BacklogInfo,
     /// Live workers and recently lost ones.
     pub workers: Vec<WorkerInfo>,
     /// All mounts.

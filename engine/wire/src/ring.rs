@@ -32,6 +32,13 @@ pub struct Member {
     pub weight: u64,
 }
 
+impl Member {
+    /// The shard that holds a block if this worker does.
+    pub fn shard_of(&self, place: Place, index: u32) -> u16 {
+        shard_of(block_hash(place, index), self.shards)
+    }
+}
+
 /// The live workers of one epoch, in order of their ids.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ring {
@@ -53,23 +60,31 @@ pub struct Owner {
 impl Ring {
     /// The owner of block `index` of a file with this `place`; `None` if the ring has no workers.
     pub fn owner(&self, place: Place, index: u32) -> Option<Owner> {
-        self.owner_excluding(None, place, index)
+        self.owner_among(|_| true, place, index)
     }
 
     /// The owner that the block would have without the worker `joined`. This was its owner until `joined` joined,
     /// because a join moves blocks only to the worker that joins.
     pub fn owner_before(&self, joined: WorkerId, place: Place, index: u32) -> Option<Owner> {
-        self.owner_excluding(Some(joined), place, index)
+        self.owner_among(|member| member.worker != joined, place, index)
     }
 
-    fn owner_excluding(&self, excluded: Option<WorkerId>, place: Place, index: u32) -> Option<Owner> {
+    /// The holder of the second copy of an `async-through` block: the best worker on another host than the owner, or
+    /// else the second best. `None` with fewer than two workers.
+    pub fn replica(&self, place: Place, index: u32) -> Option<Owner> {
+        let owner = &self.members[self.owner(place, index)?.member];
+        self.owner_among(|member| member.host != owner.host, place, index)
+            .or_else(|| self.owner_before(owner.worker, place, index))
+    }
+
+    fn owner_among(&self, is_eligible: impl Fn(&Member) -> bool, place: Place, index: u32) -> Option<Owner> {
         let block = block_hash(place, index);
         let best = match &self.members[..] {
-            [only] if Some(only.worker) != excluded => 0,
+            [only] if is_eligible(only) => 0,
             members => {
                 let mut best = (None, f64::NEG_INFINITY);
                 for (i, member) in members.iter().enumerate() {
-                    if Some(member.worker) == excluded {
+                    if !is_eligible(member) {
                         continue;
                     }
                     let score = score(mix(block ^ mix(member.worker.0)), member.weight);
@@ -88,7 +103,7 @@ impl Ring {
     /// # Panics
     /// If there is no such member.
     pub fn copy_holder(&self, member: usize, place: Place, index: u32) -> Owner {
-        Owner { member, shard: shard_of(block_hash(place, index), self.members[member].shards) }
+        Owner { member, shard: self.members[member].shard_of(place, index) }
     }
 
     /// The member with this id.

@@ -19,6 +19,8 @@ pub const CITIUS_PERSISTED: u32 = 1;
 pub const CITIUS_MEMORY_ONLY: u32 = 2;
 /// The file was only in the memory of workers, and every copy is lost.
 pub const CITIUS_LOST: u32 = 3;
+/// The file was written with CITIUS_WRITE_ASYNC_THROUGH, and has not reached the under-store yet.
+pub const CITIUS_PENDING: u32 = 4;
 
 /// Options of one citius_mount() at most.
 pub const CITIUS_MOUNT_OPTIONS_MAX: usize = 1024;
@@ -35,7 +37,7 @@ pub struct CitiusInfo {
     pub modified_ms: u64,
     /// CITIUS_FILE or CITIUS_DIRECTORY.
     pub kind: u32,
-    /// CITIUS_PERSISTED, CITIUS_MEMORY_ONLY or CITIUS_LOST.
+    /// CITIUS_PERSISTED, CITIUS_PENDING, CITIUS_MEMORY_ONLY or CITIUS_LOST.
     pub persistence: u32,
     /// Block size of a file in bytes; 0 for a directory.
     pub block_bytes: u32,
@@ -62,6 +64,7 @@ impl From<&FileInfo> for CitiusInfo {
                 Persistence::Persisted => CITIUS_PERSISTED,
                 Persistence::MemoryOnly => CITIUS_MEMORY_ONLY,
                 Persistence::Lost => CITIUS_LOST,
+                Persistence::Pending => CITIUS_PENDING,
             },
             block_bytes: info.block_bytes,
             is_mount: info.is_mount.into(),

@@ -13,6 +13,9 @@ pub const CITIUS_WRITE_CACHE_THROUGH: u32 = 1;
 pub const CITIUS_WRITE_THROUGH: u32 = 2;
 /// Write type: the file is only in the memory of workers, and lost when they lose it.
 pub const CITIUS_WRITE_MUST_CACHE: u32 = 3;
+/// Write type: the file survives the crash of any one machine when citius_writer_close() returns, and is written to the
+/// under-store in the background.
+pub const CITIUS_WRITE_ASYNC_THROUGH: u32 = 4;
 
 /// A file being written, from start to end. No reader sees it before it is closed.
 pub struct CitiusWriter(Mutex<Writer>);
@@ -75,6 +78,7 @@ fn write_type(number: u32) -> Result<WriteType, Failure> {
         CITIUS_WRITE_CACHE_THROUGH => Ok(WriteType::CacheThrough),
         CITIUS_WRITE_THROUGH => Ok(WriteType::Through),
         CITIUS_WRITE_MUST_CACHE => Ok(WriteType::MustCache),
+        CITIUS_WRITE_ASYNC_THROUGH => Ok(WriteType::AsyncThrough),
         _ => Err(Failure::invalid(format!("{number} is not a write type: use one of CITIUS_WRITE_*"))),
     }
 }

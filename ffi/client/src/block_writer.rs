@@ -31,19 +31,19 @@ enum Transport {
 }
 
 impl BlockWriter {
-    /// Opens a block at its owner. `use_map` allows writing through mapped memory, where the worker offers it.
+    /// Opens a block on a shard. `use_map` allows writing through mapped memory, where the worker offers it.
     ///
     /// Every step can be retried, since nothing is written yet.
     pub(crate) fn open(
         client: &ClientInner,
         routes: &Routes,
         created: &Created,
+        owner: Owner,
         index: u32,
         use_map: bool,
         deadline: Deadline,
     ) -> Result<Self, Error> {
         let mut retry = Retry::new(deadline, client);
-        let owner = routes.owner(created.place, index).ok_or_else(no_worker_for_file)?;
         loop {
             let mut connection = match checkout(client, routes, owner, created, deadline) {
                 Ok((connection, handle)) => (connection, handle),
@@ -100,11 +100,15 @@ impl BlockWriter {
         Ok(())
     }
 
+    /// Waits until the worker has taken all bytes so far.
+    pub(crate) fn flush(&mut self, deadline: Deadline) -> Result<(), Error> {
+        self.receive_replies(0, deadline).map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))
+    }
+
     /// Seals the block and returns its length.
     pub(crate) fn seal(mut self, client: &ClientInner) -> Result<u32, Error> {
         let length = self.filled;
-        self.receive_replies(0, client.transfer_deadline())
-            .map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))?;
+        self.flush(client.transfer_deadline())?;
         // This unmaps the block. The worker does not seal a block that can still be written.
         self.transport = Transport::Frames(0);
         let seal = Seal { handle: self.handle, index: self.index, length };

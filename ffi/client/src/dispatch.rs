@@ -20,7 +20,7 @@ use crate::retry::{Retry, is_retryable};
 use crate::routes::Routes;
 use crate::stats::add;
 use crate::version::{ReadAccess, Version};
-use citius_wire::{Access, Epoch, Failure, Handle, Owner, Ring, Status, WorkerId};
+use citius_wire::{Access, Epoch, Failure, Handle, Owner, Persistence, Ring, Status, WorkerId};
 use std::sync::Arc;
 
 /// Which shard handles a request.
@@ -396,6 +396,10 @@ impl AttemptErrors {
                 // The peer is reachable.
                 Status::Busy => retry.wait(error)?,
                 _ => retry.wait_unreachable(error)?,
+            }
+            if version.info.persistence == Persistence::Pending {
+                // The file may have been persisted meanwhile, and then no longer needs the workers that it was written to.
+                version.renew(client, access, deadline).map_err(|error| retry.root_cause(error))?;
             }
             if self.is_peer_unreachable && version.is_in_memory_only() {
                 // The worker may have held the only copy. The master then reports the data as lost, which ends the

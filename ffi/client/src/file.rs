@@ -25,7 +25,7 @@ use crate::stats::add;
 use crate::version::{Version, version_changed};
 use crate::view::{View, Views};
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{FileInfo, NamespacePath, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
+use citius_wire::{FileInfo, NamespacePath, Persistence, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
 use core::fmt;
 use core::ops::Range;
 use core::sync::atomic::Ordering;
@@ -322,7 +322,7 @@ impl File {
     }
 }
 
-/// Replaces a version of which nothing was returned yet. The caller holds `version_lock`.
+/// Replaces a version by its successor. The caller holds `version_lock`.
 fn replace_version(version: &Version, mut next: Version) {
     next.read_type = version.read_type;
     let is_first = version.replacement.set(Box::new(next)).is_ok();
@@ -366,6 +366,7 @@ impl FileState {
                 Ok(result) if !returns_bytes(&result) || self.pin(version) => return Ok(result),
                 // Another thread replaced the version in the meantime.
                 Ok(_) => {}
+                Err(error) if self.follow_persisted(version, &error, deadline) => {}
                 Err(error) if error.status() == Status::VersionChanged => {
                     self.client.stale_versions.insert(&version.path, version.key());
                     self.reopen(version, error, &mut retry, deadline)?;
@@ -399,6 +400,23 @@ impl FileState {
             version.is_pinned.store(true, Ordering::Release);
         }
         is_current
+    }
+
+    /// Continues with the persisted version of a file, if that is why reading `version` failed. The bytes are the same,
+    /// so a pinned version is replaced too.
+    fn follow_persisted(&self, version: &Version, error: &Error, deadline: Deadline) -> bool {
+        let is_missing = matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound);
+        if !is_missing || version.info.persistence == Persistence::Persisted {
+            return false;
+        }
+        let _version_lock = self.version_lock.lock();
+        if version.replacement.get().is_none() {
+            let Some(next) = version.open_persisted(&self.client, deadline) else { return false };
+            next.is_pinned.store(version.is_pinned.load(Ordering::Acquire), Ordering::Release);
+            add(&self.client.stats.reopens, 1);
+            replace_version(version, next);
+        }
+        true
     }
 
     /// Opens the path again and makes the result the current version, unless `version` is pinned.

@@ -66,10 +66,12 @@ mod mapped_reads;
 mod mapping;
 mod namespace;
 mod peer;
+mod persist;
 mod publisher;
 mod read_queue;
 mod readahead;
 mod recall;
+mod replication;
 mod retry;
 mod routes;
 mod shard_requests;
@@ -96,9 +98,10 @@ pub use writer::{CreateOptions, Writer, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
-    Attributes, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode, FileInfo,
-    FileKey, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
-    Persistence, ReadType, ResidentBlock, Secret, Status, StepResult, TierUsage, Token, WorkerInfo, WriteType,
+    Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
+    FileInfo, FileKey, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome,
+    PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret, Status, StepResult, TierUsage, Token, WorkerInfo,
+    WriteType,
     units::{block_count, block_length},
 };
 

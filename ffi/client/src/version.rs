@@ -96,9 +96,9 @@ impl Version {
         self.access.lock().clone()
     }
 
-    /// Whether the file is unpersisted. Its blocks are then located by the ring of its epoch, not by the newest.
+    /// Whether the file is `must-cache`. Its blocks are then located by the ring of its epoch, not by the newest.
     pub(crate) fn is_in_memory_only(&self) -> bool {
-        self.access.lock().persistence != Persistence::Persisted
+        !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
     }
 
     /// The ring that locates the blocks.
@@ -108,10 +108,21 @@ impl Version {
             (access.epoch, access.persistence)
         };
         let routes = match persistence {
-            Persistence::Persisted => client.routes_since(epoch, deadline),
+            Persistence::Persisted | Persistence::Pending => client.routes_since(epoch, deadline),
             _ => client.routes_of_epoch(epoch, deadline),
         };
         routes.map_err(|error| error.with_path(&self.path))
+    }
+
+    /// Opens the same content under the key that it got when it was persisted. `None` if it was not, or if the path has
+    /// other content by now.
+    pub(crate) fn open_persisted(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
+        match client.execute(Operation::PersistedKey { file: self.key() }, deadline) {
+            Ok(Outcome::Persisted { file }) => {
+                Self::open(client, &self.path, deadline).ok().filter(|next| next.key() == file)
+            }
+            _ => None,
+        }
     }
 
     /// Opens the path again to replace `used`, unless another reader has done so.

@@ -3,7 +3,8 @@
 //! ```text
 //! write ──► block i ──full──► Seal at its owner ──► Stage at the publisher ──► …
 //! close ──► the last block ──► Publish at the publisher     (cache-through, through)
-//!                          └─► Complete at the master       (must-cache)
+//!                          ├─► Complete at the master       (must-cache)
+//!                          └─► Commit at the workers, then Complete (async-through; each block goes to two workers)
 //! ```
 //!
 //! Nothing is guaranteed before [`Writer::close`] returns. The first failure is final: all later calls return it, the
@@ -18,10 +19,11 @@ use crate::file::File;
 use crate::lease::Lease;
 use crate::namespace::parse_path;
 use crate::publisher::Publisher;
+use crate::replication;
 use crate::routes::Routes;
 use crate::version::Version;
 use citius_wire::units::is_block_bytes;
-use citius_wire::{Created, FileKey, NamespacePath, Operation, Outcome, Status, WriteType};
+use citius_wire::{Created, FileKey, NamespacePath, Operation, Outcome, Persistence, Status, WriteType};
 use core::fmt;
 use std::io;
 use std::sync::Arc;
@@ -68,8 +70,8 @@ pub struct Writer {
     routes: Arc<Routes>,
     lease: Lease,
     publisher: Publisher,
-    /// The block being written. Opened once the block has more data than fits the buffer.
-    block: Option<BlockWriter>,
+    /// The copies of the block being written. Opened once the block has more data than fits the buffer.
+    copies: Vec<BlockWriter>,
     index: u32,
     /// Bytes written to this block so far, including those in the buffer.
     block_filled: u32,
@@ -81,7 +83,8 @@ pub struct Writer {
 
 impl Client {
     /// Creates a file for writing. Blocks until the master answers, for at most
-    /// [`Config::timeout`](crate::Config::timeout).
+    /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog is full, for
+    /// at most [`Config::transfer_timeout`](crate::Config::transfer_timeout), and then fails with `Busy`.
     ///
     /// # Errors
     /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
@@ -89,7 +92,6 @@ impl Client {
     pub fn create(&self, path: &str, options: CreateOptions) -> Result<Writer, Error> {
         let path = parse_path(path)?;
         let client = self.0.clone();
-        let deadline = client.deadline();
         let operation = Operation::Create {
             path: path.to_string(),
             overwrite: options.overwrite,
@@ -97,11 +99,19 @@ impl Client {
             write_type: options.write_type,
             block_bytes: options.block_bytes,
         };
-        let created = match client.execute(operation, deadline).map_err(|error| error.with_path(&path))? {
+        let backlog_deadline = client.transfer_deadline();
+        let may_wait = || options.write_type == WriteType::AsyncThrough && backlog_deadline.remaining().is_some();
+        let outcome = loop {
+            match client.execute(operation.clone(), client.deadline()) {
+                Err(error) if error.status() == Status::Busy && may_wait() => {}
+                outcome => break outcome,
+            }
+        };
+        let created = match outcome.map_err(|error| error.with_path(&path))? {
             Outcome::Created(created) if is_block_bytes(created.block_bytes) => *created,
             _ => return Err(client.protocol_error("its reply does not hold a created file").with_path(&path)),
         };
-        let prepared = client.routes_of_epoch(created.epoch, deadline).and_then(|routes| {
+        let prepared = client.routes_of_epoch(created.epoch, client.deadline()).and_then(|routes| {
             let lease = Duration::from_millis(u64::from(created.lease_ms));
             Ok((routes, client.leases.start(&client, created.file, lease)?))
         });
@@ -119,7 +129,7 @@ impl Client {
             routes,
             lease,
             publisher: Publisher::default(),
-            block: None,
+            copies: Vec::new(),
             index: 0,
             block_filled: 0,
             buffer: Vec::new(),
@@ -153,7 +163,7 @@ impl Client {
             let info = &source.info;
             // If the directory does not exist, creating the file reports it.
             let is_in_mount = |dir: NamespacePath| self.stat(dir.as_str()).is_ok_and(|dir| dir.mount == info.mount);
-            let is_stored = !source.is_in_memory_only() && options.write_type != WriteType::MustCache;
+            let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
             if !is_stored
                 || info.length < STORE_COPY_BYTES_MIN
                 || refused == Some(source.key())
@@ -262,19 +272,15 @@ impl Writer {
         self.block_filled += bytes.len() as u32;
         self.length += bytes.len() as u64;
         while !bytes.is_empty() {
-            if let Some(block) = self.block.as_mut().filter(|block| block.is_mapped()) {
+            if self.is_mapped() {
                 debug_assert!(self.buffer.is_empty());
-                block.append(&self.client, bytes, deadline)?;
+                self.send(bytes, true, deadline)?;
                 break;
             }
             if self.buffer.is_empty() && bytes.len() >= WRITE_PIECE_BYTES {
-                let client = self.client.clone();
-                let block = self.open_block(true, deadline)?;
-                if !block.is_mapped() {
-                    let (piece, rest) = bytes.split_at(WRITE_PIECE_BYTES);
-                    block.append(&client, piece, deadline)?;
-                    bytes = rest;
-                }
+                let (piece, rest) = bytes.split_at(WRITE_PIECE_BYTES);
+                self.send(piece, true, deadline)?;
+                bytes = rest;
                 continue;
             }
             let (part, rest) = bytes.split_at(bytes.len().min(WRITE_PIECE_BYTES - self.buffer.len()));
@@ -290,16 +296,26 @@ impl Writer {
         Ok(())
     }
 
-    /// The block being written, opened if needed. `use_map` tells whether it has enough data to be worth mapping.
-    fn open_block(&mut self, use_map: bool, deadline: Deadline) -> Result<&mut BlockWriter, Error> {
-        let block = match self.block.take() {
-            Some(block) => block,
-            None => {
-                let use_map = use_map && self.client.config.map;
-                BlockWriter::open(&self.client, &self.routes, &self.created, self.index, use_map, deadline)?
-            }
-        };
-        Ok(self.block.insert(block))
+    /// Whether the block is open, and takes bytes in pieces of any size.
+    fn is_mapped(&self) -> bool {
+        !self.copies.is_empty() && self.copies.iter().all(BlockWriter::is_mapped)
+    }
+
+    /// Sends bytes to all copies of the block, opened if needed. `use_map` tells whether the block is worth mapping.
+    fn send(&mut self, bytes: &[u8], use_map: bool, deadline: Deadline) -> Result<(), Error> {
+        let Self { client, routes, created, copies, index, .. } = self;
+        if !copies.is_empty() {
+            return copies.iter_mut().try_for_each(|copy| copy.append(client, bytes, deadline));
+        }
+        let use_map = use_map && client.config.map;
+        for holder in replication::holders(routes, created, *index)? {
+            // A worker grants memory with the first bytes, and must have done so before the next one is asked.
+            copies.last_mut().map_or(Ok(()), |previous| previous.flush(deadline))?;
+            let mut copy = BlockWriter::open(client, routes, created, holder, *index, use_map, deadline)?;
+            copy.append(client, bytes, deadline)?;
+            copies.push(copy);
+        }
+        Ok(())
     }
 
     fn flush_buffer(&mut self, use_map: bool, deadline: Deadline) -> Result<(), Error> {
@@ -307,8 +323,7 @@ impl Writer {
             return Ok(());
         }
         let buffer = core::mem::take(&mut self.buffer);
-        let client = self.client.clone();
-        let result = self.open_block(use_map, deadline).and_then(|block| block.append(&client, &buffer, deadline));
+        let result = self.send(&buffer, use_map, deadline);
         self.buffer = buffer;
         self.buffer.clear();
         result
@@ -319,13 +334,15 @@ impl Writer {
         // The last writes of a block may have to wait for their turn, like all others.
         let deadline = self.client.transfer_deadline();
         self.flush_buffer(false, deadline)?;
-        let Some(block) = self.block.take() else {
+        if self.copies.is_empty() {
             return Err(Error::new(Status::Internal, "tried to seal a block without data"));
-        };
-        let length = block.seal(&self.client)?;
-        debug_assert_eq!(length, self.block_filled);
-        if self.created.write_type != WriteType::MustCache {
-            self.publisher.stage(&self.client, &self.routes, &self.created, self.index, length)?;
+        }
+        for copy in self.copies.drain(..) {
+            let length = copy.seal(&self.client)?;
+            debug_assert_eq!(length, self.block_filled);
+        }
+        if self.created.write_type.is_persisted_at_close() {
+            self.publisher.stage(&self.client, &self.routes, &self.created, self.index, self.block_filled)?;
         }
         self.block_filled = 0;
         self.index = self.index.checked_add(1).ok_or_else(|| {
@@ -338,8 +355,11 @@ impl Writer {
         if self.block_filled > 0 {
             self.end_block()?;
         }
-        if self.created.write_type != WriteType::MustCache {
+        if self.created.write_type.is_persisted_at_close() {
             return self.publisher.publish(&self.client, &self.routes, &self.created, self.length);
+        }
+        if self.created.write_type == WriteType::AsyncThrough {
+            replication::commit(&self.client, &self.routes, &self.created, self.index)?;
         }
         let complete = Operation::Complete { file: self.created.file, length: self.length };
         match self.client.execute(complete, self.client.deadline())? {
@@ -396,7 +416,7 @@ impl Drop for Writer {
         if !self.is_closed {
             // Closes the connection first, so that the worker does not receive data after the master has discarded the
             // file.
-            self.block = None;
+            self.copies.clear();
             abort(&self.client, self.created.file);
         }
     }

@@ -1,8 +1,9 @@
 //! Files being written.
 
+use crate::client::optional_text;
 use crate::error::{Exception, Failure, call, placing};
 use crate::handles;
-use citius_client::{Client, CreateOptions, Writer};
+use citius_client::{Client, CreateOptions, Error, WriteType, Writer};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -21,9 +22,15 @@ pub fn create<'local>(
     path: JString<'local>,
     overwrite: bool,
     parents: bool,
+    write_type: JString<'local>,
 ) -> i64 {
     call(env, &class, |env| {
-        let options = CreateOptions { overwrite, parents, ..CreateOptions::default() };
+        let write_type = optional_text(env, &write_type)?
+            .map(|name| name.parse::<WriteType>())
+            .transpose()
+            .map_err(Error::from)?
+            .unwrap_or_default();
+        let options = CreateOptions { overwrite, parents, write_type, ..CreateOptions::default() };
         let created = handles::get::<Client>(client)?.create(&path.try_to_string(env)?, options);
         let writer = created.map_err(placing)?;
         Ok(handles::keep(SharedWriter::new(Some(writer))))

@@ -5,7 +5,9 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use crate::reader::Reader;
 use crate::writer::Writer;
-use citius_client::{Attributes, Config, CreateOptions, EntryKind, Error, Location, NamespacePath, Status, Token};
+use citius_client::{
+    Attributes, Config, CreateOptions, EntryKind, Error, Location, NamespacePath, Status, Token, WriteType,
+};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -126,6 +128,11 @@ impl Client {
         self.call(py, |client| files_below(client, path)?.iter().map(|file| client.open(file)?.free()).sum())
     }
 
+    /// Persists the must-cache files at and below a path, and waits for them and for the async-through files there.
+    fn persist(&self, py: Python<'_>, path: &str) -> PyResult<()> {
+        self.call(py, |client| client.persist(path))
+    }
+
     /// The contents of whole files, which share their round trips.
     #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot borrow a list")]
     fn read_files<'py>(&self, py: Python<'py>, paths: Vec<String>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
@@ -139,8 +146,12 @@ impl Client {
     }
 
     /// Creates a file, and its parent directories.
-    fn create(&self, py: Python<'_>, path: &str, overwrite: bool) -> PyResult<Writer> {
-        let options = CreateOptions { overwrite, parents: true, ..CreateOptions::default() };
+    #[pyo3(signature = (path, overwrite, write_type=None))]
+    fn create(&self, py: Python<'_>, path: &str, overwrite: bool, write_type: Option<&str>) -> PyResult<Writer> {
+        let write_type = write_type
+            .map_or(Ok(WriteType::default()), str::parse)
+            .map_err(|error| PyValueError::new_err(error.message))?;
+        let options = CreateOptions { overwrite, parents: true, write_type, ..CreateOptions::default() };
         self.call(py, |client| client.create(path, options)).map(Writer::new)
     }
 }

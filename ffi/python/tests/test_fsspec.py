@@ -159,3 +159,14 @@ def test_buffered_files(fs, folder):
         assert memoryview(file.map())[:5] == b"first"
     assert fs.read_text(f"{folder}/x").startswith("first\nsecond")
     assert fs.tail(f"{folder}/x", 4) == b"ond\n"
+
+
+def test_write_types_and_persist(client, folder):
+    fsspec.filesystem("citius", write_type="must-cache").pipe_file(f"{folder}/memory", b"memory")
+    with client.open(f"{folder}/async", "wb", write_type="async-through") as file:
+        file.write(b"async")
+    assert not client.stat(f"{folder}/memory").is_persisted
+    client.persist(folder)
+    assert [info.is_persisted for info in client.list(folder)] == [True, True]
+    with pytest.raises(ValueError, match="async-through"):
+        client.open(f"{folder}/other", "wb", write_type="fast")

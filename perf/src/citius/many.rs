@@ -7,9 +7,9 @@ use crate::cpu::{Stopwatch, TimeSpent};
 use crate::measure::Side;
 use crate::raw::plain::RETAINED_BYTES_MAX;
 use anyhow::Result;
-use citius_client::{Config, CreateOptions};
+use citius_client::{Client, Config, CreateOptions, WriteType};
 use citius_testbed::servers::SeaweedFs;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Files loaded at the same time.
 const JOBS: &str = "64";
@@ -56,6 +56,17 @@ impl Side for Load<'_> {
     }
 }
 
+/// Writes a file of equal bytes, so that generating the data is not part of a measurement.
+pub(crate) fn write_constant(client: &Client, path: &str, bytes: usize, write_type: WriteType) -> Result<()> {
+    static CONTENT: LazyLock<Vec<u8>> = LazyLock::new(|| vec![7; APPEND_BYTES]);
+    let mut writer = client.create(path, CreateOptions { write_type, ..CreateOptions::default() })?;
+    for start in (0..bytes).step_by(APPEND_BYTES) {
+        writer.append(&CONTENT[..APPEND_BYTES.min(bytes - start)])?;
+    }
+    writer.close()?;
+    Ok(())
+}
+
 /// Writes a file through to the under-store.
 pub(crate) struct Stream {
     citius: Citius,
@@ -80,17 +91,8 @@ impl Side for Stream {
     fn round(&mut self, _seed: u64) -> Result<f64> {
         let path = format!("{MOUNT}/stream");
         let client = self.citius.client(Config::default())?;
-        // As in the baseline, generating the data is not part of the measurement.
-        let content = vec![7; APPEND_BYTES];
         let stopwatch = Stopwatch::start(Some(self.citius.process()))?;
-        let mut writer = client.create(&path, CreateOptions::default())?;
-        let mut left = self.bytes;
-        while left > 0 {
-            let piece = left.min(content.len());
-            writer.append(&content[..piece])?;
-            left -= piece;
-        }
-        writer.close()?;
+        write_constant(&client, &path, self.bytes, WriteType::CacheThrough)?;
         let speed = self.bytes as f64 / self.time_spent.insert(stopwatch.stop()?).seconds;
         client.delete(&path, false)?;
         self.runtime.block_on(self.server.reclaim(RETAINED_BYTES_MAX))?;

@@ -8,6 +8,7 @@ mod meta;
 mod shm;
 mod small;
 mod tcp;
+mod write;
 
 use crate::context::Context;
 use crate::measure::{Side, interleave};
@@ -23,7 +24,7 @@ pub(crate) struct Ratio {
 }
 
 /// All ratios, in the order in which they run.
-pub(crate) const ALL: [Ratio; 23] = [
+pub(crate) const ALL: [Ratio; 25] = [
     Ratio { name: shm::READ_4K_P50.name, run: shm::read_4k_p50 },
     Ratio { name: shm::READ_1M.name, run: shm::read_1m },
     Ratio { name: tcp::READ_4K_D1_P50.name, run: tcp::read_4k_d1_p50 },
@@ -39,6 +40,8 @@ pub(crate) const ALL: [Ratio; 23] = [
     Ratio { name: cold::REREAD_REQUESTS.name, run: cold::reread_requests },
     Ratio { name: cold::LOAD_16K.name, run: cold::load_16k },
     Ratio { name: cold::WRITE_STREAM.name, run: cold::write_stream },
+    Ratio { name: write::ASYNC.name, run: write::on_loopback },
+    Ratio { name: write::ASYNC_1GBIT.name, run: write::at_1gbit },
     Ratio { name: small::IN.name, run: small::copy_in },
     Ratio { name: small::OUT.name, run: small::copy_out },
     Ratio { name: small::IN_S3.name, run: small::copy_in_s3 },

@@ -3,7 +3,7 @@
 use super::mount;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, json_line, table};
+use crate::output::{counted, escape_unprintable, human_bytes, json_line, table};
 use citius_client::{Client, ClusterInfo, DeviceUsage, MEMORY_TIER, WorkerInfo};
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
@@ -30,6 +30,13 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
         cluster.uptime_ms / 1000
     )?;
     writeln!(out, "master  {}  http://{}", cluster.rpc_address, cluster.http_address)?;
+    let backlog = &cluster.backlog;
+    let (bytes, limit) = (human_bytes(backlog.bytes), human_bytes(backlog.bytes_max));
+    write!(out, "backlog {} to persist, {bytes} of at most {limit}", counted(backlog.files, "file"))?;
+    match backlog.files {
+        0 => writeln!(out)?,
+        _ => writeln!(out, ", the oldest for {} s", backlog.oldest_age_ms / 1000)?,
+    }
     for warning in &cluster.warnings {
         writeln!(out, "warning: {}", escape_unprintable(warning))?;
     }
@@ -94,6 +101,14 @@ fn to_json(cluster: &ClusterInfo) -> Value {
         "uptime_ms": cluster.uptime_ms,
         "applied_index": cluster.applied_index,
         "inodes": cluster.inodes,
+        "backlog": {
+            "files": cluster.backlog.files,
+            "bytes": cluster.backlog.bytes,
+            "bytes_max": cluster.backlog.bytes_max,
+            "oldest_age_ms": cluster.backlog.oldest_age_ms,
+            "failing_files": cluster.backlog.failing_files,
+            "failure": cluster.backlog.failure.as_ref().map(|failure| &failure.message),
+        },
         "workers": cluster.workers.iter().map(worker_json).collect::<Vec<_>>(),
         "mounts": cluster.mounts.iter().map(mount::to_json).collect::<Vec<_>>(),
         "warnings": cluster.warnings,

@@ -612,6 +612,7 @@ fn options(args: &CpArgs) -> CreateOptions {
             None | Some(WriteTypeFlag::CacheThrough) => WriteType::CacheThrough,
             Some(WriteTypeFlag::Through) => WriteType::Through,
             Some(WriteTypeFlag::MustCache) => WriteType::MustCache,
+            Some(WriteTypeFlag::AsyncThrough) => WriteType::AsyncThrough,
         },
         ..CreateOptions::default()
     }

@@ -73,6 +73,7 @@ fn print_entry(
             (_, _, true) => "mount",
             (true, ..) => "dir",
             (_, Persistence::Persisted, _) => "persisted",
+            (_, Persistence::Pending, _) => "pending",
             (_, Persistence::MemoryOnly, _) => "memory-only",
             (_, Persistence::Lost, _) => "LOST",
         };
@@ -94,6 +95,7 @@ pub(crate) fn to_json(path: &str, info: &FileInfo) -> Value {
         "modified_ms": info.modified_ms,
         "version": is_file.then(|| info.version.to_string()),
         "persisted": info.persistence == Persistence::Persisted,
+        "pending": info.persistence == Persistence::Pending,
         "lost": info.persistence == Persistence::Lost,
         "is_mount": info.is_mount,
         "owner": attributes.owner,

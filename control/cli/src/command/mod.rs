@@ -9,6 +9,7 @@ mod interrupt;
 mod list;
 mod mount;
 mod namespace;
+mod persist;
 mod pin;
 mod pool;
 mod print;
@@ -45,6 +46,7 @@ pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Mv(args) => namespace::mv(&client, args),
         Command::Rm(args) => namespace::rm(&client, args),
         Command::Mkdir(args) => namespace::mkdir(&client, args),
+        Command::Persist(args) => persist::run(&client, global, args),
         Command::Stat(args) => stat::run(&client, global, args),
         Command::Mount(command) => mount::run(&client, global, command),
         Command::Pin(args) => pin::pin(&client, global, args),

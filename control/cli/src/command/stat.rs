@@ -16,7 +16,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &StatArgs) -> Resu
     super::for_each(&args.paths, |path| {
         let info = client.stat(path)?;
         let blocks = match (info.kind, info.persistence) {
-            (EntryKind::File, Persistence::Persisted | Persistence::MemoryOnly) => {
+            (EntryKind::File, Persistence::Persisted | Persistence::Pending | Persistence::MemoryOnly) => {
                 client.open(path)?.resident()?.into_iter().map(|resident| resident.block).collect()
             }
             _ => Vec::new(),
@@ -93,6 +93,7 @@ fn print(info: &FileInfo, pinned_by: Option<&str>, blocks: &[ResidentBlock], out
         "persisted",
         match info.persistence {
             Persistence::Persisted => "yes",
+            Persistence::Pending => "not yet, it is being written in the background",
             Persistence::MemoryOnly => "no, in memory only",
             Persistence::Lost => "LOST: the file was in memory only, and every copy is gone",
         },

@@ -1,7 +1,7 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
 use super::{Cores, host_name, incarnation, mounts, runtime, tiers, wait_for_shutdown_signal};
-use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterListen, WorkerArgs, WorkerFlags};
+use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
 use crate::home::{self, Home};
 use crate::output::{counted, eprint_line, human_bytes};
@@ -23,6 +23,8 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
 /// Pause between two attempts of a starting worker to reach its master.
 const MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a stopping ephemeral cluster looks at its backlog.
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which shutdown is aborted.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -55,6 +57,9 @@ pub(crate) fn run_local(global: &GlobalArgs, args: &LocalArgs, matches: &ArgMatc
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
         }
         wait_for_shutdown_signal().await?;
+        if args.ephemeral {
+            drain_backlog(&master).await?;
+        }
         shut_down(async {
             worker.stop().await;
             master.shutdown().await;
@@ -105,7 +110,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs) -> Result<(), C
     let runtime = runtime(&cores)?;
     runtime.block_on(async {
         wait_for_master(&master).await;
-        let listen = MasterListen { listen: master.clone(), http_listen: None };
+        let listen = MasterFlags { listen: master.clone(), http_listen: None, backlog_limit: None };
         let worker =
             start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &listen, args.advertise.clone())
                 .await?;
@@ -138,7 +143,7 @@ fn home_dir(global: &GlobalArgs) -> Result<PathBuf, CliError> {
 async fn start_master(
     home: &Home,
     token: &Token,
-    listen: &MasterListen,
+    listen: &MasterFlags,
     mounts: &[StartupMount],
 ) -> Result<Master, CliError> {
     let http = listen.http_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, HTTP_LISTEN_DEFAULT));
@@ -146,6 +151,7 @@ async fn start_master(
     config.rpc_listen = resolve("--listen", &listen.listen)?;
     config.http_listen = resolve("--http-listen", &http)?;
     config.under_stores = UNDER_STORES;
+    config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
     config.hosts = vec![host_name()];
     config.root = mounts.iter().find(|mount| mount.path == "/").map(|mount| RootSpec {
         uri: mount.uri.clone(),
@@ -176,7 +182,7 @@ async fn start_worker(
     cores: &Cores,
     shards: u16,
     master: String,
-    listen: &MasterListen,
+    listen: &MasterFlags,
     advertise: Option<String>,
 ) -> Result<Worker, CliError> {
     let memory_installed = installed_memory();
@@ -208,6 +214,7 @@ async fn start_worker(
         data_listen,
         advertise,
         socket_path: socket_path(home.dir()),
+        journal_dir: flags.journal.clone().unwrap_or_else(|| home.state().join("journal")),
         host: host_name(),
         shards,
         cores: cores.shards.clone(),
@@ -251,6 +258,23 @@ async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home:
     tokio::task::spawn_blocking(move || mounts::ensure(&Client::connect(endpoint, Config::default())?, &mounts, &given))
         .await
         .map_err(|error| CliError::failure(format!("mounting was interrupted: {error}")))?
+}
+
+/// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
+async fn drain_backlog(master: &Master) -> Result<(), CliError> {
+    let files = master.backlog_files();
+    if files > 0 {
+        eprint_line!("persisting {}; stop again to exit at once and lose what is left", counted(files, "file"));
+    }
+    let drained = async {
+        while master.backlog_files() > 0 {
+            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = drained => Ok(()),
+        signal = wait_for_shutdown_signal() => signal,
+    }
 }
 
 async fn shut_down(shutdown: impl Future<Output = ()>) {

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 /// Sets the file size limit of a running process, which from then on acts like a full disk.
-fn limit_files(process: &Process, bytes: &str) {
+pub(crate) fn limit_files(process: &Process, bytes: &str) {
     let limit = format!("--fsize={bytes}:");
     let status = Command::new("prlimit").args(["--pid", &process.id().to_string(), &limit]).status().unwrap();
     assert!(status.success());

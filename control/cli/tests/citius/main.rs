@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod async_through;
 mod bad_input;
 mod bucket;
 mod cache_control;
@@ -12,6 +13,7 @@ mod crash;
 mod faults;
 mod full_disk;
 mod hung_file_system;
+mod kill_loop;
 mod large;
 mod load;
 mod metrics;

@@ -1,5 +1,6 @@
 //! Outages of an under-store: short and long ones, during writes, reads and changes of names.
 
+use crate::async_through;
 use crate::bucket::Prefix;
 use crate::full_disk::get;
 use crate::support::{Process, noise, poll, put};
@@ -193,6 +194,26 @@ fn write_during_a_long_outage_fails_and_leaves_no_upload() {
         left => Err(format!("{left:?}")),
     });
     assert_eq!(prefix.get("f"), None);
+}
+
+/// The store goes away in the middle of the upload, and Citius is killed before it is back.
+#[test]
+fn async_through_file_outlasts_an_outage_and_a_crash() {
+    let prefix = Prefix::new("away/async");
+    let mut proxy = Proxy::start(prefix.endpoint());
+    let mut local = prefix.local_at(&format!("http://{}", proxy.address()));
+    let bytes = noise(FILE_BYTES, 94);
+    async_through::write(&local.client(), "/data/f", &bytes);
+    proxy.wait_forwarded(16 * MIB);
+    proxy.close();
+    assert!(local.run(&["cat", "/data/f"]) == bytes);
+    assert!(async_through::wait_for_failure(&local.client()).contains("does not answer"));
+    local.kill();
+    proxy.open();
+    local.restart();
+    local.run(&["persist", "/data/f"]);
+    assert!(prefix.get("f").unwrap() == bytes);
+    poll("the first upload is aborted", || prefix.uploads().pop().map_or(Ok(()), Err));
 }
 
 /// The server of a WebDAV mount dies. The breaker then opens: requests fail immediately with the reason, until the

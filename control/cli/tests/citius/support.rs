@@ -15,7 +15,8 @@ pub(crate) const MEMORY: &str = "512MiB";
 
 /// Returns a `citius` command that ignores the environment and home of the user who runs the tests.
 pub(crate) fn citius() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_citius"));
+    let program = std::env::var_os("CITIUS_TEST_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_citius").into());
+    let mut command = Command::new(program);
     for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG"] {
         command.env_remove(name);
     }
@@ -138,6 +139,12 @@ impl Process {
             assert!(Instant::now() < deadline, "citius is not ready after {TIMEOUT:?}:\n{}", self.log());
             std::thread::sleep(Duration::from_millis(5));
         }
+    }
+
+    /// Changes the value of a flag for the next start.
+    pub(crate) fn set_flag(&mut self, flag: &str, value: &str) {
+        let at = self.arguments.iter().position(|argument| argument == flag).unwrap();
+        value.clone_into(&mut self.arguments[at + 1]);
     }
 
     /// Standard error of all runs of this process.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod attributes;
+mod backlog;
 mod cache_rules;
 mod cluster;
 mod names;
@@ -15,7 +16,7 @@ mod write;
 use super::sessions::Sessions;
 use super::*;
 use citius_wire::{
-    Attributes, ClientId, Epoch, Incarnation, Member, MountId, NamespacePath, Place, Serial, WorkerId,
+    Attributes, ClientId, Epoch, Incarnation, Member, MountId, NamespacePath, Place, Serial, WorkerId, WriteType,
     units::BLOCK_BYTES_MIN,
 };
 

@@ -27,6 +27,9 @@ enum Step {
     Publish(u8),
     Fail(u8),
     Clean,
+    Persist(usize),
+    /// Begins an attempt to persist a file, or continues it.
+    Attempt(u8, u8),
     Delete(usize, bool),
     Rename(usize, usize, bool),
     Mkdir(usize, bool),
@@ -66,7 +69,7 @@ const PATHS: [&str; 14] = [
 fn any_step() -> impl Strategy<Value = Step> {
     let path = || 0..PATHS.len();
     prop_oneof![
-        16 => (0_u8..2, path(), 0_usize..3, any::<bool>(), prop::bool::weighted(0.2), prop::option::weighted(0.05, any::<u8>()))
+        16 => (0_u8..2, path(), 0..WriteType::ALL.len(), any::<bool>(), prop::bool::weighted(0.2), prop::option::weighted(0.05, any::<u8>()))
             .prop_map(|(client, path, write_type, overwrite, replaces, old_key)| Step::Create {
                 client, path, write_type, overwrite, replaces, old_key
             }),
@@ -78,6 +81,8 @@ fn any_step() -> impl Strategy<Value = Step> {
         5 => any::<u8>().prop_map(Step::Publish),
         1 => any::<u8>().prop_map(Step::Fail),
         1 => Just(Step::Clean),
+        2 => path().prop_map(Step::Persist),
+        12 => (any::<u8>(), 0_u8..8).prop_map(|(file, step)| Step::Attempt(file, step)),
         4 => (path(), any::<bool>()).prop_map(|(path, recursive)| Step::Delete(path, recursive)),
         5 => (path(), path(), any::<bool>()).prop_map(|(from, to, overwrite)| Step::Rename(from, to, overwrite)),
         2 => (path(), any::<bool>()).prop_map(|(path, parents)| Step::Mkdir(path, parents)),
@@ -85,7 +90,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         3 => (1_u64..4, 1_u64..4).prop_map(|(worker, incarnation)| Step::Register(worker, incarnation)),
         1 => (1_u64..4, 1_u64..4).prop_map(|(worker, incarnation)| Step::Gone(worker, incarnation)),
         1 => path().prop_map(Step::Mount),
-        1 => path().prop_map(Step::Unmount),
+        3 => path().prop_map(Step::Unmount),
         1 => path().prop_map(Step::SetOptions),
         3 => path().prop_map(Step::Chmod),
         2 => (path(), any::<bool>()).prop_map(|(path, is_pinned)| Step::Pin(path, is_pinned)),
@@ -101,6 +106,8 @@ struct Cluster {
     one: State,
     two: State,
     seen: BTreeMap<String, FileKey>,
+    /// The paths that attempts to persist began with.
+    targets: BTreeMap<FileKey, String>,
     now_ms: u64,
     /// Names of commands, and whether they succeeded.
     coverage: BTreeSet<(&'static str, bool)>,
@@ -114,6 +121,7 @@ impl Cluster {
             one: State::new(),
             two: State::new(),
             seen: BTreeMap::new(),
+            targets: BTreeMap::new(),
             now_ms: 1_000_000,
             coverage: BTreeSet::new(),
             past: Vec::new(),
@@ -146,10 +154,7 @@ impl Cluster {
         let change = match *step {
             Step::Create { client: who, path, write_type, overwrite, replaces, old_key } => {
                 client = Some([ALICE, BOB][usize::from(who)]);
-                self.minted += 1;
-                let mut bytes = [0; 16];
-                bytes[..4].copy_from_slice(&self.minted.to_le_bytes());
-                let file = old_key.map_or(FileKey(bytes), |number| self.pick(number).0);
+                let file = old_key.map_or(self.new_key(), |number| self.pick(number).0);
                 Change::Create(Create {
                     mount: self.mount_at(PATHS[path]),
                     overwrite,
@@ -172,6 +177,8 @@ impl Cluster {
             },
             Step::Publish(file) => Change::PublishDone { file: self.pick(file).0, token: vec![file] },
             Step::Fail(file) => Change::PublishFailed { file: self.pick(file).0 },
+            Step::Persist(at) => Change::PersistRequest { path: PATHS[at].to_owned() },
+            Step::Attempt(file, step) => self.attempt(file, step)?,
             Step::Clean => Change::OrphanedUploadCleaned { file: self.one.orphaned_uploads().next()?.0 },
             Step::Delete(path, recursive) => {
                 client = Some(BOB);
@@ -215,6 +222,27 @@ impl Cluster {
         Some(Command { caller, change })
     }
 
+    fn new_key(&mut self) -> FileKey {
+        self.minted += 1;
+        FileKey(u128::from(self.minted).to_le_bytes())
+    }
+
+    /// The next command for one of the files in the backlog, if there is any.
+    fn attempt(&mut self, number: u8, step: u8) -> Option<Change> {
+        let new = self.new_key();
+        let backlog = self.one.backlog();
+        let (file, entry) = backlog.iter().nth(usize::from(number) % backlog.files().max(1))?;
+        let publisher = publisher(1, 1);
+        Some(match (entry.attempt.as_ref().map(|attempt| attempt.id), step) {
+            (None, _) => Change::PersistBegin { file, attempt: new, publisher },
+            (Some(id), 0) => stage(id),
+            (Some(id), 1) => Change::PersistFailed { attempt: id, is_lost: false },
+            (Some(id), 2) => Change::PublishFailed { file: id },
+            (Some(id), 3..=5) => Change::PublishIntent { file: id, length: 5, record: RECORD.to_vec(), publisher },
+            (Some(id), _) => Change::PublishDone { file: id, token: vec![number] },
+        })
+    }
+
     /// Ends one of the intents, if there is any.
     fn finish(&self, number: u8, result: u8) -> Option<Change> {
         let intents: Vec<IntentId> = self.one.intents().map(|intent| intent.id).collect();
@@ -234,8 +262,13 @@ impl Cluster {
             Change::IntentDone { intent, .. } => self.one.intent(*intent).map(|intent| intent.action.clone()),
             _ => None,
         };
-        let writers: BTreeMap<FileKey, String> =
+        let mut writers: BTreeMap<FileKey, String> =
             self.one.files.iter().map(|file| (file.key, self.one.path_of(file).as_str().to_owned())).collect();
+        for (file, attempt) in self.one.backlog().attempts() {
+            let path = writers[&file].clone();
+            assert_eq!(*self.targets.entry(attempt.id).or_insert(path.clone()), path, "a rename ends an attempt");
+            writers.insert(attempt.id, path);
+        }
         let is_again = command.caller.is_some_and(|caller| self.one.answer(caller) != Ok(None));
 
         let result = self.one.apply(&command, self.now_ms);
@@ -353,7 +386,10 @@ impl Cluster {
                 !self.one.is_live(WorkerIncarnation { worker: owner.worker, incarnation: owner.incarnation })
             };
             let blocks = units::block_count(file.length, file.block_bytes) as u32;
-            assert_eq!(self.one.is_lost(file), (0..blocks).any(is_owner_gone));
+            assert_eq!(
+                self.one.is_lost(file),
+                file.write_type == WriteType::MustCache && (0..blocks).any(is_owner_gone)
+            );
         }
     }
 }
@@ -377,6 +413,9 @@ fn name_of(change: &Change) -> &'static str {
         Change::PublishIntent { .. } => "PublishIntent",
         Change::PublishDone { .. } => "PublishDone",
         Change::PublishFailed { .. } => "PublishFailed",
+        Change::PersistRequest { .. } => "PersistRequest",
+        Change::PersistBegin { .. } => "PersistBegin",
+        Change::PersistFailed { .. } => "PersistFailed",
         Change::OrphanedUploadCleaned { .. } => "OrphanedUploadCleaned",
         Change::IntentBegin { action: Action::Mkdir { .. }, .. } => "Mkdir",
         Change::IntentBegin { action: Action::Delete { .. }, .. } => "Delete",
@@ -411,7 +450,7 @@ fn random_commands_reach_every_change() {
     let mut runner = TestRunner::deterministic();
     let strategy = prop::collection::vec(any_step(), 150);
     let mut coverage = BTreeSet::new();
-    for _ in 0..24 {
+    for _ in 0..32 {
         let steps = strategy.new_tree(&mut runner).unwrap().current();
         coverage.extend(run(&steps).coverage);
     }
@@ -429,13 +468,22 @@ fn random_commands_reach_every_change() {
         "StageStarted",
         "PublishIntent",
         "PublishDone",
+        "PersistBegin",
         "Mkdir",
         "Delete",
         "Rename",
     ] {
         assert!(coverage.contains(&(name, true)) && coverage.contains(&(name, false)), "{name}: {coverage:?}");
     }
-    for name in ["Register", "WorkerGone", "PublishFailed", "OrphanedUploadCleaned", "IntentDone"] {
+    for name in [
+        "Register",
+        "WorkerGone",
+        "PublishFailed",
+        "OrphanedUploadCleaned",
+        "IntentDone",
+        "PersistRequest",
+        "PersistFailed",
+    ] {
         assert!(coverage.contains(&(name, true)), "{name}: {coverage:?}");
     }
 }

@@ -18,6 +18,14 @@ fn fixture_with_everything() -> Fixture {
     let mut fixture = fixture_of_version_4();
     fixture.done(pin("/w", true));
     fixture.done(quota("/data", Some(1 << 40)));
+    fixture.file(key(0xe0), "/backlog");
+    fixture.done(Change::PersistRequest { path: "/backlog".to_owned() });
+    let Member { worker, incarnation, .. } = fixture.state.ring().members[0];
+    fixture.done(Change::PersistBegin {
+        file: key(0xe0),
+        attempt: key(0xe1),
+        publisher: WorkerIncarnation { worker, incarnation },
+    });
     fixture
 }
 

@@ -51,6 +51,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::MapWrite => either::<MapWrite>(head),
         Kind::Counters => either::<CountersRequest>(head),
         Kind::Staged => either::<Staged>(head),
+        Kind::Commit => either::<Commit>(head),
         Kind::Warm => either::<Warm>(head),
         Kind::StageCopy => either::<StageCopy>(head),
         Kind::Recall => either::<Recall>(head),
@@ -161,6 +162,7 @@ fn master_samples(s: &mut Samples) {
             cache: cache_usage(),
             traffic: vec![traffic()],
             dirty: vec![file],
+            journaled: vec![FileKey([2; 16])],
             leaving: true,
         },
         &[],
@@ -168,6 +170,7 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Heartbeat>(
         "heartbeat",
         Ok(HeartbeatReply {
+            has_backlog: true,
             view: Some(Box::new(view())),
             tasks: vec![
                 Task { number: 3, work: Work::Rekey { from: file, to: FileKey([1; 16]) } },
@@ -178,7 +181,11 @@ fn master_samples(s: &mut Samples) {
         }),
         &[],
     );
-    s.answer::<Heartbeat>("heartbeat.nothing", Ok(HeartbeatReply { view: None, tasks: vec![], now_ms: NOW_MS }), &[]);
+    s.answer::<Heartbeat>(
+        "heartbeat.nothing",
+        Ok(HeartbeatReply { view: None, tasks: vec![], has_backlog: false, now_ms: NOW_MS }),
+        &[],
+    );
 }
 
 fn shard_samples(s: &mut Samples) {
@@ -210,6 +217,8 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<StageCopy>("stage_copy", Ok(Done {}), &[]);
     s.ask("staged", &Staged { handle, index: 1 }, &[]);
     s.answer::<Staged>("staged", Ok(Done {}), &[]);
+    s.ask("commit", &Commit { handle, must_sync: true }, &[]);
+    s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5 }, &[]);
     s.answer::<Publish>("publish", Ok(Published { file }), &[]);
     s.ask("load", &Load { handle, index: 1 }, &[]);
@@ -425,6 +434,11 @@ fn mount_info() -> MountInfo {
     }
 }
 
+fn backlog() -> BacklogInfo {
+    let failure = Some(Failure::new(Status::UnderStore, "refused"));
+    BacklogInfo { files: 2, bytes: 3, bytes_max: 4, oldest_age_ms: 5, failing_files: 1, failure, now_ms: NOW_MS }
+}
+
 fn cluster_info() -> ClusterInfo {
     ClusterInfo {
         cluster: ClusterId([4; 16]),
@@ -435,6 +449,7 @@ fn cluster_info() -> ClusterInfo {
         http_address: "127.0.0.1:7003".into(),
         uptime_ms: 12,
         applied_index: 34,
+        backlog: backlog(),
         inodes: 56,
         workers: vec![WorkerInfo {
             worker: WorkerId(1),
@@ -472,6 +487,15 @@ pub(crate) fn operations() -> Vec<Operation> {
         Operation::SetPinned { path: path(), is_pinned: true },
         Operation::SetQuota { path: path(), quota_bytes: Some(1 << 40) },
         Operation::CacheRules,
+        Operation::Persist { path: path() },
+        Operation::Backlog { path: path(), until_ms: NOW_MS },
+        Operation::PersistedKey { file },
+        Operation::PersistReport(Box::new(PersistReport {
+            worker: WorkerId(1),
+            incarnation: Incarnation(5),
+            running: vec![file],
+            failed: vec![(FileKey([2; 16]), Failure::new(Status::UnderStore, "refused"))],
+        })),
         Operation::Renew { file },
         Operation::Complete { file, length: 5 },
         Operation::Abort { file },
@@ -547,6 +571,11 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Intent { replaces: None },
         Outcome::Persisted { file: FileKey([6; 16]) },
         Outcome::Checkup(Box::new(checkup())),
+        Outcome::Backlog(Box::new(backlog())),
+        Outcome::PersistOrders(Box::new(PersistOrders {
+            start: vec![PersistJob { attempt: FileKey([2; 16]), source: right(Origin::Backlog { epoch: Epoch(9) }) }],
+            cancel: vec![FileKey([3; 16])],
+        })),
         Outcome::CacheRules(vec![CacheRuleInfo {
             mount: MountId(1),
             path: "/data/a b".into(),

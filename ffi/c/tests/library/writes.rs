@@ -51,6 +51,22 @@ fn closed_file_is_in_the_under_store_and_others_are_not() {
 }
 
 #[test]
+fn async_through_file_reaches_the_under_store() {
+    let server = Server::start();
+    let options = CitiusCreateOptions { write_type: CITIUS_WRITE_ASYNC_THROUGH, ..options() };
+    let client = server.connect();
+    let writer = create(client, "/data/f", &options).unwrap();
+    write(writer, b"12345");
+    assert_eq!(c!(citius_writer_close(writer)), 0, "{}", last_error());
+    let stored = (0..6000).find_map(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        std::fs::read(server.stored("f")).ok()
+    });
+    assert_eq!(stored.unwrap(), b"12345");
+    c!(citius_disconnect(client));
+}
+
+#[test]
 fn write_type_says_where_the_file_is() {
     let server = Server::start();
     let client = server.connect();

@@ -27,7 +27,8 @@ fn writes_each_write_type_over_tcp_and_mapped_memory() {
     for local in [Local::Never, Local::Always] {
         let server = Server::start(3, "x");
         let client = connect(&server, config(local));
-        for write_type in WriteType::ALL {
+        // The fake workers share one copy of each block, so `async-through` is tested with real ones.
+        for write_type in [WriteType::CacheThrough, WriteType::Through, WriteType::MustCache] {
             for length in [0, 1, 1 << 20, (1 << 20) + 1, BLOCK as usize, 3 * BLOCK as usize + 5] {
                 let (bytes, path) = (pattern(length), format!("/{}-{length}", write_type.name()));
                 let written = write(&client, &path, &bytes, write_type);

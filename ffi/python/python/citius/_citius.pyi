@@ -50,13 +50,16 @@ class Client:
     def free(self, path: str) -> int:
         """Drops the cached blocks of a file, or of all files below a directory. Returns the number of bytes."""
 
+    def persist(self, path: str) -> None:
+        """Persists the must-cache files at and below a path, and waits for them and for the async-through files there."""
+
     def read_files(self, paths: Sequence[str]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
 
     def open_reader(self, path: str) -> Reader:
         """Opens a file for reading."""
 
-    def create(self, path: str, overwrite: bool) -> Writer:
+    def create(self, path: str, overwrite: bool, write_type: str | None = None) -> Writer:
         """Creates a file, and its missing parent directories."""
 
 @final

@@ -32,12 +32,13 @@ class Client(_citius.Client):
     def __repr__(self) -> str:
         return f"<citius.Client of {self.address}>"
 
-    def open(self, path: str, mode: str = "rb") -> File:
+    def open(self, path: str, mode: str = "rb", *, write_type: str | None = None) -> File:
         """Opens a file to read it ("rb"), to write it ("wb"), or to write it unless it exists ("xb").
 
-        Writing creates missing parent directories. Readers see the file when it is closed.
+        Writing creates missing parent directories. Readers see the file when it is closed. `write_type` says where it is then:
+        "cache-through" (the default), "through", "async-through" or "must-cache".
         """
-        return File(self, path, mode)
+        return File(self, path, mode, write_type=write_type)
 
 
 def connect(address: str | None = None, token: str | None = None, *, timeout: float | None = None) -> Client:

@@ -22,7 +22,9 @@ class File(io.RawIOBase):
     _reader: _citius.Reader | None = None
     _writer: _citius.Writer | None = None
 
-    def __init__(self, client: _citius.Client, path: str, mode: str = "rb", *, autocommit: bool = True):
+    def __init__(
+        self, client: _citius.Client, path: str, mode: str = "rb", *, autocommit: bool = True, write_type: str | None = None
+    ):
         super().__init__()
         self.name = path
         self.mode = mode
@@ -32,9 +34,9 @@ class File(io.RawIOBase):
             case "rb":
                 self._reader = client.open_reader(path)
             case "wb":
-                self._writer = client.create(path, overwrite=True)
+                self._writer = client.create(path, overwrite=True, write_type=write_type)
             case "xb":
-                self._writer = client.create(path, overwrite=False)
+                self._writer = client.create(path, overwrite=False, write_type=write_type)
             case _:
                 raise ValueError(f"cannot open {path} in mode {mode!r}: use 'rb', 'wb' or 'xb'")
 

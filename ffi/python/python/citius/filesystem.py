@@ -20,7 +20,7 @@ BUFFER_BYTES = 64 << 10
 
 
 class CitiusFileSystem(AbstractFileSystem):
-    """Files of a Citius cluster. `address`, `token` and `timeout` are those of `citius.Client`.
+    """Files of a Citius cluster. `address`, `token` and `timeout` are those of `citius.Client`, `write_type` that of its `open`.
 
     Nothing is cached here: metadata comes from the master, which caches that of the under-stores.
     """
@@ -28,9 +28,10 @@ class CitiusFileSystem(AbstractFileSystem):
     protocol = "citius"
     root_marker = "/"
 
-    def __init__(self, address=None, token=None, timeout=None, **storage_options):
+    def __init__(self, address=None, token=None, timeout=None, write_type=None, **storage_options):
         super().__init__(**storage_options)
         self.address = address
+        self.write_type = write_type
         self.client = Client(address, token, timeout=timeout)
 
     @classmethod
@@ -95,7 +96,7 @@ class CitiusFileSystem(AbstractFileSystem):
     # Content
 
     def _open(self, path, mode="rb", block_size=None, autocommit=True, cache_options=None, **kwargs):
-        file = File(self.client, path, mode, autocommit=autocommit)
+        file = File(self.client, path, mode, autocommit=autocommit, write_type=self.write_type)
         return BufferedFile(file) if file.readable() else file
 
     def cat_file(self, path, start=None, end=None, **kwargs):
@@ -128,7 +129,7 @@ class CitiusFileSystem(AbstractFileSystem):
         return results
 
     def pipe_file(self, path, value, mode="overwrite", **kwargs):
-        with File(self.client, self._strip_protocol(path), "xb" if mode == "create" else "wb") as file:
+        with self._open(self._strip_protocol(path), "xb" if mode == "create" else "wb") as file:
             file.write(value)
 
     def cp_file(self, path1, path2, **kwargs):

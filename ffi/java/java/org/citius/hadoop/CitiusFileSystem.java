@@ -38,6 +38,7 @@ public class CitiusFileSystem extends FileSystem {
     private URI uri;
     private long client;
     private String user;
+    private String writeType;
     private Path workingDirectory;
 
     @Override
@@ -48,6 +49,7 @@ public class CitiusFileSystem extends FileSystem {
         uri = URI.create(SCHEME + "://" + (authority == null ? "/" : authority));
         user = UserGroupInformation.getCurrentUser().getShortUserName();
         workingDirectory = getHomeDirectory();
+        writeType = Cluster.setting(conf::get, "fs.citius.write.type");
         client = connect(new Cluster(name, conf::get));
     }
 
@@ -123,7 +125,7 @@ public class CitiusFileSystem extends FileSystem {
 
     private FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, boolean parents)
             throws IOException {
-        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents);
+        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, writeType);
         statistics.incrementWriteOps(1);
         if (isChosen(permission, FILE_PERMISSION)) {
             out.setMode(masked(permission).toShort());

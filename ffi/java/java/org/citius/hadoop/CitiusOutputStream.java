@@ -39,17 +39,18 @@ final class CitiusOutputStream extends OutputStream {
     }
 
     /**
-     * Creates a file.
+     * Creates a file. A write type of null stands for the default.
      *
      * <p>Citius allows one writer for a path, but programs expect that an overwrite succeeds. It therefore waits for the
      * other writer. If that takes too long, as after the crash of a task, it writes a hidden file and renames it at the end,
      * which aborts the other writer.
      */
-    static CitiusOutputStream create(long client, String path, boolean overwrite, boolean parents) throws IOException {
+    static CitiusOutputStream create(long client, String path, boolean overwrite, boolean parents, String writeType)
+            throws IOException {
         long start = System.nanoTime();
         do {
             try {
-                return new CitiusOutputStream(client, Native.create(client, path, overwrite, parents), path, path);
+                return new CitiusOutputStream(client, Native.create(client, path, overwrite, parents, writeType), path, path);
             } catch (Failures.FileBusyException error) {
                 if (!overwrite) {
                     throw Failures.alreadyExists(error.getMessage());
@@ -63,7 +64,7 @@ final class CitiusOutputStream extends OutputStream {
             }
         } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
         String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
-        return new CitiusOutputStream(client, Native.create(client, hidden, false, parents), path, hidden);
+        return new CitiusOutputStream(client, Native.create(client, hidden, false, parents, writeType), path, hidden);
     }
 
     @Override

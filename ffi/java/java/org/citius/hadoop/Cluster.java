@@ -53,7 +53,7 @@ final class Cluster {
         return SHARED_CLIENTS.get(key);
     }
 
-    private static String setting(UnaryOperator<String> settings, String name) {
+    static String setting(UnaryOperator<String> settings, String name) {
         String value = settings.apply(name);
         return value == null || value.isBlank() ? null : value.trim();
     }

@@ -55,7 +55,7 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public FlinkOutputStream create(Path path, WriteMode mode) throws IOException {
-        return new FlinkOutputStream(CitiusOutputStream.create(client, nameOf(path), mode == WriteMode.OVERWRITE, true));
+        return new FlinkOutputStream(CitiusOutputStream.create(client, nameOf(path), mode == WriteMode.OVERWRITE, true, null));
     }
 
     @Override

@@ -14,7 +14,7 @@ import java.nio.file.StandardCopyOption;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 2;
+    private static final int VERSION = 3;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
@@ -122,7 +122,8 @@ final class Native {
     static native byte[] locations(long file, long start, long length) throws IOException;
 
     /** Creates a file for writing. */
-    static native long create(long client, String path, boolean overwrite, boolean parents) throws IOException;
+    static native long create(long client, String path, boolean overwrite, boolean parents, String writeType)
+            throws IOException;
 
     /** Appends bytes to a file. */
     static native void write(long writer, byte[] source, int offset, int length) throws IOException;

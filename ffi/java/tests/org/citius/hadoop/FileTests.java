@@ -55,6 +55,21 @@ final class FileTests {
         }
     }
 
+    @Test
+    void writeTypeIsASetting() throws IOException {
+        Path path = new Path(FOLDER, "file");
+        Configuration conf = new Configuration();
+        conf.set("fs.citius.write.type", "async-through");
+        try (FileSystem async = FileSystem.newInstance(FOLDER.toUri(), conf); FSDataOutputStream out = async.create(path)) {
+            out.write(7);
+        }
+        assertEquals(1, fs.getFileStatus(path).getLen());
+        conf.set("fs.citius.write.type", "fast");
+        try (FileSystem wrong = FileSystem.newInstance(FOLDER.toUri(), conf)) {
+            assertTrue(assertThrows(Exception.class, () -> wrong.create(path)).getMessage().contains("async-through"));
+        }
+    }
+
     /** Runs an action in several threads at the same time, and returns how many of them returned true. */
     static int winners(java.util.function.IntFunction<Callable<Boolean>> action) throws Exception {
         ExecutorService threads = Executors.newFixedThreadPool(WRITERS);

@@ -1,0 +1,244 @@
+//! The backlog of files that are persisted in the background: hands them to workers, logs the results, and limits its
+//! size.
+//!
+//! From its intent until it is settled, an attempt holds the lock on the path of its file. The state would refuse
+//! conflicting changes anyway. With the lock they wait in line, so that a busy directory can still be renamed, and a
+//! writer never sees the file change in the under-store between its `stat` and its log entry.
+
+use std::sync::Arc;
+
+use citius_wire::{
+    Access, BacklogInfo, Epoch, ExitCode, Failure, FileKey, NamespacePath, Operation, Origin, Outcome, PersistJob,
+    PersistOrders, PersistReport, Right, Status, WriteType,
+};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::batch::{Prepared, Published};
+use super::batch_cache::BatchCache;
+use super::intents::mkdir_all;
+use super::locks::{LockGuard, LockRequest, LockScope};
+use super::persist_plan::PersistPlan;
+use super::reading::CAPABILITY_USER;
+use super::resolve::{PathEntry, not_found, parse_store_path};
+use super::writing::WRITE_MS_MAX;
+use super::{LOCK_TIMEOUT, Service, failure};
+use crate::state::{Change, Command, Reply, State, WorkerIncarnation, WriteOutcome};
+
+/// New `async-through` writers wait while the backlog has this many files, however small they are.
+const BACKLOG_FILES_MAX: usize = 100_000;
+
+/// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
+#[derive(Default)]
+pub(super) struct Persisting {
+    plan: Mutex<PersistPlan>,
+    /// The path locks of attempts with an intent, by their ids.
+    locks: Mutex<HashMap<FileKey, LockGuard>>,
+}
+
+impl Service {
+    /// Whether an operation is for [`Service::change_backlog`].
+    pub(super) fn is_backlog_change(&self, operation: &Operation) -> bool {
+        match operation {
+            Operation::Persist { .. } | Operation::PersistReport(_) => true,
+            Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => self.is_attempt(*file),
+            _ => false,
+        }
+    }
+
+    /// Whether an id belongs to an attempt in progress.
+    pub(crate) fn is_attempt(&self, id: FileKey) -> bool {
+        self.state(|state| state.backlog().attempt(id).is_some())
+    }
+
+    /// Executes an operation on the backlog. All of them can be repeated, so none needs its caller's session.
+    pub(super) async fn change_backlog(self: &Arc<Self>, operation: &Operation) -> Result<Outcome, Failure> {
+        match operation {
+            Operation::Persist { path } => self.request_persist(&NamespacePath::parse(path)?).await,
+            Operation::PersistReport(report) => {
+                self.end_attempts(report).await;
+                let start = self.begin_attempts(reporter(report)).await?;
+                let cancel = report.running.iter().copied().filter(|id| !self.is_attempt(*id)).collect();
+                Ok(Outcome::PersistOrders(Box::new(PersistOrders { start, cancel })))
+            }
+            Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
+                self.outcome(self.log_attempt_step(*file, self.prepare_file(operation)?).await?)
+            }
+            other => unreachable!("{other:?} does not change the backlog"),
+        }
+    }
+
+    async fn request_persist(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        if matches!(self.resolve(path, self.now_ms()).await?.entry, PathEntry::Missing) {
+            return Err(not_found(path));
+        }
+        self.propose(None, Change::PersistRequest { path: path.to_string() }).await?;
+        // The user may have removed the cause of earlier failures.
+        let mut plan = self.persisting.plan.lock();
+        self.state(|state| state.files_below(path).for_each(|file| drop(plan.failures.remove(&file.key))));
+        Ok(Outcome::Done)
+    }
+
+    /// Logs the intent or the success of an attempt, under the lock on its path.
+    pub(super) async fn log_attempt_step(&self, id: FileKey, step: Prepared) -> Result<Reply, Failure> {
+        let held = self.persisting.locks.lock().remove(&id);
+        let guard = match (held, self.state(|state| state.backlog().attempt(id).map(|(file, _)| file))) {
+            (None, Some(file)) => self.lock_file(file).await?.map(|(_, guard)| guard),
+            (held, _) => held,
+        };
+        // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
+        if let Some(Published { mount, store_path, found }) = step.published.filter(|_| self.is_attempt(id)) {
+            self.record_change(mount, &store_path, Some(found));
+        }
+        let reply = self.propose(None, step.change).await;
+        self.persisting.locks.lock().extend(guard.map(|guard| (id, guard)));
+        self.unlock_settled_attempts();
+        reply
+    }
+
+    /// Releases the locks of attempts that have no intent any more.
+    pub(crate) fn unlock_settled_attempts(&self) {
+        let mut locks = self.persisting.locks.lock();
+        self.state(|state| locks.retain(|id, _| state.backlog().attempt(*id).is_some_and(|(_, it)| it.has_intent)));
+    }
+
+    /// Locks the path of a file. `None` if the file is gone, or was renamed meanwhile.
+    async fn lock_file(&self, file: FileKey) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
+        let current_path = || self.state(|state| state.file(file).map(|file| state.path_of(file)));
+        let Some(path) = current_path() else { return Ok(None) };
+        let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
+        let locked = tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&request)).await;
+        let guard = locked.map_err(|_| self.lock_timed_out(&path))?;
+        Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
+    }
+
+    /// Ends the attempts that a worker does not run: they have failed, or their order never arrived.
+    async fn end_attempts(self: &Arc<Self>, report: &PersistReport) {
+        let ended: Vec<(FileKey, FileKey)> = self.state(|state| {
+            let its = state.backlog().attempts().filter(|(_, attempt)| attempt.publisher == Some(reporter(report)));
+            its.map(|(file, attempt)| (file, attempt.id)).filter(|(_, id)| !report.running.contains(id)).collect()
+        });
+        if ended.is_empty() {
+            return;
+        }
+        let failure_of = |id| report.failed.iter().find(|(failed, _)| *failed == id).map(|(_, failure)| failure);
+        let commands = ended.iter().map(|&(_, attempt)| {
+            let is_lost = failure_of(attempt).is_some_and(|it| it.status.exit_code() == ExitCode::Integrity);
+            Command { caller: None, change: Change::PersistFailed { attempt, is_lost } }
+        });
+        // If the log fails, the next report finds the same attempts.
+        self.propose_all(&commands.collect::<Vec<_>>()).await;
+        self.recovery_needed.notify_one();
+        for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
+            tracing::warn!(%file, %failure, "cannot persist a file yet; retrying");
+            self.persisting.plan.lock().record_failure(file, failure.clone(), self.now_ms());
+            if failure.status == Status::NotFound {
+                let service = Arc::clone(self);
+                self.runtime.spawn(async move {
+                    if let Err(failure) = service.restore_parent(file).await {
+                        tracing::warn!(%file, %failure, "cannot create the directory of a file to persist");
+                    }
+                });
+            }
+        }
+    }
+
+    /// Creates the directory of a file, which another program has removed. A worker must not do that: without the lock
+    /// it could bring back a directory that was just deleted.
+    async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
+        let Some((path, _guard)) = self.lock_file(file).await? else { return Ok(()) };
+        let mounted = self.resolve_uncached(&path).await?.mounted;
+        let Some(parent) = parse_store_path(&mounted, &path)?.parent() else { return Ok(()) };
+        mkdir_all(&**mounted.store()?, &parent).await.map_err(|error| failure::of_store("writing", &error, &path))
+    }
+
+    async fn begin_attempts(&self, publisher: WorkerIncarnation) -> Result<Vec<PersistJob>, Failure> {
+        let now_ms = self.now_ms();
+        let files = {
+            let mut plan = self.persisting.plan.lock();
+            self.state(|state| plan.next_files(state, publisher.worker, now_ms))
+        };
+        let keys = BatchCache::new(files.len(), self.key_prefix());
+        let ids = files.iter().map(|_| keys.new_file_key()).collect::<Result<Vec<_>, _>>()?;
+        let begin =
+            |(&file, &attempt)| Command { caller: None, change: Change::PersistBegin { file, attempt, publisher } };
+        self.propose_all(&files.iter().zip(&ids).map(begin).collect::<Vec<_>>()).await;
+        Ok(self.state(|state| ids.iter().filter_map(|id| job(state, *id, now_ms)).collect()))
+    }
+
+    /// Refuses a new `async-through` file while the backlog is full. Its writer tries again.
+    pub(super) fn check_backlog_room(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let (files, bytes) = self.state(|state| (state.backlog().files(), state.backlog().bytes()));
+        if files == 0 || (files < BACKLOG_FILES_MAX && bytes < self.config.backlog_bytes_max) {
+            return Ok(());
+        }
+        let message = format!(
+            "cannot write {path} yet: the backlog is full, with {bytes} bytes in {files} files that wait to be \
+             persisted; see `citius cluster`, or raise --backlog-limit of the master"
+        );
+        Err(Failure::new(Status::Busy, message))
+    }
+
+    /// The files at and below `path` that entered the backlog until `until_ms`.
+    pub(super) fn backlog_info(&self, path: &NamespacePath, until_ms: u64) -> BacklogInfo {
+        let now_ms = self.now_ms();
+        let mut info = BacklogInfo { bytes_max: self.config.backlog_bytes_max, now_ms, ..BacklogInfo::default() };
+        let plan = self.persisting.plan.lock();
+        self.state(|state| {
+            let mut failing = Vec::new();
+            for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
+                let file = state.file(key).expect("the backlog holds files");
+                if path.is_root() || state.path_of(file).is_under(path) {
+                    info.files += 1;
+                    info.bytes = info.bytes.saturating_add(file.length);
+                    info.oldest_age_ms = info.oldest_age_ms.max(now_ms.saturating_sub(entry.since_ms));
+                    failing.extend(plan.failures.get(&key).map(|failures| (file, failures)));
+                }
+            }
+            info.failing_files = failing.len() as u64;
+            info.failure = failing.iter().max_by_key(|(_, failures)| failures.last_ms).map(|(file, failures)| {
+                Failure::new(failures.last.status, format!("cannot persist {}: {}", state.path_of(file), failures.last))
+            });
+            if info.files > 0 && state.ring().members.is_empty() {
+                let message = "cannot persist files: no worker is in the ring; start `citius worker`";
+                (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
+            }
+        });
+        info
+    }
+
+    /// The key that a written file got when it was persisted.
+    pub(super) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+        match self.state(|state| state.write_outcome(file)) {
+            Some(WriteOutcome::Persisted(file)) => Ok(Outcome::Persisted { file }),
+            _ => Err(Failure::new(Status::NotFound, format!("file {file} was not persisted recently"))),
+        }
+    }
+}
+
+fn reporter(report: &PersistReport) -> WorkerIncarnation {
+    WorkerIncarnation { worker: report.worker, incarnation: report.incarnation }
+}
+
+/// The source of the blocks of a complete file that is in no under-store.
+pub(super) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin {
+    if write_type == WriteType::AsyncThrough { Origin::Backlog { epoch } } else { Origin::Memory { epoch } }
+}
+
+/// The order for an attempt; `None` if the attempt was refused or is already cancelled.
+fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
+    let file = state.file(state.backlog().attempt(attempt)?.0)?;
+    let source = Right {
+        file: file.key,
+        place: file.place,
+        mount: file.mount,
+        path: state.path_of(file).relative_to(&state.mount(file.mount)?.path)?.to_owned(),
+        origin: unpersisted_origin(file.write_type, file.epoch),
+        length: file.length,
+        block_bytes: file.block_bytes,
+        access: Access::Read,
+        user: CAPABILITY_USER.to_owned(),
+        expires_ms: now_ms + WRITE_MS_MAX,
+    };
+    Some(PersistJob { attempt, source })
+}

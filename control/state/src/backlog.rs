@@ -1,0 +1,305 @@
+//! The backlog: complete files that must reach their under-store, and the attempts to get them there.
+//!
+//! ```text
+//!  Complete (async-through)           PersistBegin         PublishIntent        PublishDone
+//!  PersistRequest ---------> waiting -------------> staging ------------> intent -----------> persisted
+//!                              ^ ^                     |                    |
+//!                              | +---------------------+                    | PublishFailed, after it was settled
+//!                              |   PersistFailed, death of the worker,      |
+//!                              |   a claim on the path                      |
+//!                              +--------------------------------------------+
+//! ```
+//!
+//! An attempt is published like a write, under an id of its own. Until its intent is logged, any change of the file's
+//! path cancels it, and the intent is then refused. Afterwards such changes wait until it is settled. So a file
+//! appears in the under-store only while it exists, and only under its current name.
+
+use super::State;
+use super::command::{Effect, Reply};
+use super::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
+use super::namespace::Inode;
+use super::write::publishing_failure;
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, Status, WriteType};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A file in the backlog.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct BacklogEntry {
+    /// When it entered the backlog. A file that replaces another one there takes over its time.
+    pub since_ms: u64,
+    /// Whether the last attempt found that no worker has one of its blocks.
+    pub is_lost: bool,
+    /// The attempt in progress.
+    pub attempt: Option<PersistAttempt>,
+}
+
+/// An attempt to persist a file.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct PersistAttempt {
+    /// Its id.
+    pub id: FileKey,
+    /// The worker that makes it; `None` if that has left an intent for the master to settle.
+    pub publisher: Option<WorkerIncarnation>,
+    /// The under-store's record of the staged write; empty until one is logged.
+    pub record: Vec<u8>,
+    /// Whether the file may become visible in the under-store at any moment, or has done so.
+    pub has_intent: bool,
+}
+
+/// The files that wait to be persisted.
+#[derive(Default)]
+pub struct Backlog {
+    entries: BTreeMap<FileKey, BacklogEntry>,
+    by_age: BTreeSet<(MountId, u64, FileKey)>,
+    /// Files by the id of their attempt.
+    attempts: BTreeMap<FileKey, FileKey>,
+    bytes: u128,
+}
+
+impl Backlog {
+    /// Number of files.
+    pub fn files(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Sum of their lengths.
+    pub fn bytes(&self) -> u64 {
+        u64::try_from(self.bytes).unwrap_or(u64::MAX)
+    }
+
+    /// The entry of a file.
+    pub fn get(&self, file: FileKey) -> Option<&BacklogEntry> {
+        self.entries.get(&file)
+    }
+
+    /// All entries, by the key of their file.
+    pub fn iter(&self) -> impl Iterator<Item = (FileKey, &BacklogEntry)> {
+        self.entries.iter().map(|(file, entry)| (*file, entry))
+    }
+
+    /// The files of a mount, the oldest first.
+    pub fn of_mount(&self, mount: MountId) -> impl Iterator<Item = FileKey> {
+        let all = (mount, 0, FileKey([0; 16]))..=(mount, u64::MAX, FileKey([0xff; 16]));
+        self.by_age.range(all).map(|(.., file)| *file)
+    }
+
+    /// An attempt in progress, with the key of its file.
+    pub fn attempt(&self, id: FileKey) -> Option<(FileKey, &PersistAttempt)> {
+        let file = *self.attempts.get(&id)?;
+        Some((file, self.entries[&file].attempt.as_ref()?))
+    }
+
+    /// All attempts in progress, with the keys of their files.
+    pub fn attempts(&self) -> impl ExactSizeIterator<Item = (FileKey, &PersistAttempt)> {
+        self.attempts.keys().map(|id| self.attempt(*id).expect("the index holds only attempts in progress"))
+    }
+
+    /// Adds a file, unless it is there already.
+    pub(super) fn add(&mut self, file: &WrittenFile, since_ms: u64) {
+        self.insert(file, BacklogEntry { since_ms, is_lost: false, attempt: None });
+    }
+
+    pub(super) fn insert(&mut self, file: &WrittenFile, entry: BacklogEntry) {
+        if self.entries.contains_key(&file.key) {
+            return;
+        }
+        self.by_age.insert((file.mount, entry.since_ms, file.key));
+        self.attempts.extend(entry.attempt.as_ref().map(|attempt| (attempt.id, file.key)));
+        self.bytes += u128::from(file.length);
+        self.entries.insert(file.key, entry);
+    }
+
+    pub(super) fn remove(&mut self, file: &WrittenFile) {
+        let Some(entry) = self.entries.remove(&file.key) else { return };
+        assert!(entry.attempt.is_none(), "an attempt ends before its file");
+        self.by_age.remove(&(file.mount, entry.since_ms, file.key));
+        self.bytes -= u128::from(file.length);
+    }
+
+    pub(super) fn take_attempt(&mut self, file: FileKey) -> Option<PersistAttempt> {
+        let attempt = self.entries.get_mut(&file)?.attempt.take()?;
+        self.attempts.remove(&attempt.id);
+        Some(attempt)
+    }
+
+    fn entry_mut(&mut self, file: FileKey) -> &mut BacklogEntry {
+        self.entries.get_mut(&file).expect("the file is in the backlog")
+    }
+
+    fn attempt_mut(&mut self, file: FileKey) -> &mut PersistAttempt {
+        self.entry_mut(file).attempt.as_mut().expect("the file has an attempt")
+    }
+}
+
+impl State {
+    /// The files that wait to be persisted.
+    pub fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    /// The complete, unpersisted files at and below a path. Allocates.
+    pub fn files_below(&self, path: &NamespacePath) -> impl Iterator<Item = &WrittenFile> + use<'_> {
+        let inodes = self.namespace.find(path).into_iter().flat_map(|inode| self.namespace.subtree(inode));
+        inodes.filter_map(|(inode, _)| self.complete_file_at(inode))
+    }
+
+    /// Whether an attempt to persist a file may begin. Allocates.
+    pub fn can_persist(&self, file: &WrittenFile) -> bool {
+        self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none()) && !self.is_changing(file)
+    }
+
+    /// Whether another operation may be changing the path of a complete file in the under-store.
+    fn is_changing(&self, file: &WrittenFile) -> bool {
+        let links = self.namespace.links(file.inode);
+        links.claim.is_some()
+            || links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled())
+            || self.find_changeable(&self.path_of(file)).is_err()
+    }
+
+    pub(super) fn complete_file_at(&self, inode: Inode) -> Option<&WrittenFile> {
+        self.namespace.links(inode).file.map(|slot| self.files.get(slot))
+    }
+
+    /// Refuses to change a name whose file may be appearing in the under-store.
+    pub(super) fn check_not_persisting(&self, inode: Inode) -> Result<(), Failure> {
+        match self.complete_file_at(inode).and_then(|file| self.backlog.get(file.key)?.attempt.as_ref()) {
+            Some(attempt) if attempt.has_intent => Err(publishing_failure(&self.namespace.path(inode))),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn persist_request(&mut self, path: &str, now_ms: u64) -> Result<Reply, Failure> {
+        let keys: Vec<FileKey> = self.files_below(&NamespacePath::parse(path)?).map(|file| file.key).collect();
+        for file in keys.into_iter().filter_map(|key| self.files.by_key(key)) {
+            self.backlog.add(file, now_ms);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn persist_begin(
+        &mut self,
+        file: FileKey,
+        id: FileKey,
+        publisher: WorkerIncarnation,
+    ) -> Result<Reply, Failure> {
+        if !self.is_live(publisher) || !self.file(file).is_some_and(|file| self.can_persist(file)) {
+            return Err(Failure::new(Status::Unavailable, format!("file {file} cannot be persisted now: try again")));
+        }
+        self.check_room(id, false)?;
+        let attempt = PersistAttempt { id, publisher: Some(publisher), record: Vec::new(), has_intent: false };
+        self.backlog.entry_mut(file).attempt = Some(attempt);
+        self.backlog.attempts.insert(id, file);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn persist_staged(&mut self, file: FileKey, record: &[u8]) -> Reply {
+        let attempt = self.backlog.attempt_mut(file);
+        if !attempt.has_intent {
+            attempt.record = record.to_vec();
+        }
+        Reply::Done
+    }
+
+    pub(super) fn persist_intent(
+        &mut self,
+        file: FileKey,
+        record: &[u8],
+        publisher: WorkerIncarnation,
+    ) -> Result<Reply, Failure> {
+        let attempt = self.backlog.attempt_mut(file);
+        if attempt.publisher != Some(publisher) {
+            let text = format!("worker {} no longer persists file {file}", publisher.worker);
+            return Err(Failure::new(Status::Aborted, text));
+        }
+        (attempt.record, attempt.has_intent) = (record.to_vec(), true);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn persist_done(
+        &mut self,
+        key: FileKey,
+        token: &[u8],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        let PersistAttempt { id, has_intent: true, .. } = *self.backlog.attempt_mut(key) else {
+            let text = format!("file {key} was published, but the log has no intent for it");
+            return Err(Failure::new(Status::Protocol, text));
+        };
+        self.backlog.take_attempt(key);
+        let file = self.files.remove(self.files.find(key).expect("the backlog holds files"));
+        let to = FileKey::of_version(file.mount, self.store_path(file.mount, &self.path_of(&file)), token);
+        // For a writer that overwrites the file, this version is no foreign change.
+        if let Some(writer) = self.namespace.links(file.inode).writer {
+            self.files.change(writer, |writer| writer.replaces = Some(token.into()));
+        }
+        effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
+        self.backlog.remove(&file);
+        self.workers.unpin_ring(file.epoch);
+        self.namespace.relink(file.inode, |links| links.file = None);
+        self.write_outcomes.record(id, WriteOutcome::Persisted(to));
+        self.write_outcomes.record(key, WriteOutcome::Persisted(to));
+        Ok(Reply::Persisted(to))
+    }
+
+    pub(super) fn persist_failed(&mut self, id: FileKey, is_lost: bool, effects: &mut Vec<Effect>) -> Reply {
+        let Some((file, attempt)) = self.backlog.attempt(id) else { return Reply::Done };
+        if attempt.has_intent {
+            self.backlog.attempt_mut(file).publisher = None;
+        } else {
+            self.cancel_attempt(file, effects);
+        }
+        self.backlog.entry_mut(file).is_lost = is_lost;
+        Reply::Done
+    }
+
+    /// Ends the attempts of a worker that is gone.
+    pub(super) fn fail_attempts_of(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
+        let its = self.backlog.attempts().filter(|(_, attempt)| attempt.publisher == Some(gone));
+        for id in its.map(|(_, attempt)| attempt.id).collect::<Vec<_>>() {
+            self.persist_failed(id, false, effects);
+        }
+    }
+
+    /// Cancels the attempts for the files at and below a path that is about to change.
+    pub(super) fn cancel_attempts_below(&mut self, path: &NamespacePath, effects: &mut Vec<Effect>) {
+        if self.backlog.attempts.is_empty() {
+            return;
+        }
+        for file in self.files_below(path).map(|file| file.key).collect::<Vec<_>>() {
+            self.cancel_attempt(file, effects);
+        }
+    }
+
+    /// Cancels the attempt for a file, if there is one. Its staged data is recorded until it is cleaned up.
+    pub(super) fn cancel_attempt(&mut self, key: FileKey, effects: &mut Vec<Effect>) {
+        let Some(PersistAttempt { id, publisher, record, has_intent }) = self.backlog.take_attempt(key) else { return };
+        assert!(!has_intent, "an intent is settled, not cancelled");
+        if !record.is_empty() {
+            let file = self.file(key).expect("the backlog holds files");
+            let store_path = self.store_path(file.mount, &self.path_of(file)).to_owned();
+            let upload = OrphanedUpload { mount: file.mount, store_path, record, publisher };
+            self.orphaned_uploads.insert(id, upload);
+            effects.push(Effect::OrphanedUpload(id));
+        }
+    }
+
+    pub(super) fn validate_backlog(&self) {
+        let backlog = &self.backlog;
+        let (mut bytes, mut attempts) = (0, 0);
+        for (key, entry) in backlog.iter() {
+            let file = self.file(key).expect("the backlog holds files");
+            assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));
+            bytes += u128::from(file.length);
+            let Some(attempt) = &entry.attempt else { continue };
+            attempts += 1;
+            assert_eq!(backlog.attempts.get(&attempt.id), Some(&key));
+            assert!(!self.is_changing(file), "nothing else changes a path while its file is being persisted");
+            assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.is_live(publisher)));
+        }
+        assert_eq!((bytes, attempts, backlog.files()), (backlog.bytes, backlog.attempts.len(), backlog.by_age.len()));
+        for file in self.files.iter().filter(|file| file.write_type == WriteType::AsyncThrough) {
+            assert_eq!(file.is_complete(), backlog.get(file.key).is_some(), "an acknowledged file will be persisted");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Attempts to persist a file, against every change of its path at every step.
+
+use super::*;
+
+const PATH: &str = "/data/d/f";
+const FILE: FileKey = FileKey([0xf1; 16]);
+const ATTEMPT: FileKey = FileKey([0xf2; 16]);
+const OTHER: FileKey = FileKey([0xf3; 16]);
+
+fn attempt(attempt: FileKey, incarnation: u64) -> Change {
+    Change::PersistBegin { file: FILE, attempt, publisher: publisher(1, incarnation) }
+}
+
+/// A pending file whose upload has begun.
+fn staging() -> Fixture {
+    let mut fixture = Fixture::new();
+    let create = Change::Create(create(FILE, PATH, WriteType::AsyncThrough));
+    for change in [create, Change::Complete { file: FILE, length: 5 }, attempt(ATTEMPT, 1), stage(ATTEMPT)] {
+        fixture.done(change);
+    }
+    fixture
+}
+
+/// Changes of the file's path, each with a fixture in which it is the next step.
+fn changes() -> impl Iterator<Item = (Fixture, Change)> {
+    let changes = [
+        (None, delete(PATH, false)),
+        (None, delete("/data/d", true)),
+        (None, rename(PATH, "/data/g", false)),
+        (None, rename("/data/d", "/data/e", false)),
+        (None, rename("/data/g", PATH, true)),
+        (None, begin(Action::Put { path: PATH.to_owned(), overwrite: true, record: Vec::new() })),
+        (Some(WriteType::AsyncThrough), Change::Complete { file: OTHER, length: 1 }),
+        (Some(WriteType::CacheThrough), intend(OTHER)),
+    ];
+    changes.into_iter().map(|(writer, change)| {
+        let mut fixture = staging();
+        if let Some(write_type) = writer {
+            fixture.done(Change::Create(overwrite(OTHER, PATH, write_type, None)));
+        }
+        (fixture, change)
+    })
+}
+
+#[test]
+fn change_before_the_intent_cancels_the_attempt() {
+    for (mut fixture, change) in changes() {
+        assert!(fixture.done(change.clone()).contains(&Effect::OrphanedUpload(ATTEMPT)), "{change:?}");
+        assert_eq!(fixture.refused(intend(ATTEMPT)), Status::Aborted);
+        assert_eq!(fixture.refused(attempt(key(1), 1)), Status::Unavailable);
+    }
+}
+
+#[test]
+fn change_after_the_intent_waits_for_its_outcome() {
+    for (mut fixture, change) in changes() {
+        fixture.done(intend(ATTEMPT));
+        assert_eq!(fixture.refused(change.clone()), Status::Unavailable, "{change:?}");
+        fixture.done(Change::PublishDone { file: ATTEMPT, token: b"v1".to_vec() });
+        assert_eq!((fixture.seen(PATH), fixture.state.backlog().files()), (Seen::None, 0));
+        assert!(fixture.state.file(OTHER).is_none_or(|writer| writer.replaces.as_deref() == Some(b"v1")));
+        fixture.done(change);
+    }
+}
+
+#[test]
+fn intent_of_a_dead_worker_is_settled_before_the_next_attempt() {
+    let mut fixture = staging();
+    fixture.done(intend(ATTEMPT));
+    fixture.done(register(1, 2));
+    assert_eq!(fixture.refused(intend(ATTEMPT)), Status::Aborted);
+    assert_eq!(fixture.refused(attempt(key(1), 2)), Status::Unavailable);
+    fixture.done(Change::PublishFailed { file: ATTEMPT });
+    assert!(!fixture.state.is_lost(fixture.state.file(FILE).unwrap()));
+    fixture.done(attempt(key(1), 2));
+}
+
+#[test]
+fn file_is_not_acknowledged_without_its_second_copy() {
+    let mut fixture = Fixture::new();
+    fixture.done(register(2, 1));
+    let create = create(FILE, PATH, WriteType::AsyncThrough);
+    let ring = fixture.state.ring();
+    let replica = ring.members[ring.replica(create.place, 0).unwrap().member].worker;
+    fixture.done(Change::Create(create));
+    fixture.done(register(replica.0, 2));
+    assert_eq!(fixture.refused(Change::Complete { file: FILE, length: 5 }), Status::DataLost);
+}

@@ -1,0 +1,110 @@
+//! Reads complete files that are in no under-store, from any worker that has a copy.
+//!
+//! The ring of the file's epoch says which workers got a block. The current ring says where they are now: a restarted
+//! worker has another address and perhaps other shards, but the same journal.
+
+use super::peers::{Peer, PeerRequest};
+use super::{Node, PEER_TIMEOUT};
+use crate::store::verify_sectors;
+use bytes::Bytes;
+use citius_wire::units::{SECTOR_BYTES, block_length};
+use citius_wire::{BlockId, Failure, Origin, ReadMode, Right, Status, WorkerId};
+use std::ops::Range;
+
+impl Node {
+    /// Reads verified bytes of a file: whole sectors of one block.
+    ///
+    /// # Errors
+    /// `DataLost` or `Corrupt` if there is no good copy; `Unavailable` if a worker that may have one cannot be asked.
+    pub(crate) async fn read_unpersisted(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
+        let (block, _) = locate(right, &range);
+        let mut failure = match self.read_own_copy(right, range.clone()).await {
+            Ok(bytes) => return Ok(bytes),
+            Err(failure) => failure,
+        };
+        for worker in self.other_holders(right, block.index).await? {
+            match self.read_copy_of(worker, right, range.clone()).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(other) if other.status == Status::NotFound || failure.status == Status::Unavailable => {}
+                Err(other) if other.status == Status::Corrupt => failure = other,
+                Err(other) => failure = Failure { status: Status::Unavailable, ..other },
+            }
+        }
+        if failure.status == Status::NotFound {
+            let text =
+                format!("no worker has block {} of {}: delete the file or write it again", block.index, right.path);
+            return Err(Failure::new(Status::DataLost, text));
+        }
+        Err(failure)
+    }
+
+    /// As [`Node::read_unpersisted`], but asks no other worker.
+    ///
+    /// # Errors
+    /// `NotFound` if this worker has no copy.
+    pub(crate) async fn read_own_copy(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
+        let (block, within) = locate(right, &range);
+        // Memory first: a block leaves it only after it has reached the journal.
+        match self.read_memory(right, block, within.clone()).await {
+            Err(_) if self.journal.has(block) => {
+                self.journal.read(block, block_length(right.length, right.block_bytes, block.index), within).await
+            }
+            read => read,
+        }
+    }
+
+    /// Copies bytes out of a block, so that a slow under-store never holds memory that writers wait for.
+    async fn read_memory(&self, right: &Right, block: BlockId, range: Range<u32>) -> Result<Bytes, Failure> {
+        let shard = self.member.shard_of(right.place, block.index);
+        let shared = self.share_block(shard, block).await.map_err(|failure| {
+            let status = if failure.status.is_retryable() { Status::Unavailable } else { Status::NotFound };
+            Failure { status, ..failure }
+        })?;
+        let start = range.start as usize;
+        let bytes = shared.as_ref().get(start..range.end as usize).map(Bytes::copy_from_slice);
+        bytes.filter(|bytes| verify_sectors(bytes, &shared.crcs()[start / SECTOR_BYTES..]).is_ok()).ok_or_else(|| {
+            Failure::new(Status::Corrupt, format!("block {} of {} is damaged in memory", block.index, right.path))
+        })
+    }
+
+    /// The other workers that the writer sent a block to.
+    async fn other_holders(&self, right: &Right, index: u32) -> Result<Vec<WorkerId>, Failure> {
+        let (Origin::Backlog { epoch } | Origin::Memory { epoch }) = right.origin else { return Ok(Vec::new()) };
+        let ring = match self.ring_of(epoch).await {
+            // The ring went with its last file, so this one was persisted or deleted.
+            Err(failure) if failure.status == Status::NotFound => return Ok(Vec::new()),
+            ring => ring?,
+        };
+        let replica = ring.replica(right.place, index).filter(|_| is_journaled(right));
+        let holders = ring.owner(right.place, index).into_iter().chain(replica);
+        Ok(holders.map(|holder| ring.members[holder.member].worker).filter(|worker| *worker != self.worker).collect())
+    }
+
+    async fn read_copy_of(&self, worker: WorkerId, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
+        let index = locate(right, &range).0.index;
+        if self.view().ring.member(worker).is_none() {
+            self.refresh().await.map_err(|failure| Failure { status: Status::Unavailable, ..failure })?;
+        }
+        let view = self.view();
+        let Some(member) = view.ring.member(worker) else {
+            let status = if is_journaled(right) { Status::Unavailable } else { Status::NotFound };
+            let text = format!("block {index} of {} is on worker {worker}, which is not running: start it", right.path);
+            return Err(Failure::new(status, text));
+        };
+        let peer = Peer { address: member.data_address.clone(), shard: member.shard_of(right.place, index) };
+        let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
+        self.peers.read(&peer, &request, range).await
+    }
+}
+
+fn is_journaled(right: &Right) -> bool {
+    matches!(right.origin, Origin::Backlog { .. })
+}
+
+/// The block that contains a range of a file, and the range within that block.
+fn locate(right: &Right, range: &Range<u64>) -> (BlockId, Range<u32>) {
+    let block_bytes = u64::from(right.block_bytes);
+    let block = BlockId { file: right.file, index: (range.start / block_bytes) as u32 };
+    let start = (range.start % block_bytes) as u32;
+    (block, start..start + (range.end - range.start) as u32)
+}

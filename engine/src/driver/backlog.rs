@@ -1,0 +1,81 @@
+//! The shard's part of `async-through`: hands sealed blocks to the journal, and fetches blocks of files that are not
+//! persisted yet.
+
+use super::read::ColdReply;
+use super::write::stopping;
+use super::{Shard, ShardMessage};
+use crate::agent::Node;
+use crate::shard::{AttachedFile, BlockRange};
+use crate::store::SectorCrcs;
+use crate::uring::{Span, SpanMut};
+use citius_wire::units::PAGE_BYTES;
+use citius_wire::{BlockId, Failure, Origin, ReadReply, Status, WriteType};
+use std::sync::Arc;
+
+impl Shard {
+    /// Starts to write a sealed block to the journal, if its file is `async-through`.
+    ///
+    /// # Errors
+    /// The failure of the journal for an earlier block of the file.
+    pub(crate) fn journal(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
+        if !matches!(file.right.origin, Origin::Writer { write_type: WriteType::AsyncThrough, .. }) {
+            return Ok(());
+        }
+        let (block, inbox) = (BlockId { file: file.right.file, index }, Arc::clone(&self.inbox));
+        let release = move || inbox.send_unbounded(ShardMessage::Staged { block, keep: true });
+        self.node()?.journal.append(block, self.share_block(block)?, release)
+    }
+
+    /// Answers [`citius_wire::Commit`], for all shards of the worker.
+    ///
+    /// # Errors
+    /// The failure of the journal.
+    pub(crate) async fn commit(&self, file: &AttachedFile, must_sync: bool) -> Result<(), Failure> {
+        let key = file.for_writing()?.file;
+        self.on_agent(move |node| async move { node.journal.commit(key, must_sync).await }).await
+    }
+
+    /// Fetches a range of a block from the journal or from another worker, and returns it with its checksums.
+    pub(super) async fn fetch_unpersisted(
+        &self,
+        file: &AttachedFile,
+        offset: u64,
+        into: SpanMut,
+    ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        let busy = |_| Failure::new(Status::Busy, "too many fetches at once: try again");
+        let (mut loaned, loan) = self.loans.lend(into).map_err(busy)?;
+        let right = Arc::clone(&file.right);
+        let fill = move |node: Arc<Node>| async move {
+            let mut crcs = SectorCrcs::with_capacity(loaned.len());
+            for (piece, start) in loaned.bytes_mut().chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
+                let bytes = node.read_unpersisted(&right, start..start + piece.len() as u64).await?;
+                crcs.push(&bytes);
+                piece.copy_from_slice(&bytes);
+            }
+            Ok(crcs.finish())
+        };
+        let crcs = self.on_agent(fill).await?;
+        let in_use = |_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use");
+        Ok((vec![loan.reclaim().map_err(in_use)?], crcs))
+    }
+
+    /// Serves this worker's copy of a block to another worker, past the cache.
+    pub(super) async fn read_own_copy(&self, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
+        let (right, offset, length) = (Arc::clone(&file.right), wanted.offset(), wanted.range.len() as u64);
+        let read = move |node: Arc<Node>| async move {
+            let bytes = node.read_own_copy(&right, offset..offset + length).await?;
+            Ok((crate::store::sector_crcs(&bytes), Vec::from(bytes)))
+        };
+        let (crcs, bytes) = self.on_agent(read).await?;
+        Ok(ColdReply { reply: ReadReply { offset, crcs: crcs.into() }, payload: vec![Span::from(bytes)] })
+    }
+
+    /// Runs work on the agent's threads, and waits for its result.
+    async fn on_agent<T: Send + 'static, Work>(&self, work: impl FnOnce(Arc<Node>) -> Work) -> Result<T, Failure>
+    where
+        Work: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let node = self.node()?;
+        node.runtime.spawn(work(Arc::clone(node))).await.map_err(|_| stopping())?
+    }
+}

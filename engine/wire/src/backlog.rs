@@ -1,0 +1,57 @@
+//! The backlog: complete files that workers persist in the background.
+
+use crate::capability::Right;
+use crate::ids::{FileKey, Incarnation, WorkerId};
+use crate::status::Failure;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The backlog, or a part of it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct BacklogInfo {
+    /// Number of files.
+    pub files: u64,
+    /// Sum of their lengths.
+    pub bytes: u64,
+    /// The size of the whole backlog from which on new `async-through` writers wait.
+    pub bytes_max: u64,
+    /// How long the oldest file has waited, in milliseconds; 0 without files.
+    pub oldest_age_ms: u64,
+    /// Files whose last attempt failed.
+    pub failing_files: u64,
+    /// The most recent of these failures.
+    pub failure: Option<Failure>,
+    /// The master's clock, in milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+/// A worker's account of the attempts that it was given. The master ends those that are not running.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct PersistReport {
+    /// The worker.
+    pub worker: WorkerId,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// Ids of the attempts that are running.
+    pub running: Vec<FileKey>,
+    /// Ids of the attempts that have failed since the last report, with the reasons.
+    pub failed: Vec<(FileKey, Failure)>,
+}
+
+/// Answers a [`PersistReport`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct PersistOrders {
+    /// Attempts to start.
+    pub start: Vec<PersistJob>,
+    /// Ids of running attempts that the master no longer knows.
+    pub cancel: Vec<FileKey>,
+}
+
+/// One attempt to persist a file.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct PersistJob {
+    /// The id under which the file is staged and published. Each attempt has its own, so that a worker that was taken
+    /// for dead cannot publish the unfinished temporary file of its successor.
+    pub attempt: FileKey,
+    /// The right to read the file. Its path is the target in the under-store.
+    pub source: Right,
+}

@@ -1,0 +1,73 @@
+//! The time from create to close of a file in an S3 mount: `async-through` against `cache-through`.
+//!
+//! There is one worker, so `async-through` waits for the journal, in the folder for temporary files. Citius and the S3
+//! server may use both cores. Both sides are Citius, so there is no result with `--baselines`.
+
+use super::Spec;
+use super::cold::start_server;
+use crate::citius::Citius;
+use crate::citius::cold::{MOUNT, mount};
+use crate::citius::many::write_constant;
+use crate::context::Context;
+use crate::cpu;
+use crate::measure::{Constant, Side};
+use crate::raw::plain::RETAINED_BYTES_MAX;
+use crate::report::{Goal, Row};
+use anyhow::{Result, ensure};
+use citius_client::{Config, Persistence, WriteType};
+use citius_testbed::servers::SeaweedFs;
+use std::time::Instant;
+
+/// The S3 server is on this machine, and shares the disk with the journal.
+pub(super) const ASYNC: Spec = Spec { name: "write.async", unit: "B/s", goal: Goal::AtLeast(10.0) };
+/// The same server, with uploads limited to the bandwidth of a network of 1 Gbit/s.
+pub(super) const ASYNC_1GBIT: Spec = Spec { name: "write.async.1gbit", ..ASYNC };
+
+pub(super) fn on_loopback(context: &Context) -> Result<Row> {
+    measure(ASYNC, context, None)
+}
+
+pub(super) fn at_1gbit(context: &Context) -> Result<Row> {
+    measure(ASYNC_1GBIT, context, Some("write_bytes_per_second=125MB"))
+}
+
+fn measure(spec: Spec, context: &Context, mount_option: Option<&str>) -> Result<Row> {
+    let Some(citius) = Citius::start_on_all_cores(context)? else {
+        return spec.measure(context, None, &mut Constant(f64::NAN));
+    };
+    cpu::unpin(context.cores)?;
+    let server = start_server()?;
+    mount(&citius, &server)?;
+    if let Some(option) = mount_option {
+        citius.run_command(context, &["mount", "set", MOUNT, "--option", option])?;
+    }
+    let side = |write_type| Write { citius: &citius, server: &server, write_type, bytes: context.working_set_bytes };
+    let row = spec.measure(context, Some(&mut side(WriteType::AsyncThrough)), &mut side(WriteType::CacheThrough));
+    cpu::pin(context.cores.client)?;
+    row
+}
+
+struct Write<'a> {
+    citius: &'a Citius,
+    server: &'a SeaweedFs,
+    write_type: WriteType,
+    bytes: usize,
+}
+
+impl Side for Write<'_> {
+    /// Returns bytes per second until close. Then waits for the file and the disk, so that no round slows the next.
+    fn round(&mut self, _seed: u64) -> Result<f64> {
+        let (client, path) = (self.citius.client(Config::default())?, format!("{MOUNT}/written"));
+        let start = Instant::now();
+        write_constant(&client, &path, self.bytes, self.write_type)?;
+        let speed = self.bytes as f64 / start.elapsed().as_secs_f64();
+        client.persist(&path)?;
+        ensure!(client.stat(&path)?.persistence == Persistence::Persisted, "{path} is not persisted");
+        client.open(&path)?.free()?;
+        client.delete(&path, false)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(self.server.reclaim(RETAINED_BYTES_MAX))?;
+        rustix::fs::sync();
+        Ok(speed)
+    }
+}
