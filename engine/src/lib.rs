@@ -19,6 +19,7 @@
 //! | `net` | listeners, connections, replies |
 //! | `agent` | registration, heartbeats, publishing to under-stores |
 //! | `journal` | durable copies of `async-through` blocks, until they are persisted |
+//! | `warm_restart` | the process that keeps the memory tier over a restart |
 //! | `fault` | fault injection for tests |
 //! | `inbox` | message queue from other threads to a shard |
 
@@ -35,7 +36,9 @@ mod shard;
 pub mod store;
 pub mod tier;
 pub mod uring;
+mod warm_restart;
 mod worker;
 
 pub use error::{Error, Result};
+pub use warm_restart::{KeeperConfig, KeptMemory, run_keeper};
 pub use worker::{MemoryGrant, Worker, WorkerConfig};

@@ -13,6 +13,7 @@ use crate::journal::Journal;
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
+use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{CacheUsage, Counters, Incarnation, Member, Token, WorkerId};
@@ -74,6 +75,8 @@ pub struct WorkerConfig {
     pub eviction: Eviction,
     /// The tiers below memory, the fastest first.
     pub tiers: Vec<TierConfig>,
+    /// `None` if the memory tier has nothing to do with earlier and later workers.
+    pub keeper: Option<KeeperConfig>,
     /// The kinds of under-stores that can be mounted.
     pub under_stores: Registry,
 }
@@ -83,6 +86,8 @@ pub struct WorkerConfig {
 pub struct MemoryGrant {
     /// Bytes, over all shards.
     pub bytes: u64,
+    /// The part of `bytes` that came filled from the previous worker.
+    pub taken_over_bytes: u64,
     /// Kind of memory page: `hugetlb`, `thp` or `small`.
     pub backing: &'static str,
     /// Advice for the operator, if the worker got less or slower memory than possible.
@@ -98,6 +103,7 @@ pub struct Worker {
     data_address: SocketAddr,
     socket_path: Option<PathBuf>,
     memory: MemoryGrant,
+    keeper: Option<Arc<Keeper>>,
 }
 
 impl fmt::Debug for Worker {
@@ -139,7 +145,12 @@ impl Worker {
             }
         };
 
-        let Shards { threads, inboxes: shards, memory, cache } = start_shards(&config, &runtime).await?;
+        let takeover = start_keeper(&config).await;
+        let keeper = takeover.as_ref().map(|takeover| Arc::clone(&takeover.keeper));
+        let hugepages_kept = takeover.as_ref().map_or(0, Takeover::hugepages);
+        let grant = Grant::take_with_kept(BackingChoice::Best, config.memory_bytes, hugepages_kept)
+            .map_err(|error| Error::Memory(error.to_string()))?;
+        let Shards { threads, inboxes: shards, mut memory, cache } = start_shards(&config, &grant, &runtime).await?;
         let member = Member {
             worker: WorkerId(config.worker),
             incarnation: Incarnation(config.incarnation),
@@ -183,14 +194,18 @@ impl Worker {
             handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE),
             open_connections: Arc::new(AtomicUsize::new(0)),
         });
-        let mut tasks = vec![tokio::spawn(Arc::clone(&acceptor).serve_tcp(listener)), tokio::spawn(cache.run_clock())];
+        let mut tasks = vec![tokio::spawn(cache.run_clock())];
+        let heartbeat_node = Arc::clone(&node);
+        tasks.push(tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await }));
+        if let Some(takeover) = takeover {
+            memory.taken_over_bytes = take_over(takeover, grant, &node, &shards).await;
+        }
+        tasks.push(tokio::spawn(Arc::clone(&acceptor).serve_tcp(listener)));
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
         tasks.push(tokio::spawn(run_persister(Arc::clone(&node))));
-        let heartbeat_node = Arc::clone(&node);
-        tasks.push(tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await }));
-        Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory })
+        Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory, keeper })
     }
 
     /// The address that it listens on for reads and writes.
@@ -218,8 +233,8 @@ impl Worker {
         self.node.cache.usage()
     }
 
-    /// Tells the master that the worker leaves, finishes running operations, and stops.
-    pub async fn stop(self) {
+    /// Tells the master that the worker leaves, finishes running operations, and stops. Returns what stays for the next worker.
+    pub async fn stop(self) -> Option<KeptMemory> {
         self.node.leave().await;
         self.node.journal.flush().await;
         for task in &self.tasks {
@@ -231,7 +246,41 @@ impl Worker {
             // If another process has replaced the socket, that process will bind its own again.
             let _ = std::fs::remove_file(path);
         }
+        self.keeper?.measure().await
     }
+}
+
+/// Starts the keeper, if the worker is to have one. A worker also runs without.
+async fn start_keeper(config: &WorkerConfig) -> Option<Takeover> {
+    let (keeper, memory_bytes) = (config.keeper.clone()?, config.memory_bytes);
+    let started = tokio::task::spawn_blocking(move || Keeper::start(&keeper, memory_bytes)).await.ok()?;
+    started
+        .inspect_err(|error| {
+            tracing::warn!("memory will be empty after a restart, because the keeper cannot start: {error}")
+        })
+        .ok()?
+}
+
+/// Gives the shards their keeper and the memory of the previous worker. Returns the bytes of that memory.
+async fn take_over(takeover: Takeover, grant: Grant, node: &Node, shards: &[Arc<ShardInbox>]) -> u64 {
+    let (view, keeper, count) = (node.view(), Arc::clone(&takeover.keeper), shards.len() as u16);
+    let member = view.ring.members.iter().position(|member| member.worker == node.worker);
+    let divide = move || {
+        let shard_of = |label: &Label| {
+            member.map_or(0, |member| view.ring.copy_holder(member, label.place, label.block.index).shard)
+        };
+        takeover.divide(view.cluster_digest(), &grant, count, shard_of)
+    };
+    let shares = tokio::task::spawn_blocking(divide).await.unwrap_or_default();
+    // When the keeper answers, it has closed the memfds that do not stay.
+    let kept = keeper.measure().await;
+    for (mut share, shard) in shares.into_iter().zip(shards) {
+        if !node.cache.reserve_kept(u64::from(share.pages) * PAGE_BYTES as u64).await {
+            (share.memfds, share.pages) = (Vec::new(), 0);
+        }
+        shard.send_unbounded(ShardMessage::Adopt(share));
+    }
+    kept.map_or(0, |kept| kept.bytes)
 }
 
 /// The shards that have started.
@@ -242,17 +291,20 @@ struct Shards {
     cache: Arc<SharedCache>,
 }
 
-/// Takes the memory, opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
-async fn start_shards(config: &WorkerConfig, runtime: &Handle) -> Result<Shards> {
+/// Opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
+async fn start_shards(config: &WorkerConfig, grant: &Grant, runtime: &Handle) -> Result<Shards> {
     let bridge = Bridge::new(runtime, FETCHES_PER_SHARD * usize::from(config.shards));
-    let grant =
-        Grant::take(BackingChoice::Best, config.memory_bytes).map_err(|error| Error::Memory(error.to_string()))?;
     let bytes = u64::from(grant.pages) * PAGE_BYTES as u64;
-    let memory = MemoryGrant { bytes, backing: grant.backing.name(), notes: Vec::from_iter(grant.note.clone()) };
+    let memory = MemoryGrant {
+        bytes,
+        taken_over_bytes: 0,
+        backing: grant.backing.name(),
+        notes: Vec::from_iter(grant.note.clone()),
+    };
     let cache = SharedCache::open(config, bytes, Limits::of_process().blocks_max(1) as u64)?;
     let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory, cache };
     for number in 0..config.shards {
-        if let Err(error) = start_shard(config, number, &bridge, &grant, &mut shards) {
+        if let Err(error) = start_shard(config, number, &bridge, grant, &mut shards) {
             stop_shards(&shards.inboxes, shards.threads).await;
             return Err(error);
         }

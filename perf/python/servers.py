@@ -56,7 +56,7 @@ def citius_local(folder: Path, memory_mib: int) -> Iterator[Citius]:
     program = os.path.abspath(os.environ.get("CITIUS_BIN") or sys.exit("set CITIUS_BIN to the program to measure"))
     home = folder / "home"
     os.environ["CITIUS_HOME"] = str(home)
-    command = [program, "local", "--listen=127.0.0.1:0", f"--memory={memory_mib}MiB"]
+    command = [program, "local", "--listen=127.0.0.1:0", f"--memory={memory_mib}MiB", "--keep-memory=0"]
     with _running(command, folder / "citius.log", (home / "endpoint").exists):
         yield Citius(program, home)
 

@@ -83,6 +83,11 @@ pub(crate) enum Command {
     /// It needs the address of a master (--master) and the token of that master (--token-file). Each worker needs a home
     /// directory of its own.
     Worker(WorkerArgs),
+    /// Keep the memory of a worker until the next one starts.
+    ///
+    /// A worker starts this process by itself: see --keep-memory.
+    #[command(hide = true)]
+    Keeper(KeeperArgs),
     /// List directories.
     ///
     /// With --long, the state of a file says where its content is: persisted (complete in the under-store),
@@ -243,6 +248,21 @@ pub(crate) struct WorkerFlags {
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
+    /// How long cached data stays in memory after the worker has stopped or crashed; 0 frees it at once.
+    ///
+    /// A background process, `citius keeper`, holds the memory. A worker that starts in the same home within this time takes it
+    /// over. Not with --ephemeral.
+    #[arg(long, env = "CITIUS_KEEP_MEMORY", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
+    pub(crate) keep_memory: Duration,
+}
+
+#[derive(Args, Debug)]
+#[command(before_help = "Example:
+  citius keeper --home ./w1 --keep-memory 60s")]
+pub(crate) struct KeeperArgs {
+    /// How long to wait for the next worker.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) keep_memory: Duration,
 }
 
 #[derive(Args, Debug)]

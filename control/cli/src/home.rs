@@ -9,6 +9,7 @@
 //!   worker           id of the worker that uses the home
 //!   endpoint         HOST:PORT of the master; written when it is ready, removed at a clean exit
 //!   given-options    digests of the options that the command line gave to mounts
+//!   keeper.sock      socket of the process that keeps the memory tier; it ends when this is removed
 //!   raft/  root/     the log, and the folder mounted at /
 //!   passing-*/       raft/ and root/ of an ephemeral run; removed at its exit, or at the next start
 //! ```
@@ -120,6 +121,11 @@ impl Home {
     /// Directory of the log and the root folder.
     pub(crate) fn state(&self) -> &Path {
         &self.state
+    }
+
+    /// Whether this run leaves nothing behind.
+    pub(crate) fn is_ephemeral(&self) -> bool {
+        self.cleanup.is_some()
     }
 
     /// The cluster's token, created at the first start.

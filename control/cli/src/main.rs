@@ -62,6 +62,7 @@ fn main() -> ExitCode {
         (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches),
         (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches),
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args),
+        (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
         _ => command::run(&cli),
     };
     match result {

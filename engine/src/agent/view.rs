@@ -4,7 +4,9 @@
 //! that it got last, so serving requests needs no lock.
 
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
-use citius_wire::{CacheRule, ClusterView, Failure, MacKey, MountId, MountSecret, Ring, Status, WorkerId};
+use citius_wire::{
+    CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, Status, WorkerId,
+};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -60,6 +62,11 @@ impl View {
             mounts,
             under_stores: self.under_stores,
         }
+    }
+
+    /// Identifies the log of the cluster, within which mount ids and file keys have their meaning: a hash of its first key.
+    pub(crate) fn cluster_digest(&self) -> ClusterId {
+        ClusterId(FileKey::of_version(MountId(0), "cluster", self.keys.last().map_or(&[], |key| &key.0)).0)
     }
 
     /// The under-store of a mount.

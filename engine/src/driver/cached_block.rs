@@ -4,7 +4,7 @@
 use super::shared_cache::SharedCache;
 use crate::cache::{Arrival, EntryId, Event, FilePath, Retention, Size, WriterId};
 use crate::tier::mem::Memory;
-use citius_wire::BlockId;
+use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -44,8 +44,14 @@ impl CacheLink {
     }
 
     /// Enters a block that a reader is about to fill.
-    pub(super) fn insert_fetched(self: &Rc<Self>, block: BlockId, file: FilePath, memory: &Memory) -> Hold {
-        let entry = self.insert(block, file, memory, Arrival::Fetched);
+    pub(super) fn insert_fetched(
+        self: &Rc<Self>,
+        block: BlockId,
+        place: Place,
+        file: FilePath,
+        memory: &Memory,
+    ) -> Hold {
+        let entry = self.insert(block, place, file, memory, Arrival::Fetched);
         entry.holds.set(1);
         Hold(entry)
     }
@@ -53,6 +59,7 @@ impl CacheLink {
     pub(super) fn insert(
         self: &Rc<Self>,
         block: BlockId,
+        place: Place,
         file: FilePath,
         memory: &Memory,
         arrival: Arrival,
@@ -61,6 +68,8 @@ impl CacheLink {
         let entry = Rc::new(CacheEntry {
             id,
             block: Cell::new(block),
+            place,
+            file: file.clone(),
             growing: tokio::sync::Mutex::default(),
             is_load_waiting: Cell::new(false),
             is_in_file_map: Cell::new(false),
@@ -101,6 +110,8 @@ pub(super) struct CachedBlock {
 pub(super) struct CacheEntry {
     pub(super) id: EntryId,
     pub(super) block: Cell<BlockId>,
+    pub(super) place: Place,
+    pub(super) file: FilePath,
     /// Held while pages are requested for the block, so that many readers do not request the same ones.
     pub(super) growing: tokio::sync::Mutex<()>,
     /// Whether a load holds `growing`, which may take long.

@@ -123,6 +123,7 @@ impl Shard {
             if let Some(cached) = self.blocks.borrow().memory(block) {
                 cached.entry.block.set(block);
                 cached.entry.set_retention(Retention::Clean);
+                self.keep(block);
             }
         }
     }
@@ -140,6 +141,7 @@ impl Shard {
         if self.cache.shared.ask(|cache| cache.is_pinned(file.right.file)) {
             return Freed { bytes: 0 };
         }
+        self.kept.remove_file(file.right.file);
         let mut bytes = 0;
         for block in self.resident(file).blocks.iter().filter(|block| !block.dirty) {
             self.remove_block(BlockId { file: file.right.file, index: block.index });

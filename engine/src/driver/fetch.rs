@@ -79,6 +79,7 @@ impl Shard {
         wanted: &BlockRange,
         fill: Fill,
     ) -> Result<Hold, Failure> {
+        self.verify_kept(wanted.block).await;
         for _ in 0..FETCH_ROUNDS_MAX {
             if !file.has_source() && !self.is_cached(wanted) {
                 return Err(no_source_failure(file, wanted.block));
@@ -115,8 +116,12 @@ impl Shard {
         let memory = self.new_memory(wanted.block_length as usize, fill.purpose(None)).await?;
         // Another reader may have been quicker.
         Ok(find().unwrap_or_else(|| {
-            let hold =
-                self.cache.insert_fetched(wanted.block, FilePath::new(file.right.mount, &file.right.path), &memory);
+            let hold = self.cache.insert_fetched(
+                wanted.block,
+                file.right.place,
+                FilePath::new(file.right.mount, &file.right.path),
+                &memory,
+            );
             if matches!(fill, Fill::Read { .. }) {
                 hold.record_read(wanted.range.end);
             }
@@ -229,6 +234,9 @@ impl Shard {
         let result = match fetched {
             Ok(crcs) => {
                 self.blocks.borrow_mut().complete_fetch(fetch, &crcs);
+                if task.file.token.is_some() {
+                    self.keep_fetched(task.block, &task.memory, range.start, &crcs);
+                }
                 Ok(())
             }
             Err(failure) => {

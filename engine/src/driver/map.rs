@@ -31,6 +31,7 @@ impl Shard {
         mode: MapMode,
     ) -> Result<(Mapped, OwnedFd), Failure> {
         let wanted = file.whole_block(index)?;
+        self.verify_kept(wanted.block).await;
         for _ in 0..ATTEMPTS_MAX {
             if mode == MapMode::Resident && self.blocks.borrow().crcs(wanted.block).is_none() {
                 self.check_owner(file, index).await?;
@@ -157,6 +158,9 @@ impl Shard {
         let cached = CachedBlock { memory: Memory::Block(Rc::clone(&own)), entry: Rc::clone(hold) };
         hold.resize(&cached.memory);
         let old = self.blocks.borrow_mut().replace_memory(hold.block.get(), cached);
+        if from.record().take().is_some() {
+            self.keep(hold.block.get());
+        }
         Ok(old.map(|_| own))
     }
 }

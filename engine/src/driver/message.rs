@@ -6,6 +6,7 @@ use crate::agent::Node;
 use crate::cache::EntryId;
 use crate::inbox::Inbox;
 use crate::net::acceptor::Accepted;
+use crate::warm_restart::ShardShare;
 use citius_wire::{BlockId, Counters, Failure, FileKey};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ pub(crate) type ShardInbox = Inbox<ShardMessage>;
 pub(crate) enum ShardMessage {
     /// The node that the shard belongs to. Always the first message.
     Node(Arc<Node>),
+    /// The keeper, and memory of the previous worker. Comes before the first connection.
+    Adopt(ShardShare),
     /// A client connection after its handshake.
     Connection(Accepted),
     /// The node has a newer view of the cluster.

@@ -12,6 +12,7 @@
 //! | `memory` | gets pages from the cache, and gives them back |
 //! | `evict` | takes blocks out of memory, and recalls those that clients map |
 //! | `disk` | reads from disk tiers, and lends them blocks to write |
+//! | `kept` | records blocks for the next worker, and verifies those of the previous one |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
 //! | `backlog` | journals and fetches blocks of `async-through` files |
 //! | `map` | exports complete blocks to local clients |
@@ -26,6 +27,7 @@ mod disk;
 mod evict;
 mod fetch;
 mod files;
+mod kept;
 mod map;
 mod memory;
 mod message;
@@ -55,6 +57,7 @@ use citius_wire::{Counters, Failure, MountId, Status};
 use disk::DiskFiles;
 use files::OpenFiles;
 use futures::FutureExt;
+use kept::KeptBlocks;
 use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::os::fd::OwnedFd;
@@ -127,6 +130,7 @@ pub(crate) struct Shard {
     slots_changed: Changes,
     blocks: RefCell<BlockIndex<CachedBlock>>,
     disk: DiskFiles,
+    kept: KeptBlocks,
     in_flight: InFlight,
     writes: BlockWrites,
     files: OpenFiles,
@@ -182,6 +186,7 @@ impl Shard {
             blocks: RefCell::new(BlockIndex::default()),
             // The cache limits the blocks that are being moved.
             disk: DiskFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE, SharedBlocks::new(usize::MAX, duplicate()?)),
+            kept: KeptBlocks::default(),
             in_flight: InFlight::default(),
             writes: BlockWrites::default(),
             files: OpenFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE),
@@ -228,6 +233,7 @@ impl Shard {
         if !uring.drain(DRAIN_TIMEOUT) {
             tracing::warn!(shard = self.number, "a shard stopped with operations in flight");
         }
+        self.leave_to_keeper();
     }
 
     /// Releases memory that other threads have returned.
@@ -240,6 +246,7 @@ impl Shard {
     fn handle_message(self: &Rc<Self>, message: ShardMessage) {
         match message {
             ShardMessage::Node(node) => drop(self.node.set(node)),
+            ShardMessage::Adopt(share) => self.adopt(share),
             ShardMessage::Connection(accepted) => {
                 self.executor.spawn(connection::serve(Rc::clone(self), accepted));
             }

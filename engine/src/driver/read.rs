@@ -89,6 +89,12 @@ impl Shard {
     pub(crate) async fn read_cold(self: &Rc<Self>, file: &Rc<AttachedFile>, read: &Read) -> Result<ColdReply, Failure> {
         let wanted =
             file.read_range(read.offset, read.length, |block| Some(self.blocks.borrow().stat(block)?.length))?;
+        if self.verify_kept(wanted.block).await
+            && let Some(answer) = self.read_cached(&wanted)
+        {
+            add(&self.counters.hits, 1);
+            return Ok(answer);
+        }
         if read.mode == ReadMode::Refetch {
             self.evict_if_corrupt(file, &wanted)?;
         }

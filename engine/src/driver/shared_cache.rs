@@ -148,6 +148,11 @@ impl SharedCache {
         Ok(records.into_iter().map(restore).collect())
     }
 
+    /// Requests the memory that the worker takes over from the previous one. Returns whether it was granted.
+    pub(crate) async fn reserve_kept(self: &Arc<Self>, bytes: u64) -> bool {
+        bytes == 0 || (&mut self.reserve(bytes, Purpose::Load(None)).answer).await == Ok(Ok(()))
+    }
+
     /// Adds the next shard.
     pub(super) fn add_shard(&self, inbox: Arc<ShardInbox>) {
         self.lock().shards.push(inbox);

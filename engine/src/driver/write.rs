@@ -378,7 +378,7 @@ impl Shard {
             retention: if is_write_through(right) { Retention::Draining } else { Retention::Kept },
             can_demote: survives_rekey(right.block_bytes, block.index, length),
         };
-        let entry = self.cache.insert(block, FilePath::new(right.mount, &right.path), &memory, arrival);
+        let entry = self.cache.insert(block, right.place, FilePath::new(right.mount, &right.path), &memory, arrival);
         let mut blocks = self.blocks.borrow_mut();
         let replaced = blocks.remove(block);
         let inserted = blocks.insert(block, length, CachedBlock { memory, entry });

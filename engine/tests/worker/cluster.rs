@@ -87,6 +87,7 @@ impl Cluster {
         });
         let socket = folder.path().join("socket");
         let mut config = WorkerConfig {
+            keeper: None,
             worker: WORKER.0,
             incarnation: 1,
             master,

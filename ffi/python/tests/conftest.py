@@ -20,7 +20,7 @@ class Server:
         self.process = None
 
     def start(self, address="127.0.0.1:0"):
-        arguments = ["--listen", address, "--memory", "512MiB", "--shards", "1", "--home", self.home]
+        arguments = ["--listen", address, "--memory", "512MiB", "--shards", "1", "--keep-memory", "0", "--home", self.home]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 [os.environ["CITIUS_BIN"], "local", *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log

@@ -37,7 +37,9 @@ pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
     };
     let client = connect(global, Config { timeout: global.timeout, read_type, ..Config::default() })?;
     match &cli.command {
-        Command::Local(_) | Command::Master(_) | Command::Worker(_) => unreachable!("main runs these"),
+        Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Keeper(_) => {
+            unreachable!("main runs these")
+        }
         Command::Ls(args) => list::run(&client, global, args),
         Command::Cat(args) => print::cat(&client, args),
         Command::Head(args) => print::head(&client, args),

@@ -9,6 +9,7 @@ mod cores;
 pub(crate) mod mounts;
 mod processes;
 pub(crate) mod tiers;
+pub(crate) mod warm_restart;
 
 pub(crate) use processes::{run_local, run_master, run_worker};
 

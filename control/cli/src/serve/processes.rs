@@ -1,6 +1,6 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
-use super::{Cores, host_name, incarnation, mounts, runtime, tiers, wait_for_shutdown_signal};
+use super::{Cores, host_name, incarnation, mounts, runtime, tiers, wait_for_shutdown_signal, warm_restart};
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
 use crate::home::{self, Home};
@@ -61,7 +61,7 @@ pub(crate) fn run_local(global: &GlobalArgs, args: &LocalArgs, matches: &ArgMatc
             drain_backlog(&master).await?;
         }
         shut_down(async {
-            worker.stop().await;
+            warm_restart::print_kept(global, &args.worker, worker.stop().await);
             master.shutdown().await;
         })
         .await;
@@ -120,7 +120,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs) -> Result<(), C
             print_tiers(&worker);
         }
         wait_for_shutdown_signal().await?;
-        shut_down(worker.stop()).await;
+        shut_down(async { warm_restart::print_kept(global, &args.worker, worker.stop().await) }).await;
         Ok(())
     })
 }
@@ -221,6 +221,7 @@ async fn start_worker(
         memory_bytes,
         eviction,
         tiers,
+        keeper: warm_restart::config(home, flags),
         under_stores: UNDER_STORES,
     })
     .await
@@ -299,6 +300,9 @@ fn print_tiers(worker: &Worker) {
         let cached = format!("{} of {} cached", human_bytes(device.used_bytes), human_bytes(device.capacity_bytes));
         let state = device.failure.map_or(cached, |failure| format!("out of use: {failure}"));
         eprint_line!("  tier    {} in {}, {state}", device.tier, device.path);
+    }
+    if let bytes @ 1.. = worker.memory().taken_over_bytes {
+        eprint_line!("  memory  took over {} of cached data from the previous run", human_bytes(bytes));
     }
     for note in &worker.memory().notes {
         eprint_line!("  note: {note}");

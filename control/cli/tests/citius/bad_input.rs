@@ -391,7 +391,7 @@ fn run_with_limits(limits: &[&str]) -> String {
         .arg(env!("CARGO_BIN_EXE_citius"))
         .arg("local")
         .args(SMALL)
-        .args(["--mount", &flag, "--home"])
+        .args(["--keep-memory=0", "--mount", &flag, "--home"])
         .arg(&home)
         .env_remove("CITIUS_LOG")
         .stdin(Stdio::null())

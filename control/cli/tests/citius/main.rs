@@ -13,6 +13,7 @@ mod crash;
 mod faults;
 mod full_disk;
 mod hung_file_system;
+mod kept_memory;
 mod kill_loop;
 mod large;
 mod load;

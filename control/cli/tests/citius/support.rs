@@ -20,6 +20,7 @@ pub(crate) fn citius() -> Command {
     for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG"] {
         command.env_remove(name);
     }
+    command.env("CITIUS_KEEP_MEMORY", "0");
     command.env("XDG_DATA_HOME", "/nonexistent/citius-tests").stdin(Stdio::null());
     command
 }

@@ -12,7 +12,7 @@
 //! - A run with a free slot is in the open list of its class exactly once.
 //! - A run without live slots does not exist.
 
-use super::size_class::{CLASSES, RUN_SLOTS_MAX, SizeClass};
+use super::size_class::{CLASSES, OBJECT_BYTES_MAX, RUN_SLOTS_MAX, SizeClass};
 use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
 
@@ -31,6 +31,19 @@ pub(super) struct ObjectSlot {
 }
 
 impl ObjectSlot {
+    /// Identifies the slot within its segment, together with the length of its object.
+    pub(super) fn number(self) -> u32 {
+        self.run_page * RUN_SLOTS_MAX as u32 + u32::from(self.index)
+    }
+
+    /// The inverse of [`ObjectSlot::number`]; `None` if there is no such slot.
+    pub(super) fn from_number(segment: u32, number: u32, length: usize) -> Option<Self> {
+        let class = (length < OBJECT_BYTES_MAX).then(|| SizeClass::of(length))?;
+        let (run_page, index) = (number / RUN_SLOTS_MAX as u32, (number % RUN_SLOTS_MAX as u32) as u16);
+        let exists = run_page + class.run_pages() <= SEGMENT_PAGES && index < class.run_slots();
+        exists.then_some(Self { segment, run_page, index, class })
+    }
+
     /// Byte range of the slot within its segment.
     pub(super) fn bytes(self) -> Range<usize> {
         let start = self.run_page as usize * PAGE_BYTES + usize::from(self.index) * self.class.bytes();
@@ -95,22 +108,32 @@ impl Arena {
             Some(id) => *id,
             None => self.open_run(class)?,
         };
-        let segment = self.segments[id.segment as usize].as_mut().expect("an open run is in a segment");
-        let run = segment.runs[id.page as usize].as_mut().expect("an open run exists");
-        assert_eq!(run.class, class, "a run is listed under its own class");
-        let index = first_free(&run.used);
-        run.used[usize::from(index) / 64] |= 1 << (index % 64);
-        run.live += 1;
-        if run.live == class.run_slots() {
-            run.open_at = None;
-            self.open[class.index()].pop();
-        }
+        let index = first_free(&self.run_mut(id).used);
         let slot = ObjectSlot { segment: id.segment, run_page: id.page, index, class };
+        assert!(self.claim(slot), "a run is listed under its own class");
+        Some(slot)
+    }
+
+    /// Allocates a given slot. Returns false if it is in use, or if its run would overlap another.
+    pub(super) fn claim(&mut self, slot: ObjectSlot) -> bool {
+        let id = RunId { segment: slot.segment, page: slot.run_page };
+        if !self.segment_mut(id).taken[run_range(id.page, slot.class)].contains(&true) {
+            self.add_run(id, slot.class);
+        }
+        let segment = self.segment_mut(id);
+        let (word, bit) = (usize::from(slot.index) / 64, 1 << (slot.index % 64));
+        let run = segment.runs[id.page as usize].as_mut();
+        let Some(run) = run.filter(|run| run.class == slot.class && run.used[word] & bit == 0) else { return false };
+        run.used[word] |= bit;
+        run.live += 1;
         for page in slot.pages() {
             segment.live[page as usize] += 1;
         }
         segment.objects += 1;
-        Some(slot)
+        if let Some(at) = run.open_at.take_if(|_| run.live == slot.class.run_slots()) {
+            self.unlist(slot.class, at);
+        }
+        true
     }
 
     pub(super) fn free(&mut self, slot: ObjectSlot) -> FreedSlot {
@@ -184,11 +207,15 @@ impl Arena {
             let page = taken.windows(pages).position(|window| !window.contains(&true))?;
             Some(RunId { segment: index as u32, page: page as u32 })
         })?;
-        let segment = self.segments[id.segment as usize].as_mut().expect("just found");
+        self.add_run(id, class);
+        Some(id)
+    }
+
+    fn add_run(&mut self, id: RunId, class: SizeClass) {
+        let segment = self.segment_mut(id);
         segment.taken[run_range(id.page, class)].fill(true);
         segment.runs[id.page as usize] = Some(Box::new(Run { class, used: [0; WORDS], live: 0, open_at: None }));
         self.list(id, class);
-        Some(id)
     }
 
     fn list(&mut self, id: RunId, class: SizeClass) {
@@ -206,9 +233,12 @@ impl Arena {
         }
     }
 
+    fn segment_mut(&mut self, id: RunId) -> &mut Segment {
+        self.segments[id.segment as usize].as_mut().expect("a run is in a segment")
+    }
+
     fn run_mut(&mut self, id: RunId) -> &mut Run {
-        let segment = self.segments[id.segment as usize].as_mut().expect("a listed run is in a segment");
-        segment.runs[id.page as usize].as_mut().expect("a listed run exists")
+        self.segment_mut(id).runs[id.page as usize].as_mut().expect("a listed run exists")
     }
 
     #[cfg(test)]
@@ -251,7 +281,6 @@ fn first_free(used: &[u64; WORDS]) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::size_class::OBJECT_BYTES_MAX;
     use super::*;
     use proptest::prelude::*;
 
@@ -297,6 +326,17 @@ mod tests {
                 arena.validate();
                 prop_assert_eq!(arena.object_count(), live.len());
             }
+            // The next worker gets the same slots from their numbers.
+            let mut adopted = Arena::default();
+            while adopted.segment_count() < arena.segment_count() {
+                adopted.add_segment();
+            }
+            for slot in live {
+                prop_assert_eq!(ObjectSlot::from_number(slot.segment, slot.number(), slot.class.bytes() - 1), Some(slot));
+                prop_assert!(adopted.claim(slot) && !adopted.claim(slot));
+                prop_assert!(!adopted.claim(ObjectSlot { class: SizeClass::of(0), index: 500, ..slot }) || slot.class.index() == 0, "another class");
+            }
+            adopted.validate();
         }
     }
 }

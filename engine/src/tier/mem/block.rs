@@ -14,15 +14,17 @@ use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::pool::PagePool;
 use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
 use crate::uring::{Span, SpanMut};
+use crate::warm_restart::Record;
 use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
 /// The memory of a block. Whoever uses the bytes must hold an `Rc` of it: the index, a reply, a client's mapping.
 pub struct BlockMem {
-    extent: Rc<Extent>,
+    pub(super) record: RefCell<Option<Record>>,
+    pub(super) extent: Rc<Extent>,
     range_locks: RangeLocks,
     length: usize,
     is_exported: Cell<bool>,
@@ -50,11 +52,33 @@ impl BlockMem {
 
     fn from_extent(extent: Rc<Extent>, length: usize) -> Rc<Self> {
         extent.set_may_recycle(true);
-        Rc::new(Self { extent, range_locks: RangeLocks::default(), length, is_exported: Cell::new(false) })
+        Rc::new(Self {
+            record: RefCell::default(),
+            extent,
+            range_locks: RangeLocks::default(),
+            length,
+            is_exported: Cell::new(false),
+        })
     }
 
     pub(super) fn from_local_write(extent: Rc<Extent>, length: usize) -> Rc<Self> {
-        Rc::new(Self { extent, range_locks: RangeLocks::default(), length, is_exported: Cell::new(true) })
+        Rc::new(Self {
+            record: RefCell::default(),
+            extent,
+            range_locks: RangeLocks::default(),
+            length,
+            is_exported: Cell::new(true),
+        })
+    }
+
+    /// The memory of a block of the previous worker.
+    pub(super) fn adopt(extent: Rc<Extent>, length: usize, is_sealed: bool) -> Rc<Self> {
+        if is_sealed {
+            return Self::from_local_write(extent, length);
+        }
+        // The last block of a written file may have the extent of a full block, which must not be exported.
+        let length = if length.next_multiple_of(PAGE_BYTES) == extent.bytes() { length } else { extent.bytes() };
+        Self::from_extent(extent, length)
     }
 
     /// Length of the block in bytes.

@@ -8,6 +8,7 @@ use super::memfd::Memfd;
 use super::pages::Pages;
 use super::pool::PoolCore;
 use crate::uring::{Fd, Owner, Span};
+use crate::warm_restart::HeldMemfd;
 use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
 use core::ptr::NonNull;
@@ -25,6 +26,8 @@ pub(super) struct ExtentParts {
     /// `None` while a local writer has the block.
     pub(super) map: Option<Mapping>,
     pub(super) pages: Pages,
+    /// Set once the keeper has a duplicate of the memfd.
+    pub(super) held: Option<HeldMemfd>,
 }
 
 /// A memfd with the state of its pages. Whoever touches its memory must hold a reference to it or to its owner.
@@ -300,6 +303,6 @@ pub(super) fn pages_of(range: &Range<usize>) -> Range<u32> {
     (range.start / PAGE_BYTES) as u32..range.end.div_ceil(PAGE_BYTES) as u32
 }
 
-fn bytes_of(pages: &Range<u32>) -> Range<u64> {
+pub(super) fn bytes_of(pages: &Range<u32>) -> Range<u64> {
     u64::from(pages.start) * PAGE_BYTES as u64..u64::from(pages.end) * PAGE_BYTES as u64
 }

@@ -45,6 +45,11 @@ impl Memfd {
         Ok(Self { fd: Rc::new(fd), backing, bytes: 0 })
     }
 
+    /// A memfd of `bytes` bytes that the previous worker has created.
+    pub(super) fn adopt(fd: OwnedFd, backing: Backing, bytes: usize) -> Self {
+        Self { fd: Rc::new(fd), backing, bytes }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -63,9 +68,7 @@ impl Memfd {
 
     /// Bytes of allocated memory.
     pub(super) fn bytes_allocated(&self) -> io::Result<u64> {
-        /// Unit of `st_blocks`, on every file system.
-        const STAT_BLOCK_BYTES: u64 = 512;
-        Ok(fs::fstat(&*self.fd)?.st_blocks as u64 * STAT_BLOCK_BYTES)
+        bytes_allocated(&self.fd)
     }
 
     pub(super) fn seals(&self) -> io::Result<SealFlags> {
@@ -117,4 +120,10 @@ impl AsFd for Memfd {
     fn as_fd(&self) -> BorrowedFd<'_> {
         (*self.fd).as_fd()
     }
+}
+
+pub(super) fn bytes_allocated(memfd: &OwnedFd) -> io::Result<u64> {
+    /// Unit of `st_blocks`, on every file system.
+    const STAT_BLOCK_BYTES: u64 = 512;
+    Ok(fs::fstat(memfd)?.st_blocks as u64 * STAT_BLOCK_BYTES)
 }

@@ -29,6 +29,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
 
 /// Freed blocks that are kept with their pages for the next block of their size, which saves allocating again.
 const RECYCLED_BLOCKS_MAX: usize = 8;
@@ -45,6 +46,8 @@ pub struct Grant {
     pub pages: u32,
     /// Advice for the operator, if these are not hugepages or fewer than wanted.
     pub note: Option<String>,
+    /// The part of `pages` that is not reserved, because the previous worker has left it allocated.
+    pub(crate) hugepages_kept: u32,
     reservation: Option<Arc<Mutex<HugepageReservation>>>,
 }
 
@@ -56,11 +59,17 @@ impl Grant {
     /// # Errors
     /// If the configured kind of page is not available at all.
     pub fn take(choice: BackingChoice, bytes: u64) -> Result<Self, MemError> {
+        Self::take_with_kept(choice, bytes, 0)
+    }
+
+    /// As [`Grant::take`], for a worker that has got `kept` hugepages from the previous one.
+    pub(crate) fn take_with_kept(choice: BackingChoice, bytes: u64, kept: u32) -> Result<Self, MemError> {
         let wanted = u32::try_from(bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX).max(1);
-        let system = HugepageCounts { total: hugepages_total(), available: hugepages_available() };
-        let (backing, pages, reservation) = choose_backing(choice, wanted)?;
+        let system = HugepageCounts { total: hugepages_total(), available: hugepages_available() + kept as usize };
+        let (backing, pages, reservation) = choose_backing(choice, wanted, kept.min(wanted))?;
+        let hugepages_kept = if backing == Backing::Hugetlb { kept.min(wanted) } else { 0 };
         let reservation = reservation.map(|reservation| Arc::new(Mutex::new(reservation)));
-        Ok(Self { backing, pages, note: system.advice(backing, pages, wanted), reservation })
+        Ok(Self { backing, pages, note: system.advice(backing, pages, wanted), hugepages_kept, reservation })
     }
 }
 
@@ -95,6 +104,8 @@ pub(super) struct PoolCore {
     unreserved: Cell<u32>,
     recycled: RefCell<VecDeque<ExtentParts>>,
     newly_recycled: Cell<u32>,
+    /// Returning memfds that the keeper has to close first.
+    releasing: RefCell<VecDeque<(oneshot::Receiver<u64>, Memfd, Pages)>>,
     /// Pages whose return has ended, since the start.
     returned: Cell<u64>,
     changes: Changes,
@@ -113,6 +124,7 @@ impl PagePool {
             unreserved: Cell::new(0),
             recycled: RefCell::default(),
             newly_recycled: Cell::new(0),
+            releasing: RefCell::default(),
             returned: Cell::new(0),
             changes: Changes::default(),
         };
@@ -175,6 +187,20 @@ impl PagePool {
         self.reserve_again();
     }
 
+    /// Frees sealed memfds when the keeper has closed them. Must run in a shard that has a keeper, and never returns.
+    pub(crate) async fn free_released(&self) {
+        loop {
+            let next = self.core.releasing.borrow_mut().pop_front();
+            let Some((released, memfd, pages)) = next else {
+                self.core.changes.next().await;
+                continue;
+            };
+            // An error means that the keeper has ended, which has closed the memfd too.
+            let _ = released.await;
+            self.core.free_memfd(memfd, &pages);
+        }
+    }
+
     /// Makes unreserved pages free, as far as the system has them again.
     pub fn reserve_again(&self) {
         self.core.reserve_again();
@@ -199,7 +225,7 @@ impl PoolCore {
         let bytes = pages as usize * PAGE_BYTES;
         let memfd = Memfd::create(self.backing, "citius-block", bytes).map_err(MemError::system("memfd_create"))?;
         let map = Mapping::writable(&memfd).map_err(MemError::system("mmap"))?;
-        Ok(Extent::new(Rc::clone(self), ExtentParts { memfd, map: Some(map), pages: Pages::new(pages) }))
+        Ok(Extent::new(Rc::clone(self), ExtentParts { memfd, map: Some(map), pages: Pages::new(pages), held: None }))
     }
 
     /// Reuses an extent of `pages` pages from a freed block, if there is one. It still contains the old bytes.
@@ -224,6 +250,11 @@ impl PoolCore {
         self.free.set(self.free.get() - pages);
         self.used.set(self.used.get() + pages);
         Ok(())
+    }
+
+    /// Adds pages that are allocated already.
+    pub(super) fn add_used(&self, pages: u32) {
+        self.used.update(|used| used + pages);
     }
 
     /// Moves pages from used to returning.
@@ -267,7 +298,7 @@ impl PoolCore {
 
     /// Frees the pages of a memfd on a kernel thread, and closes the memfd.
     fn free_parts(self: &Rc<Self>, parts: ExtentParts) {
-        let ExtentParts { memfd, map, pages } = parts;
+        let ExtentParts { memfd, map, pages, held } = parts;
         let count = pages.present_count();
         // Unmapped before the close, because a mapping would keep the file alive.
         drop(map);
@@ -275,10 +306,18 @@ impl PoolCore {
             return;
         }
         self.begin_return(count);
-        let pool = Rc::clone(self);
+        match held {
+            Some(held) if is_sealed(&memfd) => {
+                self.releasing.borrow_mut().push_back((held.release(), memfd, pages));
+                self.changes.notify();
+            }
+            _ => self.free_memfd(memfd, &pages),
+        }
+    }
+
+    fn free_memfd(self: &Rc<Self>, memfd: Memfd, pages: &Pages) {
+        let (pool, count, is_sealed) = (Rc::clone(self), pages.present_count(), is_sealed(&memfd));
         let done = move |_| pool.finish_return(count);
-        // Holes cannot be punched into a sealed file. Only its last close frees the pages.
-        let is_sealed = memfd.seals().map_or(true, |seals| seals.contains(SealFlags::WRITE));
         let started = match Rc::try_unwrap(memfd.into_fd()) {
             Ok(fd) if is_sealed => self.uring.close_then(fd, done),
             Ok(fd) => {
@@ -310,6 +349,11 @@ impl PoolCore {
     }
 }
 
+/// Holes cannot be punched into a sealed file. Only its last close frees the pages.
+fn is_sealed(memfd: &Memfd) -> bool {
+    memfd.seals().map_or(true, |seals| seals.contains(SealFlags::WRITE))
+}
+
 /// The system's hugepages before the worker reserved its own.
 struct HugepageCounts {
     total: usize,
@@ -334,12 +378,18 @@ impl HugepageCounts {
     }
 }
 
-fn choose_backing(choice: BackingChoice, wanted: u32) -> Result<(Backing, u32, Option<HugepageReservation>), MemError> {
+fn choose_backing(
+    choice: BackingChoice,
+    wanted: u32,
+    kept: u32,
+) -> Result<(Backing, u32, Option<HugepageReservation>), MemError> {
     let is_allowed = |backing| matches!(choice, BackingChoice::Best) || choice == BackingChoice::Only(backing);
     if is_allowed(Backing::Hugetlb) {
         let least = if choice == BackingChoice::Best { wanted.div_ceil(HUGETLB_PART_MIN) } else { 1 };
-        let refused = match reserve_hugepages(wanted) {
-            Ok((reservation, got)) if got >= least => return Ok((Backing::Hugetlb, got, Some(reservation))),
+        let refused = match reserve_hugepages(wanted - kept) {
+            Ok((reservation, got)) if got + kept >= least => {
+                return Ok((Backing::Hugetlb, got + kept, Some(reservation)));
+            }
             Ok(_) => std::io::Error::from_raw_os_error(libc::ENOMEM),
             Err(error) => error,
         };

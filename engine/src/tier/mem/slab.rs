@@ -12,6 +12,7 @@ use super::pool::PagePool;
 use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
 use super::size_class::SizeClass;
 use crate::uring::{Span, SpanMut};
+use crate::warm_restart::Record;
 use core::ops::Range;
 use std::cell::RefCell;
 use std::io;
@@ -59,12 +60,33 @@ impl Slab {
     /// If `length` is not below [`OBJECT_BYTES_MAX`](super::OBJECT_BYTES_MAX).
     pub async fn object(&self, length: usize) -> Result<Rc<SlabObject>, MemError> {
         let slot = self.core.allocate_slot(SizeClass::of(length))?;
-        let extent = self.core.extent(slot.segment);
-        let core = Rc::clone(&self.core);
-        let object = Rc::new(SlabObject { core, extent, slot, length, range_locks: RangeLocks::default() });
+        let object = self.object_in(slot, length);
         // The allocation holds the object, so its slot cannot be reused while its pages are being allocated.
         object.extent.ensure_present(slot.pages(), Rc::clone(&object) as _).await?;
         Ok(object)
+    }
+
+    /// Adds a segment of the previous worker, and returns its number.
+    pub(super) fn adopt_segment(&self, extent: Rc<Extent>) -> u32 {
+        self.core.add_segment(&mut self.core.arena.borrow_mut(), extent)
+    }
+
+    /// The object in a slot of an adopted segment; `None` if the slot overlaps another.
+    pub(super) fn adopt_object(&self, slot: ObjectSlot, length: usize) -> Option<Rc<SlabObject>> {
+        let is_claimed = self.core.arena.borrow_mut().claim(slot);
+        is_claimed.then(|| self.object_in(slot, length))
+    }
+
+    fn object_in(&self, slot: ObjectSlot, length: usize) -> Rc<SlabObject> {
+        let (core, extent) = (Rc::clone(&self.core), self.core.extent(slot.segment));
+        Rc::new(SlabObject {
+            record: RefCell::default(),
+            core,
+            extent,
+            slot,
+            length,
+            range_locks: RangeLocks::default(),
+        })
     }
 
     /// The current contents.
@@ -87,13 +109,18 @@ impl SlabCore {
             return Err(MemError::System { call: "adding a slab segment", source });
         }
         let extent = self.pool.core().extent(SEGMENT_PAGES)?;
+        self.add_segment(&mut arena, extent);
+        Ok(arena.allocate(class).expect("an empty segment has room for any run"))
+    }
+
+    fn add_segment(&self, arena: &mut Arena, extent: Rc<Extent>) -> u32 {
         let segment = arena.add_segment() as usize;
         let mut extents = self.extents.borrow_mut();
         if segment == extents.len() {
             extents.push(None);
         }
         extents[segment] = Some(extent);
-        Ok(arena.allocate(class).expect("an empty segment has room for any run"))
+        segment as u32
     }
 
     fn extent(&self, segment: u32) -> Rc<Extent> {
@@ -103,9 +130,10 @@ impl SlabCore {
 
 /// The memory of a small object. Whoever uses the bytes must hold an `Rc` of it.
 pub struct SlabObject {
+    pub(super) record: RefCell<Option<Record>>,
     core: Rc<SlabCore>,
-    extent: Rc<Extent>,
-    slot: ObjectSlot,
+    pub(super) extent: Rc<Extent>,
+    pub(super) slot: ObjectSlot,
     length: usize,
     range_locks: RangeLocks,
 }

@@ -46,6 +46,7 @@ impl Server {
         let child = command
             .args([
                 "local",
+                "--keep-memory=0",
                 "--listen",
                 "127.0.0.1:0",
                 "--memory",
