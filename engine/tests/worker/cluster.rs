@@ -36,6 +36,7 @@ struct MasterState {
     view: ClusterView,
     heartbeat_ms: u32,
     tasks: Vec<Task>,
+    has_heartbeat: bool,
 }
 
 pub(crate) struct Cluster {
@@ -74,7 +75,7 @@ impl Cluster {
             keys: vec![KEY],
             rules: Vec::new(),
         };
-        let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new() }));
+        let state = Arc::new(Mutex::new(MasterState { view, heartbeat_ms, tasks: Vec::new(), has_heartbeat: false }));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let master = listener.local_addr().unwrap().to_string();
         let server_state = Arc::clone(&state);
@@ -107,6 +108,8 @@ impl Cluster {
         configure(&mut config);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let worker = runtime.block_on(Worker::start(config.clone())).unwrap();
+        // The first heartbeat comes at once, and must not bring the changes that a test makes.
+        wait_until("the first heartbeat has come", || state.lock().unwrap().has_heartbeat);
         state.lock().unwrap().view.mounts.push(secret(LATE_MOUNT));
         state.lock().unwrap().view.version += 1;
         Self { runtime, worker: Some(worker), config, state, folder, socket }
@@ -272,6 +275,7 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                 }
                 Kind::Heartbeat => {
                     let beat: Heartbeat = head.read().unwrap();
+                    state.has_heartbeat = true;
                     state.tasks.retain(|task| task.number > beat.task_done);
                     let view = (beat.view_version < state.view.version).then(|| Box::new(state.view.clone()));
                     let reply =
