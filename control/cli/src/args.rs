@@ -242,7 +242,7 @@ pub(crate) struct WorkerFlags {
     /// Repeat it for further tiers, the fastest first.
     #[arg(long = "tier", value_name = "NAME=DIR:SIZE,...", value_parser = parse_tier)]
     pub(crate) tiers: Vec<TierConfig>,
-    /// Eviction policy of all tiers, or of one, such as memory=lru: lru, lrfu or s3-fifo [default: s3-fifo].
+    /// Eviction policy of all tiers, or of one, such as mem=lru: lru, lrfu or s3-fifo [default: s3-fifo].
     #[arg(long, value_name = "[TIER=]POLICY", value_parser = parse_eviction)]
     pub(crate) eviction: Vec<EvictionArg>,
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].

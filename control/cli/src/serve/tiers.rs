@@ -3,11 +3,10 @@
 use crate::args::parse_size;
 use crate::error::CliError;
 use crate::output::human_bytes;
+use citius_client::MEMORY_TIER;
 use citius_engine::cache::policy::Eviction;
 use citius_engine::tier::disk::{DeviceConfig, TierConfig};
 
-/// The name of the first tier.
-const MEMORY: &str = "memory";
 const DEVICE_BYTES_MIN: u64 = 16 << 20;
 
 /// A policy for one tier, or for all.
@@ -24,7 +23,7 @@ pub(crate) fn parse_tier(text: &str) -> Result<TierConfig, String> {
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
         return Err("the name of a tier consists of letters, digits, - and _".to_owned());
     }
-    if name == MEMORY {
+    if name == MEMORY_TIER || name == "memory" {
         return Err("the size of the memory tier is set with --memory".to_owned());
     }
     let parse_device = |text: &str| {
@@ -54,7 +53,7 @@ pub(super) fn resolve(
     tiers: &[TierConfig],
     evictions: &[EvictionArg],
 ) -> Result<(Eviction, Vec<TierConfig>), CliError> {
-    let mut names = vec![MEMORY];
+    let mut names = vec![MEMORY_TIER];
     for TierConfig { name, .. } in tiers {
         if names.contains(&name.as_str()) {
             return Err(CliError::usage(format!(
@@ -73,7 +72,7 @@ pub(super) fn resolve(
         |tier: Option<&str>| evictions.iter().rfind(|arg| arg.tier.as_deref() == tier).map(|arg| arg.eviction);
     let eviction_of = |name: &str| last_for(Some(name)).or(last_for(None)).unwrap_or_default();
     Ok((
-        eviction_of(MEMORY),
+        eviction_of(MEMORY_TIER),
         tiers.iter().map(|tier| TierConfig { eviction: eviction_of(&tier.name), ..tier.clone() }).collect(),
     ))
 }
