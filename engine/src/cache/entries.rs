@@ -36,7 +36,6 @@ pub(super) enum State {
 /// Whether the space of a copy can be had. Each copy is in exactly one class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
-    /// Known to the policy.
     Evictable,
     Leaving,
     /// Becomes evictable by itself.
@@ -65,6 +64,8 @@ pub(super) struct Entry {
     pub(super) requests: u32,
     pub(super) is_held: bool,
     pub(super) is_pinned: bool,
+    /// Whether it is kept from the policy: see `preload`.
+    pub(super) is_preloaded: bool,
     /// Whether its key is that of a write, which means nothing after a restart.
     pub(super) is_provisional: bool,
     /// Whether it has bytes that no other copy on a device has. Always true on a device.
@@ -343,7 +344,7 @@ impl Entries {
                 set_member(&mut self.pinned, (entry.has_unstored_bytes, entry.used_at, id), sign > 0);
             }
         }
-        match [old, new].map(|entry| entry.filter(|entry| entry.class() == Class::Evictable)) {
+        match [old, new].map(|entry| entry.filter(|entry| entry.class() == Class::Evictable && !entry.is_preloaded)) {
             [None, Some(new)] => {
                 space.policy.insert(Item { id: id.0, key: key_hash::of_block(new.block), bytes: new.size.bytes });
             }

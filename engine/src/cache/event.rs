@@ -73,7 +73,7 @@ pub(crate) enum Arrival {
     Written { retention: Retention, can_demote: bool },
 }
 
-/// What memory is requested for. It determines how long the request may wait.
+/// The use of requested memory. It determines how long the request may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Purpose {
     /// Bytes for a reader who can bypass the cache: waits briefly, and only for evictions. Names the held block, if it exists.

@@ -197,14 +197,12 @@ impl Cache {
             let totals = self.entries.memory();
             let is_short = totals.of(Class::Leaving) < shortage;
             let lacks_headroom = staying_max < self.budget.capacity_bytes && totals.staying() > staying_max;
-            if !is_short && !lacks_headroom && totals.files <= self.budget.memfds_max {
+            let lacks_memfds = totals.files > self.budget.memfds_max;
+            if !is_short && !lacks_headroom && !lacks_memfds {
                 return;
             }
-            let Some(victim) =
-                self.victim().or_else(|| self.pinned_victim().filter(|_| is_short && self.must_move_pins()))
-            else {
-                return;
-            };
+            let may_move_pins = lacks_memfds || is_short && self.must_move_pins();
+            let Some(victim) = self.victim().or_else(|| self.pinned_victim().filter(|_| may_move_pins)) else { return };
             self.demote(victim);
         }
     }
@@ -246,7 +244,7 @@ impl Cache {
                 return Some(id);
             }
         }
-        self.entries.victim(None)
+        self.entries.victim(None).or_else(|| self.preloaded_victim())
     }
 
     fn pinned_victim(&self) -> Option<EntryId> {

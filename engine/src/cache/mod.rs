@@ -14,6 +14,7 @@
 //! | `memory` | who gets pages, when blocks are evicted, who is refused |
 //! | `writers` | which unfinished block may grow |
 //! | [`policy`] | which block is the next victim |
+//! | `preload` | how long the blocks of `citius load` are no victims |
 //! | `tiers` | where a victim goes |
 //! | `heat` | when a block on a device moves up |
 //! | `rules` | which pins and quotas cover a block |
@@ -30,6 +31,7 @@ mod event;
 mod heat;
 mod memory;
 pub mod policy;
+mod preload;
 mod rules;
 #[cfg(test)]
 mod simulation;
@@ -47,6 +49,7 @@ use citius_wire::{BlockId, FileKey, RuleUsage};
 use entries::{Class, Entries, Entry, Location, State};
 use memory::Budget;
 use policy::Eviction;
+use preload::Preloaded;
 use std::sync::Arc;
 use tiers::Tiers;
 use writers::Writers;
@@ -76,6 +79,7 @@ pub(crate) struct Cache {
     budget: Budget,
     writers: Writers,
     tiers: Tiers,
+    preloaded: Preloaded,
     now_ms: u64,
     /// Number of events so far, which orders the uses of blocks.
     events: u64,
@@ -117,6 +121,7 @@ impl Cache {
             budget: Budget::new(config.memory_bytes, config.memfds_max),
             writers: Writers::default(),
             tiers: Tiers::new(config.devices.iter().map(|device| (device.tier, device.capacity_bytes))),
+            preloaded: Preloaded::new(),
             now_ms: 0,
             events: 0,
             commands: Vec::new(),
@@ -175,6 +180,7 @@ impl Cache {
                     self.entries.rename(entry.block.file, &file);
                 }
                 self.entries.confirm_version(id);
+                self.protect(id);
             }
             Event::Read(id) => self.entries.touch(id, self.events),
             Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
@@ -201,6 +207,7 @@ impl Cache {
             Event::Tick { now_ms } => {
                 self.now_ms = now_ms;
                 self.tick_budget();
+                self.tick_preloaded();
                 self.tiers.tick(now_ms);
             }
         }
@@ -219,6 +226,7 @@ impl Cache {
             requests: 0,
             is_held: false,
             is_pinned: false,
+            is_preloaded: false,
             is_provisional: false,
             has_unstored_bytes: true,
             can_demote: true,

@@ -321,6 +321,9 @@ impl Simulation {
         let stored = self.cache.stored(name.block(false));
         assert_eq!(stored.is_some(), self.model.is_stored(name));
         self.send(stored.filter(|_| id.0 % 4 != 0).map_or(Event::Filled(id), Event::Read));
+        if self.random.one_in(4) {
+            self.send(Event::Loaded(id, name.path()));
+        }
         let block = self.block(id);
         (block.usage, block.is_filled) = (Use::Idle, true);
         self.send(Event::Held(id, false));

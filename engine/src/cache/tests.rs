@@ -25,7 +25,10 @@ fn rule(path: &str, is_pinned: bool, quota_bytes: Option<u64>) -> Event {
 impl Rig {
     /// Memory, and tiers of one device each, in MiB.
     fn new(memory: u64, tiers: &[u64]) -> Self {
-        let eviction = Eviction::Lru;
+        Self::with_policy(Eviction::Lru, memory, tiers)
+    }
+
+    fn with_policy(eviction: Eviction, memory: u64, tiers: &[u64]) -> Self {
         let devices =
             tiers.iter().enumerate().map(|(tier, mib)| DeviceLimits { tier, capacity_bytes: mib * MIB, eviction });
         let config = CacheConfig { memory_bytes: memory * MIB, memfds_max: 100, eviction, devices: devices.collect() };
@@ -182,4 +185,23 @@ fn a_full_device_keeps_its_size_for_a_while() {
     rig.send([Event::Tick { now_ms: 60_000 }]);
     rig.scan(12..16);
     assert!(rig.cache.device_usage(0).1 >= 7);
+}
+
+#[test]
+fn a_load_displaces_popular_blocks_and_a_scan_does_not() {
+    for (eviction, is_load) in
+        [Eviction::S3Fifo, Eviction::Lrfu].into_iter().flat_map(|one| [(one, false), (one, true)])
+    {
+        let mut rig = Rig::with_policy(eviction, 20 * 64, &[]);
+        rig.scan(0..20);
+        rig.send((0..100).map(|read| Event::Read(EntryId(1 + read % 20))));
+        for key in 20..38 {
+            rig.load(key, "new");
+            rig.send(is_load.then(|| Event::Loaded(EntryId(rig.numbers), FilePath::new(MountId(1), "new"))));
+        }
+        let cached = (20..38).filter(|key| rig.locations(*key) == [MEMORY]).count();
+        assert!(if is_load { cached == 18 } else { cached <= 3 }, "{eviction}: {cached}");
+        rig.send([Event::Tick { now_ms: 2_000 }]);
+        assert!(rig.cache.preloaded.is_empty());
+    }
 }

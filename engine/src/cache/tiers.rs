@@ -213,6 +213,7 @@ impl Cache {
             retention: Retention::Clean,
             requests: 0,
             is_held: false,
+            is_preloaded: false,
             has_unstored_bytes: true,
             ..entry
         };

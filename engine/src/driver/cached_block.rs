@@ -82,6 +82,7 @@ impl CacheLink {
             holds: Cell::new(0),
             shares: Cell::new(0),
             read_end: Cell::new(0),
+            ahead_end: Cell::new(0),
             reread_in_batch: Cell::new(0),
         });
         self.entries.borrow_mut().insert(id, Rc::downgrade(&entry));
@@ -99,7 +100,7 @@ fn size_of(memory: &Memory) -> Size {
     Size { bytes: memory.bytes_allocated(), has_file: matches!(memory, Memory::Block(_)) }
 }
 
-/// What the index holds for each block. The memory is dropped first, so its pages are on their way back when the cache hears of it.
+/// A block in the index. The memory is dropped first, so its pages are on their way back when the cache hears of it.
 #[derive(Clone)]
 pub(super) struct CachedBlock {
     pub(super) memory: Memory,
@@ -124,7 +125,9 @@ pub(super) struct CacheEntry {
     holds: Cell<u32>,
     shares: Cell<u32>,
     /// End of the last read.
-    read_end: Cell<u32>,
+    pub(super) read_end: Cell<u32>,
+    /// End of the bytes that were fetched ahead of a reader; 0 if the block is not held for one.
+    pub(super) ahead_end: Cell<u32>,
     reread_in_batch: Cell<u64>,
 }
 

@@ -92,7 +92,7 @@ pub(super) struct FileWriter<'a> {
     folder: &'a Folder,
     file: File,
     crcs: Vec<u32>,
-    /// What it has so far.
+    /// Its content so far.
     pub(super) written: BlockFile,
 }
 

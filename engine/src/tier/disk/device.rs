@@ -87,7 +87,7 @@ impl Device {
         drop(self.jobs.send(job));
     }
 
-    /// Whether somebody waits for the moves, so that they must not pause for readers.
+    /// Keeps moves from pausing for readers, because a request waits for their memory.
     pub(crate) fn set_urgent(&self, is_urgent: bool) {
         self.status.is_urgent.store(is_urgent, Ordering::Relaxed);
     }
