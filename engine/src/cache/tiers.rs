@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A tier with another below keeps one part in this many free, so that few arrivals wait for a move.
 const HEADROOM_PART: u64 = 16;
-/// Files on one device. Each costs about 600 bytes of heap.
+/// Files on one device. Each costs about 1 KiB of heap.
 const DEVICE_FILES_MAX: u64 = 4 << 20;
 /// Files that are being written to one device.
 const DEVICE_MOVES_MAX: usize = 64;

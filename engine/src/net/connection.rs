@@ -442,8 +442,10 @@ impl Connection {
     {
         self.tasks.set(self.tasks.get() + 1);
         let (this, own) = (Rc::clone(self), Rc::clone(shard));
+        // Boxed, because each future around it would double its size and copy it: an eighth of the time of a read from a disk.
+        let work = Box::pin(work(Rc::clone(self), Rc::clone(shard)));
         shard.executor.spawn(async move {
-            if catch_panic(work(Rc::clone(&this), Rc::clone(&own))).await.is_none() {
+            if catch_panic(work).await.is_none() {
                 this.fail(&own, kind, id, &internal_error());
             }
             this.tasks.set(this.tasks.get() - 1);

@@ -79,7 +79,7 @@ impl DiskTier {
         let before = connection.call(&CountersRequest {}, deadline)?.disk_hits;
         let started = Instant::now();
         for received in 0..requests {
-            if connection.buffered() < length {
+            if connection.buffered() < length || in_flight.len() <= depth - depth / 4 {
                 while in_flight.len() < depth.min(requests - received) {
                     let offset = offsets.next();
                     in_flight.insert(
