@@ -197,6 +197,7 @@ impl Worker {
         let mut tasks = vec![tokio::spawn(cache.run_clock())];
         let heartbeat_node = Arc::clone(&node);
         tasks.push(tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await }));
+        restore_devices(&node).await;
         if let Some(takeover) = takeover {
             memory.taken_over_bytes = take_over(takeover, grant, &node, &shards).await;
         }
@@ -248,6 +249,13 @@ impl Worker {
         }
         self.keeper?.measure().await
     }
+}
+
+async fn restore_devices(node: &Node) {
+    let (cache, cluster) = (Arc::clone(&node.cache), node.view().cluster_digest());
+    tokio::task::spawn_blocking(move || cache.restore(cluster))
+        .await
+        .expect("errors of a device only take it out of use");
 }
 
 /// Starts the keeper, if the worker is to have one. A worker also runs without.

@@ -2,7 +2,7 @@
 //!
 //! Every change goes through [`Entries::update`], which keeps the sums, the policies and the quotas in step.
 
-use super::event::{EntryId, FilePath, Retention, Size};
+use super::event::{EntryId, FilePath, Key, Retention, Size};
 use super::policy::{Eviction, Item, Policy};
 use super::rules::Rules;
 use crate::store::key_hash;
@@ -66,8 +66,7 @@ pub(super) struct Entry {
     pub(super) is_pinned: bool,
     /// Whether it is kept from the policy: see `preload`.
     pub(super) is_preloaded: bool,
-    /// Whether its key is that of a write, which means nothing after a restart.
-    pub(super) is_provisional: bool,
+    pub(super) key: Key,
     /// Whether it has bytes that no other copy on a device has. Always true on a device.
     pub(super) has_unstored_bytes: bool,
     pub(super) can_demote: bool,
@@ -235,7 +234,7 @@ impl Entries {
     pub(super) fn insert(&mut self, id: EntryId, mut entry: Entry) {
         entry.rules = self.rules.covering(&entry.file);
         let is_current = self.pinned_versions.get(&entry.file).is_none_or(|current| *current == entry.block.file);
-        entry.is_pinned = self.rules.is_pinned(&entry.rules) && (is_current || entry.is_provisional);
+        entry.is_pinned = self.rules.is_pinned(&entry.rules) && (is_current || entry.key != Key::Final);
         self.replace(id, None, Some(&entry));
         assert!(self.by_id.insert(id, entry).is_none(), "{id:?} is used twice");
     }
@@ -248,7 +247,7 @@ impl Entries {
         self.replace(id, Some(&old), Some(&new));
     }
 
-    pub(super) fn update_file(&mut self, file: FileKey, change: impl Fn(&mut Entry)) {
+    fn update_file(&mut self, file: FileKey, change: impl Fn(&mut Entry)) {
         for id in self.of_file(file).map(|(id, _)| id).collect::<Vec<_>>() {
             self.update(id, &change);
         }
@@ -297,7 +296,7 @@ impl Entries {
 
     /// Records that this copy belongs to the current version of its file. A pin passes to it from the version before.
     pub(super) fn confirm_version(&mut self, id: EntryId) {
-        let Some(entry) = self.get(id).filter(|entry| !entry.is_provisional && self.rules.is_pinned(&entry.rules))
+        let Some(entry) = self.get(id).filter(|entry| entry.key == Key::Final && self.rules.is_pinned(&entry.rules))
         else {
             return;
         };

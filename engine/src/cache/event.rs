@@ -68,9 +68,20 @@ pub(crate) struct Size {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Arrival {
     /// Empty and held, to be filled for a reader.
-    Fetched,
-    /// Complete, under the provisional key of a write. `can_demote` is false if the persisted file will have other blocks.
-    Written { retention: Retention, can_demote: bool },
+    Fetched(Key),
+    /// Complete, from a writer.
+    Written(Key, Retention),
+}
+
+/// The future of a block's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Key {
+    /// It names a version in an under-store.
+    Final,
+    /// It names a write. The block gets another key when its file is persisted, and is not recorded on a device before.
+    Provisional,
+    /// It names a write with an unusual block size. The persisted file has other blocks, so this one stays off the devices.
+    Temporary,
 }
 
 /// The use of requested memory. It determines how long the request may wait.

@@ -41,7 +41,7 @@ mod tiers;
 mod writers;
 
 pub(crate) use event::{
-    Arrival, Command, EntryId, Event, FilePath, Purpose, Refusal, Retention, Size, Ticket, WriterId,
+    Arrival, Command, EntryId, Event, FilePath, Key, Purpose, Refusal, Retention, Size, Ticket, WriterId,
 };
 pub(crate) use heat::{DeviceRead, Heat};
 
@@ -163,12 +163,10 @@ impl Cache {
             Event::Inserted { id, shard, block, file, size, arrival } => {
                 let entry = self.new_entry(block, file, Location::Memory { shard }, size);
                 let entry = match arrival {
-                    Arrival::Fetched => Entry { is_held: true, has_unstored_bytes: false, ..entry },
-                    Arrival::Written { retention, can_demote } => {
-                        Entry { retention, can_demote, is_provisional: true, ..entry }
-                    }
+                    Arrival::Fetched(key) => Entry { key, is_held: true, has_unstored_bytes: false, ..entry },
+                    Arrival::Written(key, retention) => Entry { key, retention, ..entry },
                 };
-                self.entries.insert(id, entry);
+                self.entries.insert(id, Entry { can_demote: entry.key != Key::Temporary, ..entry });
             }
             Event::Resized(id, size) => self.entries.update(id, |entry| entry.size = size),
             Event::Filled(id) => {
@@ -227,7 +225,7 @@ impl Cache {
             is_held: false,
             is_pinned: false,
             is_preloaded: false,
-            is_provisional: false,
+            key: Key::Final,
             has_unstored_bytes: true,
             can_demote: true,
         }
@@ -249,9 +247,9 @@ impl Cache {
     }
 
     fn rekey(&mut self, from: FileKey, to: FileKey) {
-        let copies: Vec<_> = self.entries.of_file(from).map(|(id, entry)| (id, entry.stored_on().is_some())).collect();
-        self.entries.update_file(from, |entry| (entry.block.file, entry.is_provisional) = (to, false));
-        for (id, is_stored) in copies {
+        let copies = self.entries.of_file(from).filter(|(_, entry)| entry.key == Key::Provisional);
+        for (id, is_stored) in copies.map(|(id, entry)| (id, entry.stored_on().is_some())).collect::<Vec<_>>() {
+            self.entries.update(id, |entry| (entry.block.file, entry.key) = (to, Key::Final));
             self.entries.confirm_version(id);
             if is_stored {
                 self.remove_other_files(id);
@@ -262,7 +260,7 @@ impl Cache {
 
     /// Drops the clean copies at or below a path. Those that are in use lose their pin, and are evicted in their time.
     fn free_path(&mut self, path: &FilePath) {
-        for id in self.entries.select(|entry| !entry.is_provisional && entry.file.is_within(path)) {
+        for id in self.entries.select(|entry| entry.key == Key::Final && entry.file.is_within(path)) {
             self.entries.unpin(id);
             if self.entries.get(id).is_some_and(|entry| entry.class() == Class::Evictable) {
                 self.discard(id);

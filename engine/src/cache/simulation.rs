@@ -279,8 +279,8 @@ impl Simulation {
     fn insert(&mut self, name: Name, pages: u64, arrival: Arrival) -> EntryId {
         let (id, shard) = (EntryId(self.number()), ((name.file + u64::from(name.index)) % self.shards) as u16);
         let (retention, usage, is_written) = match arrival {
-            Arrival::Fetched => (Retention::Clean, Use::Waiting, false),
-            Arrival::Written { retention, .. } => (retention, Use::Idle, true),
+            Arrival::Fetched(_) => (Retention::Clean, Use::Waiting, false),
+            Arrival::Written(_, retention) => (retention, Use::Idle, true),
         };
         self.model.blocks.insert(id, Block { name, shard, pages, retention, usage, is_filled: is_written });
         let size = Size { bytes: pages * PAGE, has_file: true };
@@ -297,7 +297,7 @@ impl Simulation {
     fn read(&mut self) {
         let name = Name { file: self.random.below(FILES), index: self.random.below(2) as u32 };
         let id = match self.pick_block(|block| block.name == name) {
-            None => self.insert(name, 0, Arrival::Fetched),
+            None => self.insert(name, 0, Arrival::Fetched(Key::Final)),
             Some(id) if self.block(id).usage != Use::Idle || self.block(id).pages == BLOCK_PAGES => {
                 return self.send(Event::Read(id));
             }
@@ -339,7 +339,7 @@ impl Simulation {
             let pages = self.model.writers.remove(&id)?.pages;
             let retention =
                 if !self.is_gentle && self.random.one_in(8) { Retention::Kept } else { Retention::Draining };
-            self.insert(Name { file: id.0, index: 0 }, pages, Arrival::Written { retention, can_demote: true });
+            self.insert(Name { file: id.0, index: 0 }, pages, Arrival::Written(Key::Provisional, retention));
             self.send(Event::WriteEnded(id));
         } else {
             writer.is_waiting = true;

@@ -73,7 +73,14 @@ impl Rig {
         assert_eq!(self.request(BLOCK, Purpose::Load(None)), Some(Ok(())));
         let (id, file, size) =
             (EntryId(self.numbers), FilePath::new(MountId(1), path), Size { bytes: BLOCK, has_file: true });
-        self.send([Event::Inserted { id, shard: 0, block: block(key), file, size, arrival: Arrival::Fetched }]);
+        self.send([Event::Inserted {
+            id,
+            shard: 0,
+            block: block(key),
+            file,
+            size,
+            arrival: Arrival::Fetched(Key::Final),
+        }]);
         self.send((!is_stored).then_some(Event::Filled(id)).into_iter().chain([Event::Held(id, false)]));
     }
 

@@ -6,7 +6,7 @@
 
 use super::Cache;
 use super::entries::{Class, Entry, Location, State};
-use super::event::{Command, EntryId, Retention, Size};
+use super::event::{Command, EntryId, Key, Retention, Size};
 use crate::store::key_hash;
 use citius_wire::units::SECTOR_BYTES;
 use std::collections::{BTreeMap, VecDeque};
@@ -263,7 +263,7 @@ impl Cache {
 
     /// Has a file entered into the index of its device, once its key is final.
     pub(super) fn record(&mut self, id: EntryId) {
-        if let Some(entry) = self.entries.get(id).filter(|entry| !entry.is_provisional) {
+        if let Some(entry) = self.entries.get(id).filter(|entry| entry.key == Key::Final) {
             self.commands.push(Command::Record { id, block: entry.block, file: entry.file.clone() });
         }
     }

@@ -2,7 +2,7 @@
 //! changed and dropped, so no path through the driver can forget to.
 
 use super::shared_cache::SharedCache;
-use crate::cache::{Arrival, EntryId, Event, FilePath, Retention, Size, WriterId};
+use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Retention, Size, WriterId};
 use crate::tier::mem::Memory;
 use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
@@ -47,11 +47,12 @@ impl CacheLink {
     pub(super) fn insert_fetched(
         self: &Rc<Self>,
         block: BlockId,
+        key: Key,
         place: Place,
         file: FilePath,
         memory: &Memory,
     ) -> Hold {
-        let entry = self.insert(block, place, file, memory, Arrival::Fetched);
+        let entry = self.insert(block, place, file, memory, Arrival::Fetched(key));
         entry.holds.set(1);
         Hold(entry)
     }
@@ -76,8 +77,8 @@ impl CacheLink {
             link: Rc::clone(self),
             size: Cell::new(size),
             retention: Cell::new(match arrival {
-                Arrival::Fetched => Retention::Clean,
-                Arrival::Written { retention, .. } => retention,
+                Arrival::Fetched(_) => Retention::Clean,
+                Arrival::Written(_, retention) => retention,
             }),
             holds: Cell::new(0),
             shares: Cell::new(0),

@@ -5,11 +5,11 @@
 
 use super::cached_block::CachedBlock;
 use super::{Shard, add};
-use crate::cache::{EntryId, Event, Retention};
+use crate::cache::{EntryId, Event, Key, Retention};
 use crate::shard::AttachedFile;
 use crate::store::{BlockStat, BlockState};
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{BlockId, FileKey, Freed, Recalled};
+use citius_wire::{BlockId, FileKey, Freed, Origin, Recalled, Right};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -152,7 +152,16 @@ impl Shard {
     }
 }
 
+/// The kind of key that a block of `length` bytes has.
+pub(super) fn key_of(right: &Right, index: u32, length: u32) -> Key {
+    match right.origin {
+        Origin::UnderStore { .. } => Key::Final,
+        _ if survives_rekey(right.block_bytes, index, length) => Key::Provisional,
+        _ => Key::Temporary,
+    }
+}
+
 /// Whether a block of a file that is written with `block_bytes` is also a block of the persisted file.
-pub(super) fn survives_rekey(block_bytes: u32, index: u32, length: u32) -> bool {
+fn survives_rekey(block_bytes: u32, index: u32, length: u32) -> bool {
     block_bytes == BLOCK_BYTES_DEFAULT || index == 0 && length < block_bytes.min(BLOCK_BYTES_DEFAULT)
 }

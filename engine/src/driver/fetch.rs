@@ -15,6 +15,7 @@
 
 use super::cached_block::{CachedBlock, Hold};
 use super::disk::DiskFile;
+use super::evict::key_of;
 use super::files::{self, OpenFile};
 use super::write::stopping;
 use super::{Shard, add};
@@ -138,6 +139,7 @@ impl Shard {
         Ok(find().unwrap_or_else(|| {
             let hold = self.cache.insert_fetched(
                 wanted.block,
+                key_of(&file.right, wanted.block.index, wanted.block_length),
                 file.right.place,
                 FilePath::new(file.right.mount, &file.right.path),
                 &memory,

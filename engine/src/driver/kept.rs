@@ -6,7 +6,7 @@
 use super::Shard;
 use super::cached_block::CachedBlock;
 use super::fetch::pieces;
-use crate::cache::Event;
+use crate::cache::{Event, Key};
 use crate::store::verify_sectors;
 use crate::tier::mem::Memory;
 use crate::warm_restart::{Keeper, Label, Record, ShardShare};
@@ -146,7 +146,7 @@ impl Shard {
         if blocks.stat(block).is_some() {
             return;
         }
-        let hold = self.cache.insert_fetched(block, label.place, label.file.clone(), memory);
+        let hold = self.cache.insert_fetched(block, Key::Final, label.place, label.file.clone(), memory);
         let inserted =
             blocks.insert(block, label.length, CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) });
         debug_assert!(inserted.is_ok(), "it was not found");

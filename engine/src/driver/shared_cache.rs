@@ -10,7 +10,7 @@ use crate::cache::{
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store};
 use crate::worker::WorkerConfig;
-use citius_wire::{BlockId, CacheUsage, DeviceUsage, FileKey, MountId, Recalled};
+use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Recalled};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -44,7 +44,8 @@ struct State {
 struct Disk {
     tier: String,
     config: DeviceConfig,
-    /// Empty if it failed at start.
+    /// These two are empty if it failed at start.
+    folder: OnceLock<Arc<Folder>>,
     device: OnceLock<Device>,
     failure: OnceLock<String>,
 }
@@ -90,7 +91,7 @@ impl Drop for Reservation<'_> {
 
 /// Start and stop.
 impl SharedCache {
-    /// Creates the cache, with the blocks that are on its devices. Blocks while their indexes are read.
+    /// Creates an empty cache, and locks the folders of its devices. [`SharedCache::restore`] must follow before it is used.
     ///
     /// # Errors
     /// If a folder is unsuitable. A broken disk is only taken out of use.
@@ -104,7 +105,13 @@ impl SharedCache {
                     eviction: tier.eviction,
                 });
                 let (tier, config) = (tier.name.clone(), device.clone());
-                disks.push(Disk { tier, config, device: OnceLock::new(), failure: OnceLock::new() });
+                disks.push(Disk {
+                    tier,
+                    config,
+                    folder: OnceLock::new(),
+                    device: OnceLock::new(),
+                    failure: OnceLock::new(),
+                });
             }
         }
         let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction: config.eviction, devices });
@@ -115,37 +122,46 @@ impl SharedCache {
             recalled: watch::Sender::new(Recalled { version: 1, inodes: Vec::new() }),
             number_next: AtomicU64::new(0),
         });
-        // Keys of blocks mean something only within their cluster, which the hash of the token stands for.
-        let owner = FileKey::of_version(MountId(0), &config.worker.to_string(), &config.token.0).0;
-        let mut state = this.lock();
-        let mut events = Vec::new();
-        for device in 0..this.disks.len() {
-            events.extend(this.start_device(&mut state, device, owner)?);
+        for (number, disk) in this.disks.iter().enumerate() {
+            match Folder::lock(&disk.config) {
+                Ok(folder) => drop(disk.folder.set(Arc::new(folder))),
+                Err(error)
+                    if matches!(error.raw_os_error(), Some(libc::EIO | libc::EROFS | libc::ENOSPC | libc::EUCLEAN)) =>
+                {
+                    this.send(this.classify(number, &DiskError::Failed(error)));
+                }
+                Err(source) => {
+                    return Err(Error::Tier { tier: disk.tier.clone(), path: disk.config.path.clone(), source });
+                }
+            }
         }
-        this.handle(&mut state, events);
-        drop(state);
         Ok(this)
     }
 
-    fn start_device(self: &Arc<Self>, state: &mut State, device: usize, owner: [u8; 16]) -> Result<Vec<Event>> {
-        let (disk, this) = (&self.disks[device], Arc::downgrade(self));
-        let report = move |error| this.upgrade().into_iter().for_each(|this| this.send(this.classify(device, &error)));
-        let (started, records) = match Device::start(&disk.config, owner, report) {
-            Ok(started) => started,
-            Err(error)
-                if matches!(error.raw_os_error(), Some(libc::EIO | libc::EROFS | libc::ENOSPC | libc::EUCLEAN)) =>
-            {
-                return Ok(Vec::from_iter(self.classify(device, &DiskError::Failed(error))));
+    /// Starts the devices, with the blocks that they have of this cluster: keys mean nothing in another. Blocks while their
+    /// indexes are read.
+    pub(crate) fn restore(self: &Arc<Self>, cluster: ClusterId) {
+        let mut found = Vec::new();
+        for (device, disk) in self.disks.iter().enumerate() {
+            let (Some(folder), this) = (disk.folder.get(), Arc::downgrade(self)) else { continue };
+            let report =
+                move |error| this.upgrade().into_iter().for_each(|this| this.send(this.classify(device, &error)));
+            match Device::start(Arc::clone(folder), cluster.0, report) {
+                Ok((started, records)) => {
+                    disk.device.get_or_init(|| started);
+                    found.extend(records.into_iter().map(|record| (device, record)));
+                }
+                Err(error) => {
+                    folder.unlock();
+                    self.send(self.classify(device, &DiskError::Failed(error)));
+                }
             }
-            Err(source) => return Err(Error::Tier { tier: disk.tier.clone(), path: disk.config.path.clone(), source }),
-        };
-        disk.device.get_or_init(|| started);
-        let restore = |Record { file, block, mount, path }| {
-            let id = EntryId(self.next_number());
-            let bytes = self.add_stored(state, id, device, file);
-            Event::Restored { id, device, block, file: FilePath::new(mount, &path), bytes }
-        };
-        Ok(records.into_iter().map(restore).collect())
+        }
+        for (device, Record { file, block, mount, path }) in found {
+            let (mut state, id) = (self.lock(), EntryId(self.next_number()));
+            let bytes = self.add_stored(&mut state, id, device, file);
+            self.handle(&mut state, [Event::Restored { id, device, block, file: FilePath::new(mount, &path), bytes }]);
+        }
     }
 
     /// Requests the memory that the worker takes over from the previous one. Returns whether it was granted.

@@ -13,7 +13,7 @@
 //! be evicted.
 
 use super::cached_block::{CachedBlock, OpenWrite};
-use super::evict::survives_rekey;
+use super::evict::key_of;
 use super::{Shard, SharedBlock, add};
 use crate::agent::{CopySource, Step};
 use crate::cache::{Arrival, FilePath, Purpose, Retention};
@@ -374,10 +374,8 @@ impl Shard {
             fault::inject(&mut [run]);
         }
         let is_immutable = matches!(&memory, Memory::Block(memory) if memory.is_exported());
-        let arrival = Arrival::Written {
-            retention: if is_write_through(right) { Retention::Draining } else { Retention::Kept },
-            can_demote: survives_rekey(right.block_bytes, block.index, length),
-        };
+        let retention = if is_write_through(right) { Retention::Draining } else { Retention::Kept };
+        let arrival = Arrival::Written(key_of(right, block.index, length), retention);
         let entry = self.cache.insert(block, right.place, FilePath::new(right.mount, &right.path), &memory, arrival);
         let mut blocks = self.blocks.borrow_mut();
         let replaced = blocks.remove(block);

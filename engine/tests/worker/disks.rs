@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, HOUR_MS, noise, wait_until};
 use citius_engine::cache::policy::Eviction;
 use citius_engine::tier::disk::{DeviceConfig, Fault, Faults, TierConfig};
-use citius_wire::{Free, Load, Read, ReadMode, Resident, ResidentBlock, Right};
+use citius_wire::{Access, Epoch, Free, Load, Origin, Read, ReadMode, Resident, ResidentBlock, Right, Seal, WriteType};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -239,4 +239,21 @@ fn a_device_that_fails_is_reported_and_the_next_tier_takes_over() {
     let devices = rig.cluster.devices();
     assert_eq!((devices[0].failure.is_some(), devices[0].used_bytes, &devices[1].failure), (true, 0, &None));
     assert_eq!([0, 5].map(|file| rig.read(file, ReadMode::Cache) as usize), [FILE_BYTES, 0]);
+}
+
+/// On a device they would get the key of the persisted file, in which the same index stands for other bytes.
+#[test]
+fn pending_blocks_of_an_unusual_size_stay_off_the_devices() {
+    let rig = Rig::new(4, &[64], &[]);
+    let (mut peer, bytes, length) = (rig.cluster.tcp(), noise(2 * MIB, 1), 2 * MIB as u32);
+    let writing = Right { block_bytes: length, ..rig.cluster.writing(1, WriteType::AsyncThrough) };
+    let handle = peer.attach(&writing);
+    for index in 0..6 {
+        peer.write(handle, (index * length).into(), &bytes).unwrap();
+        peer.ask(&Seal { handle, index, length }).unwrap();
+    }
+    let origin = Origin::Backlog { epoch: Epoch(1) };
+    let handle = peer.attach(&Right { origin, length: (6 * length).into(), access: Access::Read, ..writing });
+    assert!((0..6).all(|index| peer.read(handle, (index * length).into(), length).unwrap() == bytes));
+    assert_eq!(rig.cluster.devices()[0].written_bytes, 0);
 }

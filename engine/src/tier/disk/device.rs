@@ -1,7 +1,6 @@
 //! The thread of a device. It does everything that may block, one job at a time and in order, so a file is deleted before the
 //! one that needs its space is written, and a device that hangs stops nothing else.
 
-use super::DeviceConfig;
 use super::block_file::{BlockFile, FileWriter, Piece, name_of, number_of};
 use super::buffer::Buffer;
 use super::folder::{DiskError, Folder};
@@ -59,17 +58,13 @@ struct Status {
 }
 
 impl Device {
-    /// Opens a device for the worker that `owner` identifies, and returns the files on it. `report` gets the errors of jobs.
+    /// Opens a device for the cluster that `owner` identifies, and returns the files on it. `report` gets the errors of jobs.
     pub(crate) fn start(
-        config: &DeviceConfig,
+        folder: Arc<Folder>,
         owner: [u8; 16],
         report: impl Fn(DiskError) + Send + 'static,
     ) -> io::Result<(Self, Vec<Record>)> {
-        let folder = Arc::new(Folder::lock(config)?);
-        let index = Index::open(&folder, owner).map_err(|error| match error {
-            DiskError::Failed(error) => error,
-            other => io::Error::other(other),
-        })?;
+        let index = Index::open(&folder, owner).map_err(io::Error::other)?;
         let records = index.records().values().cloned().collect();
         // By the clock, so that a number is not used again after the index has lost it.
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;

@@ -61,7 +61,7 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    pub(super) fn lock(config: &DeviceConfig) -> io::Result<Self> {
+    pub(crate) fn lock(config: &DeviceConfig) -> io::Result<Self> {
         let path = config.path.join(FOLDER_NAME);
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -84,7 +84,7 @@ impl Folder {
         })
     }
 
-    pub(super) fn unlock(&self) {
+    pub(crate) fn unlock(&self) {
         // Otherwise the lock ends with the process.
         let _ = rustix::fs::flock(&self.directory, FlockOperation::Unlock);
     }
