@@ -152,6 +152,8 @@ pub(super) struct Entries {
     pinned: BTreeSet<(bool, u64, EntryId)>,
     /// The version that is pinned at a path. Older versions would otherwise stay for ever.
     pinned_versions: BTreeMap<FilePath, FileKey>,
+    /// Blocks in memory that go before the victims of the policy, unless they were used after the event with this number.
+    first_victims: BTreeMap<EntryId, u64>,
     rules: Rules,
 }
 
@@ -180,6 +182,7 @@ impl Entries {
             spaces: spaces.map(space).collect(),
             pinned: BTreeSet::new(),
             pinned_versions: BTreeMap::new(),
+            first_victims: BTreeMap::new(),
             rules: Rules::default(),
         }
     }
@@ -199,6 +202,10 @@ impl Entries {
 
     pub(super) fn of_file(&self, file: FileKey) -> impl Iterator<Item = (EntryId, &Entry)> {
         self.between(BlockId { file, index: 0 }, BlockId { file, index: u32::MAX })
+    }
+
+    fn ids_of(&self, file: FileKey) -> Vec<EntryId> {
+        self.of_file(file).map(|(id, _)| id).collect()
     }
 
     fn between(&self, first: BlockId, last: BlockId) -> impl Iterator<Item = (EntryId, &Entry)> {
@@ -248,7 +255,7 @@ impl Entries {
     }
 
     fn update_file(&mut self, file: FileKey, change: impl Fn(&mut Entry)) {
-        for id in self.of_file(file).map(|(id, _)| id).collect::<Vec<_>>() {
+        for id in self.ids_of(file) {
             self.update(id, &change);
         }
     }
@@ -256,6 +263,7 @@ impl Entries {
     pub(super) fn remove(&mut self, id: EntryId) -> Option<Entry> {
         let entry = self.by_id.remove(&id)?;
         self.replace(id, Some(&entry), None);
+        self.first_victims.remove(&id);
         let key = entry.block.file;
         if self.pinned_versions.get(&entry.file) == Some(&key) && self.of_file(key).next().is_none() {
             self.pinned_versions.remove(&entry.file);
@@ -268,6 +276,23 @@ impl Entries {
         self.update(id, |entry| entry.used_at = now);
         if let Some(entry) = self.by_id.get(&id) {
             self.spaces[space_of(entry.location)].policy.touch(id.0);
+        }
+    }
+
+    /// Makes a block the next victim, because it was one before or its version is obsolete.
+    pub(super) fn evict_first(&mut self, id: EntryId) {
+        if let Some(entry) = self.by_id.get(&id).filter(|entry| matches!(entry.location, Location::Memory { .. })) {
+            self.first_victims.insert(id, entry.used_at);
+        }
+    }
+
+    pub(super) fn first_victim(&mut self) -> Option<EntryId> {
+        loop {
+            let (id, used_at) = self.first_victims.pop_first()?;
+            let entry = &self.by_id[&id];
+            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at == used_at {
+                return Some(id);
+            }
         }
     }
 
@@ -286,10 +311,13 @@ impl Entries {
         });
     }
 
-    /// Takes the pin from a copy whose file is no longer at its path.
+    /// Takes the pin from a copy of a version that is no longer at its path.
     pub(super) fn unpin(&mut self, id: EntryId) {
         self.update(id, |entry| (entry.is_pinned, entry.can_demote) = (false, false));
-        if let Some(entry) = self.by_id.get(&id) {
+        self.evict_first(id);
+        if let Some(entry) =
+            self.by_id.get(&id).filter(|entry| self.pinned_versions.get(&entry.file) == Some(&entry.block.file))
+        {
             self.pinned_versions.remove(&entry.file);
         }
     }
@@ -303,7 +331,7 @@ impl Entries {
         let key = entry.block.file;
         match self.pinned_versions.insert(entry.file.clone(), key) {
             Some(before) if before == key => return,
-            Some(before) => self.update_file(before, |entry| (entry.is_pinned, entry.can_demote) = (false, false)),
+            Some(before) => self.ids_of(before).into_iter().for_each(|id| self.unpin(id)),
             None => {}
         }
         self.update_file(key, |entry| (entry.is_pinned, entry.can_demote) = (true, true));

@@ -43,8 +43,6 @@ pub(super) struct Budget {
     /// Bytes that a trim of each shard may free, before and after it was ordered.
     spare: BTreeMap<u16, u64>,
     trimming: BTreeMap<u16, u64>,
-    /// Former victims that clients have unmapped since, with their last use then. They go first, unless they were used again.
-    pub(super) unmapped: BTreeMap<EntryId, u64>,
     write_granted_ms: u64,
     read_granted_ms: u64,
     /// See [`Cache::tick_budget`].
@@ -238,13 +236,7 @@ impl Cache {
     }
 
     fn victim(&mut self) -> Option<EntryId> {
-        while let Some((id, used_at)) = self.budget.unmapped.pop_first() {
-            let entry = self.entries.get(id).expect("a removed block leaves this list");
-            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at == used_at {
-                return Some(id);
-            }
-        }
-        self.entries.victim(None).or_else(|| self.preloaded_victim())
+        self.entries.first_victim().or_else(|| self.entries.victim(None)).or_else(|| self.preloaded_victim())
     }
 
     fn pinned_victim(&self) -> Option<EntryId> {
@@ -320,6 +312,5 @@ impl Cache {
         let first_write = self.writers.admitted.front().map(|request| request.bytes);
         let first = first_write.or(self.budget.reads.front().map(|request| request.bytes));
         assert!(first.is_none_or(|bytes| bytes > self.budget.free_bytes()), "nobody waits for free pages");
-        assert!(self.budget.unmapped.keys().all(|id| self.entries.get(*id).is_some()));
     }
 }

@@ -185,10 +185,10 @@ impl Cache {
             Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
             Event::Spared(id) => self.entries.update(id, |entry| entry.state = State::Resident),
             Event::Mapped(id) => self.entries.update(id, |entry| entry.state = State::Mapped),
-            Event::Unmapped(id) => self.entries.update(id, |entry| {
-                entry.state = State::Resident;
-                self.budget.unmapped.insert(id, entry.used_at);
-            }),
+            Event::Unmapped(id) => {
+                self.entries.update(id, |entry| entry.state = State::Resident);
+                self.entries.evict_first(id);
+            }
             Event::Removed(id) => self.remove(id),
             Event::Rekeyed { from, to } => self.rekey(from, to),
             Event::Restored { id, device, block, file, bytes } => {
@@ -235,7 +235,6 @@ impl Cache {
     fn remove(&mut self, id: EntryId) {
         let Some(entry) = self.entries.remove(id) else { return };
         if let Location::Memory { shard } = entry.location {
-            self.budget.unmapped.remove(&id);
             return self.budget.add_spare(shard, entry.size.bytes);
         }
         self.commands.push(Command::Delete(id));

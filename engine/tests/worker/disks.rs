@@ -107,7 +107,7 @@ fn blocks_move_down_under_pressure_and_up_when_read() {
     assert_eq!(rig.read(1, ReadMode::Cache), 0);
     wait_until("the second read has moved the block up", || memory_bytes(1) == FILE_BYTES);
     assert_eq!((rig.read(2, ReadMode::Promote), memory_bytes(2)), (0, FILE_BYTES));
-    rig.load(3..7);
+    rig.load(3..6);
     rig.wait_until_only_in(2, "ssd");
     assert_eq!(rig.cluster.counters().fetched_bytes as usize, 12 * FILE_BYTES, "each byte was fetched once");
 }
