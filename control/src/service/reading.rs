@@ -166,8 +166,8 @@ impl Service {
             }
             PathEntry::MemoryFile(file) if file.is_lost => {
                 let message = format!(
-                    "{path} is lost: it was not persisted, and every copy of a part of it is gone; write it again, or \
-                     delete it"
+                    "{path} is lost: it was not persisted, and a part of it is in no worker's memory or journal. If a worker \
+                     had another --journal before, start it with that; otherwise write the file again, or delete it"
                 );
                 return Err(Failure::new(Status::DataLost, message));
             }

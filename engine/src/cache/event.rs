@@ -258,7 +258,7 @@ impl fmt::Display for Refusal {
             (usage.unpersisted_bytes, "hold unpersisted files", "persist or delete must-cache files"),
             (usage.writing_bytes, "are being written", "write fewer files at once"),
             (usage.pinned_bytes, "are pinned", "unpin files"),
-            (usage.mapped_bytes, "are mapped by clients", "close maps and views"),
+            (usage.mapped_bytes, "are mapped by clients", "close maps and views, and end or continue stopped programs"),
             (usage.fetching_bytes, "are being fetched", "try again"),
         ];
         let reasons = || reasons.iter().filter(|(bytes, ..)| *bytes > 0);

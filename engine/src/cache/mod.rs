@@ -196,6 +196,9 @@ impl Cache {
                 self.entries.insert(id, self.new_entry(block, file, Location::Device(device), size));
                 self.remove_other_files(id);
                 self.entries.confirm_version(id);
+                if self.is_overfull(device) {
+                    self.remove(id);
+                }
             }
             Event::Stored { target, bytes } => self.finish_move(target, bytes),
             Event::DeviceFull(device) => self.limit_device(device),
@@ -206,7 +209,7 @@ impl Cache {
                 self.now_ms = now_ms;
                 self.tick_budget();
                 self.tick_preloaded();
-                self.tiers.tick(now_ms);
+                self.tick_tiers();
             }
         }
     }

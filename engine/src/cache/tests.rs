@@ -12,6 +12,8 @@ struct Rig {
     cache: Cache,
     answers: BTreeMap<Ticket, Result<(), Refusal>>,
     numbers: u64,
+    /// The result of moves.
+    file_bytes: Option<u64>,
 }
 
 fn block(key: u8) -> BlockId {
@@ -32,7 +34,7 @@ impl Rig {
         let devices =
             tiers.iter().enumerate().map(|(tier, mib)| DeviceLimits { tier, capacity_bytes: mib * MIB, eviction });
         let config = CacheConfig { memory_bytes: memory * MIB, memfds_max: 100, eviction, devices: devices.collect() };
-        Self { cache: Cache::new(&config), answers: BTreeMap::new(), numbers: 0 }
+        Self { cache: Cache::new(&config), answers: BTreeMap::new(), numbers: 0, file_bytes: Some(BLOCK) }
     }
 
     fn send(&mut self, events: impl IntoIterator<Item = Event>) {
@@ -44,7 +46,7 @@ impl Rig {
                 Command::Refuse(ticket, refusal) => self.answers.extend([(ticket, Err(refusal))]),
                 Command::Evict { id, .. } => events.extend([Event::Removed(id), Event::Freed { bytes: BLOCK }]),
                 Command::Trim { shard } => events.push(Event::Trimmed { shard }),
-                Command::Store { target, .. } => events.push(Event::Stored { target, bytes: Some(BLOCK) }),
+                Command::Store { target, .. } => events.push(Event::Stored { target, bytes: self.file_bytes }),
                 Command::Record { .. } | Command::Delete(_) => {}
             }
             commands.extend(self.cache.handle(events));
@@ -211,4 +213,31 @@ fn a_load_displaces_popular_blocks_and_a_scan_does_not() {
         rig.send([Event::Tick { now_ms: 2_000 }]);
         assert!(rig.cache.preloaded.is_empty());
     }
+}
+
+#[test]
+fn a_pinned_block_moves_again_some_time_after_its_move_has_failed() {
+    let mut rig = Rig { file_bytes: None, ..Rig::new(64, &[1000]) };
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot");
+    rig.write(1, 2);
+    rig.file_bytes = Some(BLOCK);
+    assert_eq!(rig.locations(1), [MEMORY]);
+    rig.send([Event::Tick { now_ms: 60_000 }]);
+    assert_eq!((rig.last_answer(), rig.locations(1)), (Some(Ok(())), vec![Location::Device(0)]));
+}
+
+#[test]
+fn a_device_that_was_made_smaller_drops_pinned_blocks_too() {
+    let mut rig = Rig::new(64, &[150]);
+    rig.send([rule("", true, None)]);
+    let file = |key: u8| FilePath::new(MountId(1), &key.to_string());
+    rig.send((0..4).map(|key| Event::Restored {
+        id: EntryId(key.into()),
+        device: 0,
+        block: block(key),
+        file: file(key),
+        bytes: BLOCK,
+    }));
+    assert_eq!(rig.cache.device_usage(0), (2 * BLOCK, 2));
 }

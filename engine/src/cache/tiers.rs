@@ -42,6 +42,8 @@ pub(super) struct Tiers {
     /// By target.
     moves: BTreeMap<EntryId, Move>,
     target_next: EntryId,
+    /// Sources of failed moves, with the time from which they may move again.
+    failed: VecDeque<(u64, EntryId)>,
 }
 
 impl Tiers {
@@ -52,13 +54,7 @@ impl Tiers {
         let devices: Vec<_> = devices.map(device).collect();
         assert!(devices.is_sorted_by_key(|device| device.tier));
         let queues = vec![VecDeque::new(); devices.last().map_or(0, |device| device.tier + 1)];
-        Self { devices, queues, moves: BTreeMap::new(), target_next: EntryId::OWN_MIN }
-    }
-
-    pub(super) fn tick(&mut self, now_ms: u64) {
-        for device in self.devices.iter_mut().filter(|device| now_ms >= device.full_until_ms) {
-            device.limit_bytes = device.capacity_bytes;
-        }
+        Self { devices, queues, moves: BTreeMap::new(), target_next: EntryId::OWN_MIN, failed: VecDeque::new() }
     }
 
     /// The number of the first disk tier below a location.
@@ -235,7 +231,8 @@ impl Cache {
                 self.entries.remove(target);
                 self.commands.extend(bytes.map(|_| Command::Delete(target)));
                 if let Some(source) = source {
-                    // A second attempt could fail in the same way, for ever.
+                    // A second attempt now would fail in the same way.
+                    self.tiers.failed.push_back((self.now_ms + FULL_INTERVAL_MS, source));
                     self.entries.update(source, |entry| (entry.has_unstored_bytes, entry.can_demote) = (true, false));
                 }
             }
@@ -266,6 +263,21 @@ impl Cache {
         if let Some(entry) = self.entries.get(id).filter(|entry| entry.key == Key::Final) {
             self.commands.push(Command::Record { id, block: entry.block, file: entry.file.clone() });
         }
+    }
+
+    pub(super) fn tick_tiers(&mut self) {
+        for device in self.tiers.devices.iter_mut().filter(|device| self.now_ms >= device.full_until_ms) {
+            device.limit_bytes = device.capacity_bytes;
+        }
+        while let Some(&(_, id)) = self.tiers.failed.front().filter(|(from_ms, _)| self.now_ms >= *from_ms) {
+            self.tiers.failed.pop_front();
+            self.entries.update(id, |entry| entry.can_demote = true);
+        }
+    }
+
+    /// Whether a device has more pinned bytes than capacity, because it was made smaller.
+    pub(super) fn is_overfull(&self, device: usize) -> bool {
+        self.entries.device(device).of(Class::Pinned) > self.tiers.devices[device].capacity_bytes
     }
 
     /// Limits a device to the files that it has.

@@ -83,6 +83,10 @@ impl Shard {
 
     /// Carries out [`Command::Trim`](crate::cache::Command::Trim).
     pub(super) async fn trim(&self) {
+        if self.compact_slab() {
+            // There may be more.
+            self.cache.send([Event::Spare { shard: self.number, bytes: bytes_of(1) }]);
+        }
         self.pool.trim().await;
         self.return_pages();
         // Small blocks that find a slot now cancel their requests, before the cache evicts more for them.

@@ -11,6 +11,7 @@
 //! | `cached_block` | tells the cache what happens to a block |
 //! | `memory` | gets pages from the cache, and gives them back |
 //! | `evict` | takes blocks out of memory, and recalls those that clients map |
+//! | `compact` | moves small blocks together to free their pages |
 //! | `disk` | reads from disk tiers, and lends them blocks to write |
 //! | `kept` | records blocks for the next worker, and verifies those of the previous one |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
@@ -23,6 +24,7 @@
 
 mod backlog;
 mod cached_block;
+mod compact;
 mod disk;
 mod evict;
 mod fetch;

@@ -365,7 +365,7 @@ impl SharedCache {
                 Some(Event::DeviceFailed(device))
             }
             DiskError::Full => {
-                tracing::info!(tier, %path, "the file system is full: the cache on it stays at its size");
+                tracing::warn!(tier, %path, "the file system is full: the cache on it stays at its size");
                 Some(Event::DeviceFull(device))
             }
             DiskError::Damaged(_) | DiskError::Busy(_) => {

@@ -28,7 +28,7 @@ use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -52,6 +52,8 @@ pub(super) struct BlockWrites {
     files: RefCell<HashMap<FileKey, FileWrites>>,
     /// Blocks that a request is writing right now.
     locked: Rc<RefCell<HashSet<BlockId>>>,
+    /// The handle through which each unsealed block was last written.
+    handles: RefCell<HashMap<BlockId, Weak<AttachedFile>>>,
 }
 
 /// Exclusive permission to write a block, until dropped.
@@ -100,6 +102,7 @@ impl BlockWrites {
         let open: Vec<_> = self.open.borrow_mut().extract_if(|block, _| block.file == file).collect();
         let local: Vec<_> = self.local_writes.borrow_mut().extract_if(|block, _| block.file == file).collect();
         self.files.borrow_mut().remove(&file);
+        self.handles.borrow_mut().retain(|block, _| block.file != file);
         drop((open, local));
     }
 
@@ -152,7 +155,7 @@ impl Shard {
     /// `InvalidArgument` if the bytes do not continue the block or cross its end; `NoSpace`.
     pub(crate) async fn prepare_write(
         &self,
-        file: &AttachedFile,
+        file: &Rc<AttachedFile>,
         offset: u64,
         length: usize,
     ) -> Result<PendingWrite, Failure> {
@@ -186,6 +189,7 @@ impl Shard {
             self.open_block_memory(right, block, start..end).await
         };
         let memory = self.retry_after_refresh(allocate_range).await?;
+        self.writes.handles.borrow_mut().insert(block, Rc::downgrade(file));
         let span = memory.span_mut(start..end).map_err(|error| Failure::new(Status::Conflict, error.to_string()))?;
         Ok(PendingWrite { lock, start, span })
     }
@@ -224,6 +228,14 @@ impl Shard {
     async fn grow(&self, write: &OpenWrite, memory: &Memory, range: Range<usize>) -> Result<(), Failure> {
         let purpose = Purpose::Write { writer: write.id, claim_bytes: memory.length() as u64 };
         self.with_pages(purpose, async || memory.allocate(range.clone()).await).await
+    }
+
+    /// Drops the unsealed blocks whose connections have ended. Other writers would otherwise wait for the lease of a killed one.
+    pub(crate) fn drop_abandoned_writes(&self) {
+        for (block, _) in self.writes.handles.borrow_mut().extract_if(|_, handle| handle.strong_count() == 0) {
+            self.writes.open.borrow_mut().remove(&block);
+            self.writes.local_writes.borrow_mut().remove(&block);
+        }
     }
 
     /// Adds received bytes to their block.
@@ -283,7 +295,7 @@ impl Shard {
     ///
     /// # Errors
     /// `Unsupported` if there is no memory for a whole block; `InvalidArgument` if the block is already being written.
-    pub(crate) async fn map_write(&self, file: &AttachedFile, index: u32) -> Result<OwnedFd, Failure> {
+    pub(crate) async fn map_write(&self, file: &Rc<AttachedFile>, index: u32) -> Result<OwnedFd, Failure> {
         let right = file.for_writing()?;
         let lock = self.writes.lock(right, index)?;
         let block = lock.block;
@@ -306,6 +318,7 @@ impl Shard {
             self.writes.local_writes.borrow_mut().insert(block, (local, write));
             self.writes.record_file(right, self.now_ms());
         }
+        self.writes.handles.borrow_mut().insert(block, Rc::downgrade(file));
         // A writer that retries, because the reply was lost, gets the same block.
         let local = self.writes.local_writes.borrow();
         let descriptor = local.get(&block).ok_or_else(|| write_aborted(right))?.0.descriptor();
@@ -367,6 +380,7 @@ impl Shard {
 
     /// Inserts a completely written block into the index, as complete and dirty.
     fn insert_written(&self, right: &Right, block: BlockId, length: u32, memory: Memory, crcs: &[u32]) {
+        self.writes.handles.borrow_mut().remove(&block);
         // Faults cannot be injected into memory that the kernel has sealed.
         if cfg!(debug_assertions)
             && let Ok(run) = memory.span_mut(0..length as usize)
@@ -502,7 +516,7 @@ fn write_aborted(right: &Right) -> Failure {
     Failure::new(
         Status::Aborted,
         format!(
-            "the write of {} was aborted: the file was deleted or renamed, or its writer lease expired",
+            "the write of {} was aborted: the file was deleted or renamed, its writer lease expired, or the connection to the worker broke",
             right.path
         ),
     )

@@ -184,7 +184,8 @@ impl Acceptor {
     fn reserve(&self, hello: &Hello) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
         let shard = self.shards.get(usize::from(hello.shard)).ok_or_else(|| {
             Failure::new(
-                Status::InvalidArgument,
+                // The worker was restarted with fewer shards, and the client needs the new ring.
+                Status::Unavailable,
                 format!("there is no shard {}: this worker has {}", hello.shard, self.shards.len()),
             )
         })?;

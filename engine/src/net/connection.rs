@@ -97,6 +97,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
     }
     // Tasks that still work for this connection see that it is closed. The last of them closes the socket.
     connection.close();
+    connection.handles.take();
+    shard.drop_abandoned_writes();
     shard.counters.connections.set(shard.counters.connections.get() - 1);
     drop(permit);
 }

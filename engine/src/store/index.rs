@@ -176,6 +176,11 @@ impl<M> BlockIndex<M> {
         self.slots.iter().filter_map(|slot| Some(slot.entry.as_ref()?.stat()))
     }
 
+    /// All resident blocks with their memory, in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = (BlockId, &M)> {
+        self.slots.iter().filter_map(|slot| slot.entry.as_ref()).map(|entry| (entry.id, &entry.memory))
+    }
+
     /// Number of resident blocks.
     pub fn len(&self) -> usize {
         self.by_id.len()

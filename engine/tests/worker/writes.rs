@@ -188,3 +188,43 @@ fn reports_lost_and_corrupt_blocks_without_another_copy() {
     assert_eq!(failure.status, Status::Corrupt, "{failure}");
     assert!(peer.read(handle, 4096, 4096).unwrap() == bytes[4096..8192], "the other sectors are unchanged");
 }
+
+/// Two killed writers once kept all others waiting until their leases had ended.
+#[test]
+fn an_unsealed_block_ends_with_its_connection() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.tcp();
+    let handle = peer.attach(&cluster.writing(1, WriteType::CacheThrough));
+    peer.write(handle, 0, &vec![1; 4 << 20]).unwrap();
+    assert_eq!(cluster.counters().memory_pinned_bytes, 4 << 20);
+    drop(peer);
+    crate::cluster::wait_until("the memory is free", || cluster.counters().memory_pinned_bytes == 0);
+}
+
+/// Each page had one block that could not be evicted, so 4 MiB of them took all 64 MiB.
+#[test]
+fn scattered_small_blocks_are_moved_together() {
+    const SMALL: u32 = 128 << 10;
+    let cluster = Cluster::start();
+    let mut peer = cluster.tcp();
+    let (kept, staged) = (cluster.writing(1, WriteType::MustCache), cluster.writing(2, WriteType::CacheThrough));
+    let (kept, staged, offset) =
+        (peer.attach(&kept), peer.attach(&staged), |index| u64::from(index) * u64::from(BLOCK_BYTES));
+    for index in 0..512_u32 {
+        let (handle, bytes) = if index % 16 == 0 {
+            (kept, noise(SMALL as usize, index.into()))
+        } else {
+            (staged, vec![0; SMALL as usize])
+        };
+        peer.write(handle, offset(index), &bytes).unwrap();
+        peer.ask(&Seal { handle, index, length: SMALL }).unwrap();
+        peer.ask(&citius_wire::Staged { handle: staged, index }).unwrap();
+    }
+    let large = peer.attach(&cluster.writing(3, WriteType::MustCache));
+    for piece in 0..12 {
+        peer.write(large, piece * (4 << 20), &vec![1; 4 << 20]).unwrap();
+    }
+    for index in (0..512).step_by(16) {
+        assert!(peer.read(kept, offset(index), SMALL).unwrap() == noise(SMALL as usize, index.into()));
+    }
+}

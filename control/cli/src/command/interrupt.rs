@@ -7,16 +7,21 @@ use crate::error::CliError;
 use crate::output::eprint_line;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// How long an interrupted copy may go on. One that waits for memory or for the backlog could take minutes to notice.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Records whether SIGINT or SIGTERM has arrived.
 pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Handles SIGINT and SIGTERM from now on. The second signal exits the process immediately.
+    /// Handles SIGINT and SIGTERM from now on. The second signal exits the process immediately, and so does
+    /// [`CLEANUP_TIMEOUT`].
     pub(crate) fn watch() -> Result<Self, CliError> {
         let is_interrupted = Arc::new(AtomicBool::new(false));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let guard = runtime.enter();
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         drop(guard);
@@ -27,6 +32,7 @@ impl Interrupt {
                     tokio::select! {
                         _ = interrupt.recv() => {}
                         _ = terminate.recv() => {}
+                        () = tokio::time::sleep(CLEANUP_TIMEOUT), if flag.load(Ordering::Relaxed) => {}
                     }
                     if flag.swap(true, Ordering::Relaxed) {
                         std::process::exit(i32::from(CliError::interrupted().code()));

@@ -28,6 +28,9 @@ pub(crate) fn parse_tier(text: &str) -> Result<TierConfig, String> {
     }
     let parse_device = |text: &str| {
         let (path, size) = text.rsplit_once(':').ok_or_else(expected)?;
+        if path.starts_with('~') {
+            return Err(format!("the shell has not expanded {path}: write $HOME for ~"));
+        }
         let capacity_bytes = parse_size(size)?;
         if capacity_bytes < DEVICE_BYTES_MIN {
             return Err(format!(

@@ -6,6 +6,7 @@ use super::buffer::Buffer;
 use super::folder::{DiskError, Folder};
 use super::index::{Change, Index, Record};
 use crate::store::{sectors_of, verify_sectors};
+use rustix::fs::OFlags;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -72,7 +73,7 @@ impl Device {
         let (jobs, queue) = mpsc::channel();
         let status = Arc::<Status>::default();
         let pacer = Pacer { status: Arc::clone(&status), served_bytes: 0, serving_until: Instant::now() };
-        let thread = DeviceThread { folder: Arc::clone(&folder), index, number_next, pacer };
+        let thread = DeviceThread { folder: Arc::clone(&folder), index, number_next, has_been_full: false, pacer };
         std::thread::Builder::new().name("citius-disk".into()).spawn(move || thread.run(&queue, &report))?;
         Ok((Self { folder, jobs, status }, records))
     }
@@ -99,6 +100,7 @@ struct DeviceThread {
     folder: Arc<Folder>,
     index: Index,
     number_next: u64,
+    has_been_full: bool,
     pacer: Pacer,
 }
 
@@ -132,6 +134,10 @@ impl DeviceThread {
     }
 
     fn delete(&mut self, number: u64) -> Result<(), DiskError> {
+        if self.has_been_full {
+            // The next file needs the space now, and not when the shards have closed this one.
+            drop(self.folder.open(&name_of(number), OFlags::WRONLY | OFlags::TRUNC));
+        }
         let removed = self.folder.remove(&name_of(number));
         removed.and(self.index.append(&self.folder, Change::Delete(number)))
     }
@@ -139,7 +145,9 @@ impl DeviceThread {
     fn store(&mut self, store: Store, report: &impl Fn(DiskError)) {
         let number = self.number_next;
         self.number_next += 1;
-        let written = self.write_file(number, &store).map_err(report).ok();
+        let written = self.write_file(number, &store);
+        self.has_been_full |= matches!(written, Err(DiskError::Full));
+        let written = written.map_err(report).ok();
         if written.is_none() {
             self.folder.remove(&name_of(number)).unwrap_or_else(report);
         }

@@ -31,6 +31,10 @@ pub(super) struct ObjectSlot {
 }
 
 impl ObjectSlot {
+    pub(super) fn run(self) -> RunId {
+        RunId { segment: self.segment, page: self.run_page }
+    }
+
     /// Identifies the slot within its segment, together with the length of its object.
     pub(super) fn number(self) -> u32 {
         self.run_page * RUN_SLOTS_MAX as u32 + u32::from(self.index)
@@ -77,8 +81,8 @@ impl Default for Arena {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RunId {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RunId {
     segment: u32,
     page: u32,
 }
@@ -168,6 +172,25 @@ impl Arena {
             (false, Some(_)) => {}
         }
         FreedSlot { idle_pages, is_segment_empty }
+    }
+
+    /// The runs of one page whose objects fit into the free slots of fuller runs. Until a slot is freed, allocations take the
+    /// fullest runs first.
+    pub(super) fn sparse_runs(&mut self) -> Vec<RunId> {
+        let mut sparse = Vec::new();
+        for index in 0..CLASSES {
+            let Some(&first) = self.open[index].first() else { continue };
+            let class = self.run_mut(first).class;
+            if class.run_pages() > 1 {
+                continue;
+            }
+            let mut runs = std::mem::take(&mut self.open[index]);
+            runs.sort_by_cached_key(|id| self.run_mut(*id).live);
+            let live: usize = runs.iter().map(|id| usize::from(self.run_mut(*id).live)).sum();
+            sparse.extend(&runs[..runs.len() - live.div_ceil(class.run_slots().into())]);
+            runs.into_iter().for_each(|id| self.list(id, class));
+        }
+        sparse
     }
 
     /// Adds a segment and returns its number.

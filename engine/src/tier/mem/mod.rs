@@ -54,4 +54,4 @@ pub use local_write::LocalWrite;
 pub use memory::Memory;
 pub use pool::{Grant, PagePool, PoolUsage};
 pub use size_class::OBJECT_BYTES_MAX;
-pub use slab::{Slab, SlabObject, SlabUsage};
+pub use slab::{Compaction, Slab, SlabObject, SlabUsage};

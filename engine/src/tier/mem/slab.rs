@@ -4,7 +4,7 @@
 //! freed with the last. Segments are never exported to clients. An object that a client wants to map first moves to a
 //! memfd of its own; this is the only copy that a map may cost.
 
-use super::arena::{Arena, ObjectSlot, SEGMENT_PAGES};
+use super::arena::{Arena, ObjectSlot, RunId, SEGMENT_PAGES};
 use super::block::BlockMem;
 use super::error::MemError;
 use super::extent::Extent;
@@ -14,12 +14,18 @@ use super::size_class::SizeClass;
 use crate::uring::{Span, SpanMut};
 use crate::warm_restart::Record;
 use core::ops::Range;
+use futures::FutureExt;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 
 /// Segments of one shard: room for 1 TiB of objects. Each needs a descriptor and a mapping.
 const SEGMENTS_MAX: usize = 1024;
+/// A compaction is worth its time if it frees one in this many pages of the slab.
+const COMPACTION_PART: usize = 16;
+/// Pages that one compaction empties, which bounds its time.
+const COMPACTION_PAGES_MAX: usize = 64;
 
 /// The small objects of one shard. A clone is the same slab.
 #[derive(Clone)]
@@ -89,12 +95,40 @@ impl Slab {
         })
     }
 
+    /// Chooses pages to empty. `None` if too few can be freed that way.
+    pub fn plan_compaction(&self) -> Option<Compaction> {
+        let runs = self.core.arena.borrow_mut().sparse_runs();
+        let is_worthwhile = runs.len() > self.usage().pages as usize / COMPACTION_PART;
+        is_worthwhile.then(|| Compaction { runs: runs.into_iter().take(COMPACTION_PAGES_MAX).collect() })
+    }
+
     /// The current contents.
     pub fn usage(&self) -> SlabUsage {
         let arena = self.core.arena.borrow();
         let extents = self.core.extents.borrow();
         let pages = extents.iter().flatten().map(|extent| extent.parts().pages.present_count()).sum();
         SlabUsage { objects: arena.object_count(), segments: arena.segment_count(), pages }
+    }
+}
+
+/// Pages of a slab that are to be emptied. Valid until an object is dropped.
+pub struct Compaction {
+    runs: BTreeSet<RunId>,
+}
+
+impl Compaction {
+    /// Copies an object out of these pages. `None` if it is elsewhere, or if anybody else refers to it.
+    pub fn relocate(&self, object: &Rc<SlabObject>) -> Option<Rc<SlabObject>> {
+        if !self.runs.contains(&object.slot.run()) || Rc::strong_count(object) > 1 {
+            return None;
+        }
+        let (slab, all) = (Slab { core: Rc::clone(&object.core) }, 0..object.length);
+        let copy =
+            slab.object(object.length).now_or_never()?.ok().filter(|copy| !self.runs.contains(&copy.slot.run()))?;
+        let from = object.span(all.clone());
+        // SAFETY: a writer of the object would have a reference to it.
+        copy.span_mut(all).ok()?.bytes_mut().copy_from_slice(unsafe { from.bytes() });
+        Some(copy)
     }
 }
 
