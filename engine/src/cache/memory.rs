@@ -294,7 +294,8 @@ impl Cache {
             return holders.max_by_key(|request| request.writer).map(|request| request.ticket);
         }
         let since_ms = oldest.since_ms.max(self.budget.write_granted_ms);
-        let ends_ms = (since_ms + WAIT_TIMEOUT_MS).min(since_ms.max(self.budget.hopeful_ms) + CLIENT_TIMEOUT_MS);
+        let hopeful_ms = if self.is_evicting() { self.now_ms } else { self.budget.hopeful_ms };
+        let ends_ms = (since_ms + WAIT_TIMEOUT_MS).min(since_ms.max(hopeful_ms) + CLIENT_TIMEOUT_MS);
         (self.now_ms >= ends_ms).then_some(oldest.ticket)
     }
 
