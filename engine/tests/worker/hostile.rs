@@ -16,8 +16,7 @@ fn hello(token: Token, shard: u16) -> Hello {
 fn refuses_peers_without_the_token() {
     let cluster = Cluster::start();
     let address = cluster.data_address();
-    for (hello, status) in
-        [(hello(Token([0; 32]), 0), Status::Unauthenticated), (hello(TOKEN, 9), Status::Unavailable)]
+    for (hello, status) in [(hello(Token([0; 32]), 0), Status::Unauthenticated), (hello(TOKEN, 9), Status::Unavailable)]
     {
         let mut peer = Peer::without_hello(TcpStream::connect(address).unwrap());
         assert_eq!(peer.ask(&hello).unwrap_err().status, status);

@@ -11,11 +11,9 @@ use crate::citius::many::write_constant;
 use crate::context::Context;
 use crate::cpu;
 use crate::measure::{Constant, Side};
-use crate::raw::plain::RETAINED_BYTES_MAX;
 use crate::report::{Goal, Row};
 use anyhow::{Result, ensure};
 use citius_client::{Config, Persistence, WriteType};
-use citius_testbed::servers::SeaweedFs;
 use std::time::Instant;
 
 /// The S3 server is on this machine, and shares the disk with the journal.
@@ -36,12 +34,7 @@ fn measure(spec: Spec, context: &Context, mount_option: Option<&str>) -> Result<
         return spec.measure(context, None, &mut Constant(f64::NAN));
     };
     cpu::unpin(context.cores)?;
-    let server = start_server()?;
-    mount(&citius, &server)?;
-    if let Some(option) = mount_option {
-        citius.run_command(context, &["mount", "set", MOUNT, "--option", option])?;
-    }
-    let side = |write_type| Write { citius: &citius, server: &server, write_type, bytes: context.working_set_bytes };
+    let side = |write_type| Write { citius: &citius, context, mount_option, write_type };
     let row = spec.measure(context, Some(&mut side(WriteType::AsyncThrough)), &mut side(WriteType::CacheThrough));
     cpu::pin(context.cores.client)?;
     row
@@ -49,24 +42,30 @@ fn measure(spec: Spec, context: &Context, mount_option: Option<&str>) -> Result<
 
 struct Write<'a> {
     citius: &'a Citius,
-    server: &'a SeaweedFs,
+    context: &'a Context,
+    mount_option: Option<&'a str>,
     write_type: WriteType,
-    bytes: usize,
 }
 
 impl Side for Write<'_> {
     /// Returns bytes per second until close. Then waits for the file and the disk, so that no round slows the next.
     fn round(&mut self, _seed: u64) -> Result<f64> {
         let (client, path) = (self.citius.client(Config::default())?, format!("{MOUNT}/written"));
+        // A new server for each round, because it takes far longer to reclaim the space of deleted objects than to start.
+        let (server, bytes) = (start_server()?, self.context.working_set_bytes);
+        mount(self.citius, &server)?;
+        write_constant(&client, &format!("{MOUNT}/warm-up"), 32 << 20, WriteType::Through)?;
+        if let Some(option) = self.mount_option {
+            self.citius.run_command(self.context, &["mount", "set", MOUNT, "--option", option])?;
+        }
         let start = Instant::now();
-        write_constant(&client, &path, self.bytes, self.write_type)?;
-        let speed = self.bytes as f64 / start.elapsed().as_secs_f64();
+        write_constant(&client, &path, bytes, self.write_type)?;
+        let speed = bytes as f64 / start.elapsed().as_secs_f64();
         client.persist(&path)?;
         ensure!(client.stat(&path)?.persistence == Persistence::Persisted, "{path} is not persisted");
         client.open(&path)?.free()?;
-        client.delete(&path, false)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(self.server.reclaim(RETAINED_BYTES_MAX))?;
+        self.citius.run_command(self.context, &["mount", "rm", MOUNT])?;
+        drop(server);
         rustix::fs::sync();
         Ok(speed)
     }
