@@ -14,7 +14,7 @@ use crate::measure::{Constant, Side};
 use crate::report::{Goal, Row};
 use anyhow::{Result, ensure};
 use citius_client::{Config, Persistence, WriteType};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The S3 server is on this machine, and shares the disk with the journal.
 pub(super) const ASYNC: Spec = Spec { name: "write.async", unit: "B/s", goal: Goal::AtLeast(10.0) };
@@ -54,10 +54,12 @@ impl Side for Write<'_> {
         // A new server for each round, because it takes far longer to reclaim the space of deleted objects than to start.
         let (server, bytes) = (start_server()?, self.context.working_set_bytes);
         mount(self.citius, &server)?;
-        write_constant(&client, &format!("{MOUNT}/warm-up"), 32 << 20, WriteType::Through)?;
         if let Some(option) = self.mount_option {
             self.citius.run_command(self.context, &["mount", "set", MOUNT, "--option", option])?;
         }
+        // The worker learns of the option with its next heartbeat.
+        std::thread::sleep(Duration::from_millis(1500));
+        write_constant(&client, &format!("{MOUNT}/warm-up"), 32 << 20, WriteType::Through)?;
         let start = Instant::now();
         write_constant(&client, &path, bytes, self.write_type)?;
         let speed = bytes as f64 / start.elapsed().as_secs_f64();
