@@ -83,7 +83,6 @@ impl CacheLink {
             holds: Cell::new(0),
             shares: Cell::new(0),
             read_end: Cell::new(0),
-            ahead_end: Cell::new(0),
             reread_in_batch: Cell::new(0),
         });
         self.entries.borrow_mut().insert(id, Rc::downgrade(&entry));
@@ -126,9 +125,7 @@ pub(super) struct CacheEntry {
     holds: Cell<u32>,
     shares: Cell<u32>,
     /// End of the last read.
-    pub(super) read_end: Cell<u32>,
-    /// End of the bytes that were fetched ahead of a reader; 0 if the block is not held for one.
-    pub(super) ahead_end: Cell<u32>,
+    read_end: Cell<u32>,
     reread_in_batch: Cell<u64>,
 }
 

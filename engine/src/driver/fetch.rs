@@ -35,16 +35,12 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Bytes of one read of a local under-store: long enough for a disk, short enough not to block the core.
 const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
 /// Bytes of one request to a remote under-store.
 const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
-/// A block is held for a sequential reader for at most this many intervals. Its next read-ahead holds it again.
-const READER_CHECKS_MAX: usize = 100;
-const READER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The operation that error messages name.
 const READING: &str = "reading";
 /// Rounds of fetching a range and finding its block removed, because the file was freed.
@@ -96,9 +92,6 @@ impl Shard {
                 if self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
                     store.traffic().count_saved(1);
                 }
-                if range.end > wanted.range.end && hold.ahead_end.replace(range.end) == 0 {
-                    self.executor.spawn(Rc::clone(self).hold_for_reader(hold.hold()));
-                }
                 self.start_fetches(file, &store, wanted, range);
                 self.wait_for_fetches(wanted).await?;
             }
@@ -107,19 +100,6 @@ impl Shard {
             }
         }
         Err(keeps_being_freed(file))
-    }
-
-    /// Holds a block until its reader has taken the read-ahead. A policy that resists scans would evict it first.
-    async fn hold_for_reader(self: Rc<Self>, hold: Hold) {
-        for _ in 0..READER_CHECKS_MAX {
-            if self.sleep(READER_CHECK_INTERVAL).await.is_err()
-                || hold.read_end.get() >= hold.ahead_end.get()
-                || self.indexed(hold.id).is_none()
-            {
-                break;
-            }
-        }
-        hold.ahead_end.set(0);
     }
 
     /// Holds a block. If it is not in the index, it is added with nothing valid yet.

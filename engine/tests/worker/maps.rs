@@ -233,14 +233,13 @@ fn seals_a_mapped_block_only_after_the_writer_unmaps_it() {
 }
 
 #[test]
-fn dropping_a_file_frees_the_memory_of_its_dead_writer() {
+fn dropping_a_file_frees_the_memory_of_its_hung_writer() {
     let cluster = Cluster::start_with_heartbeat(20);
     let right = cluster.writing(2, WriteType::MustCache);
     let mut peer = cluster.unix();
     let handle = peer.attach(&right);
     peer.ask(&MapWrite { handle, index: 0 }).unwrap();
     peer.write(handle, u64::from(BLOCK_BYTES), &noise(9 << 10, 6)).unwrap();
-    drop(peer);
     assert!(cluster.counters().memory_pinned_bytes > u64::from(BLOCK_BYTES));
     cluster.run_task(Work::Drop { file: right.file });
     crate::cluster::wait_until("its memory is free", || {

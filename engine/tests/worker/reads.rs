@@ -283,22 +283,3 @@ fn evicts_blocks_when_memory_is_full() {
     assert!(counters.evictions >= 4, "{counters:?}");
     assert!(counters.memory_used_bytes <= MEMORY_BYTES);
 }
-
-/// S3-FIFO gives new blocks a tenth of the memory, in which the read-ahead of one reader evicted that of the next.
-#[test]
-fn read_ahead_is_not_evicted_before_it_is_read() {
-    const MIB: u32 = 1 << 20;
-    let cluster = Cluster::start_with(crate::cluster::HOUR_MS, |config| config.eviction = Default::default());
-    let (mut peer, bytes) = (cluster.tcp(), vec![5; 8 << 20]);
-    let handles: Vec<_> = (0..12).map(|number| peer.attach(&cluster.put(&number.to_string(), &bytes))).collect();
-    let (popular, scanned) = handles.split_at(8);
-    for (handle, offset) in popular.iter().flat_map(|handle| [6, 4, 2, 0, 0].map(|mib| (*handle, mib * MIB))) {
-        peer.read(handle, offset.into(), 1).unwrap();
-    }
-    let before = cluster.counters().fetched_bytes;
-    for (handle, offset) in (0..8).flat_map(|mib| scanned.iter().map(move |handle| (*handle, mib * MIB))) {
-        peer.read(handle, offset.into(), MIB).unwrap();
-    }
-    let fetched = cluster.counters().fetched_bytes - before;
-    assert!(fetched <= u64::from(40 * MIB), "{fetched} bytes were fetched for 32 MiB");
-}
