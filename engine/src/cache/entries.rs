@@ -280,9 +280,9 @@ impl Entries {
     }
 
     /// Makes a block the next victim, because it was one before or its version is obsolete.
-    pub(super) fn evict_first(&mut self, id: EntryId) {
-        if let Some(entry) = self.by_id.get(&id).filter(|entry| matches!(entry.location, Location::Memory { .. })) {
-            self.first_victims.insert(id, entry.used_at);
+    pub(super) fn evict_first(&mut self, id: EntryId, unless_used_after: u64) {
+        if self.by_id.get(&id).is_some_and(|entry| matches!(entry.location, Location::Memory { .. })) {
+            self.first_victims.insert(id, unless_used_after);
         }
     }
 
@@ -290,7 +290,7 @@ impl Entries {
         loop {
             let (id, used_at) = self.first_victims.pop_first()?;
             let entry = &self.by_id[&id];
-            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at == used_at {
+            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at <= used_at {
                 return Some(id);
             }
         }
@@ -314,7 +314,7 @@ impl Entries {
     /// Takes the pin from a copy of a version that is no longer at its path.
     pub(super) fn unpin(&mut self, id: EntryId) {
         self.update(id, |entry| (entry.is_pinned, entry.can_demote) = (false, false));
-        self.evict_first(id);
+        self.evict_first(id, u64::MAX);
         if let Some(entry) =
             self.by_id.get(&id).filter(|entry| self.pinned_versions.get(&entry.file) == Some(&entry.block.file))
         {

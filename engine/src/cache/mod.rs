@@ -187,7 +187,7 @@ impl Cache {
             Event::Mapped(id) => self.entries.update(id, |entry| entry.state = State::Mapped),
             Event::Unmapped(id) => {
                 self.entries.update(id, |entry| entry.state = State::Resident);
-                self.entries.evict_first(id);
+                self.entries.evict_first(id, self.events);
             }
             Event::Removed(id) => self.remove(id),
             Event::Rekeyed { from, to } => self.rekey(from, to),

@@ -241,3 +241,17 @@ fn a_device_that_was_made_smaller_drops_pinned_blocks_too() {
     }));
     assert_eq!(rig.cache.device_usage(0), (2 * BLOCK, 2));
 }
+
+/// The end of its load once counted as a use, which made it a popular block.
+#[test]
+fn an_obsolete_pinned_version_is_evicted_first() {
+    let mut rig = Rig::new(200, &[]);
+    rig.send([rule("model", true, None)]);
+    rig.load(1, "other");
+    rig.load(2, "model");
+    rig.send([Event::Loaded(EntryId(rig.numbers), FilePath::new(MountId(1), "model"))]);
+    rig.load(3, "model");
+    rig.send([Event::Tick { now_ms: 2_000 }]);
+    rig.scan(10..11);
+    assert_eq!([1, 2, 3].map(|key| rig.locations(key).len()), [1, 0, 1]);
+}
