@@ -29,6 +29,7 @@ pub use citius_raft as raft;
 pub use citius_state as state;
 pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
 pub use error::Error;
+pub use http::status::{backlog_json, device_json};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use service::check_under_store;
 #[doc(hidden)]

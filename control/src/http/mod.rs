@@ -11,7 +11,7 @@ mod guard;
 mod limiter;
 mod metrics;
 mod server;
-mod status;
+pub(crate) mod status;
 
 pub(crate) use server::{AppState, HttpServer};
 

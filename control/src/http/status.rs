@@ -1,6 +1,6 @@
 //! `/api/v1/status`: the cluster as JSON. Field names are those of the wire types.
 
-use citius_wire::{ClusterInfo, DeviceUsage, MountInfo, WorkerInfo};
+use citius_wire::{BacklogInfo, ClusterInfo, DeviceUsage, MountInfo, WorkerInfo};
 use serde_json::{Map, Value, json};
 
 /// Renders the cluster as JSON.
@@ -14,14 +14,7 @@ pub(super) fn json(cluster: &ClusterInfo) -> Value {
         "uptime_ms": cluster.uptime_ms,
         "applied_index": cluster.applied_index,
         "inodes": cluster.inodes,
-        "backlog": {
-            "files": cluster.backlog.files,
-            "bytes": cluster.backlog.bytes,
-            "bytes_max": cluster.backlog.bytes_max,
-            "oldest_age_ms": cluster.backlog.oldest_age_ms,
-            "failing_files": cluster.backlog.failing_files,
-            "failure": cluster.backlog.failure.as_ref().map(|failure| &failure.message),
-        },
+        "backlog": backlog_json(&cluster.backlog),
         "workers": cluster.workers.iter().map(worker).collect::<Vec<_>>(),
         "mounts": cluster.mounts.iter().map(mount).collect::<Vec<_>>(),
         "warnings": cluster.warnings,
@@ -41,11 +34,24 @@ fn worker(worker: &WorkerInfo) -> Value {
         "live": worker.live,
         "seen_ms_ago": worker.seen_ms_ago,
         "counters": counters,
-        "devices": worker.devices.iter().map(device).collect::<Vec<_>>(),
+        "devices": worker.devices.iter().map(device_json).collect::<Vec<_>>(),
     })
 }
 
-fn device(device: &DeviceUsage) -> Value {
+/// Renders the backlog, for the status page and for `citius cluster --json`.
+pub fn backlog_json(backlog: &BacklogInfo) -> Value {
+    json!({
+        "files": backlog.files,
+        "bytes": backlog.bytes,
+        "bytes_max": backlog.bytes_max,
+        "oldest_age_ms": backlog.oldest_age_ms,
+        "failing_files": backlog.failing_files,
+        "failure": backlog.failure.as_ref().map(|failure| &failure.message),
+    })
+}
+
+/// Renders a device, for the status page and for `citius cluster --json`.
+pub fn device_json(device: &DeviceUsage) -> Value {
     json!({
         "tier": device.tier,
         "path": device.path,

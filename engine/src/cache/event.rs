@@ -1,6 +1,6 @@
 //! The events that the cache handles, and the commands that it answers with.
 
-use citius_wire::{BlockId, CacheRule, FileKey, MountId};
+use citius_wire::{BlockId, CacheRule, FileKey, MountId, is_at_or_below};
 use std::fmt;
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl FilePath {
     }
 
     pub(super) fn is_within(&self, directory: &Self) -> bool {
-        self.mount == directory.mount && self.ancestors().any(|ancestor| ancestor == &*directory.path)
+        self.mount == directory.mount && is_at_or_below(&self.path, &directory.path)
     }
 }
 

@@ -255,7 +255,7 @@ impl Cache {
         let Some(read) = self.budget.reads.front().filter(|_| self.writers.admitted.is_empty()) else { return true };
         let entry = read.entry.and_then(|id| self.entries.get(id));
         let usage = self.memory_usage();
-        let fixed_bytes = usage.pinned_bytes + usage.unpersisted_bytes + usage.writing_bytes;
+        let fixed_bytes = usage.pinned_bytes + usage.written_bytes();
         entry.is_some_and(|entry| entry.is_pinned)
             || fixed_bytes + entry.map_or(0, |entry| entry.size.bytes) + read.bytes > usage.capacity_bytes
     }

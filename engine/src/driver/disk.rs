@@ -9,8 +9,8 @@ use super::shared_cache::{DEVICE_TIMEOUT, Move, StoredBlock};
 use super::{Shard, add};
 use crate::cache::{EntryId, Event};
 use crate::shard::{AttachedFile, BlockRange};
-use crate::store::{BlockState, sectors_of, verify_sectors};
-use crate::tier::disk::{DiskError, Piece, ReadBuffers};
+use crate::store::{BlockState, sectors_of};
+use crate::tier::disk::{DiskError, Piece, ReadBuffers, verify};
 use crate::uring::SpanMut;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, ReadMode, ReadReply, ResidentBlock, ResidentReply};
@@ -223,8 +223,4 @@ impl Shard {
 fn absent(index: u32) -> ResidentBlock {
     let disk_tier = String::new();
     ResidentBlock { index, memory_bytes: 0, disk_bytes: 0, disk_tier, cached_bytes: 0, complete: false, dirty: false }
-}
-
-fn verify(bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
-    verify_sectors(bytes, crcs).map_err(|_| DiskError::Damaged("a sector does not match its checksum"))
 }

@@ -75,7 +75,7 @@ impl Shard {
     /// Leaks the recorded blocks of a stopping shard, because dropping them would erase and free them.
     pub(super) fn leave_to_keeper(&self) {
         let blocks = self.blocks.borrow();
-        let memories = blocks.blocks().filter_map(|stat| Some(&blocks.memory(stat.id)?.memory));
+        let memories = blocks.iter().map(|(_, cached)| &cached.memory);
         memories.filter(|memory| memory.record().borrow().is_some()).cloned().for_each(std::mem::forget);
         std::mem::forget(self.kept.unverified.take());
     }

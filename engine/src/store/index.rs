@@ -171,11 +171,6 @@ impl<M> BlockIndex<M> {
         std::iter::successors(newest, |slot| self.entry(*slot).older_sibling).map(|slot| self.entry(slot).stat())
     }
 
-    /// All resident blocks, in no particular order.
-    pub fn blocks(&self) -> impl Iterator<Item = BlockStat> + '_ {
-        self.slots.iter().filter_map(|slot| Some(slot.entry.as_ref()?.stat()))
-    }
-
     /// All resident blocks with their memory, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (BlockId, &M)> {
         self.slots.iter().filter_map(|slot| slot.entry.as_ref()).map(|entry| (entry.id, &entry.memory))

@@ -4,7 +4,8 @@ use super::mount;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::{counted, escape_unprintable, human_bytes, json_line, table};
-use citius_client::{Client, ClusterInfo, DeviceUsage, MEMORY_TIER, WorkerInfo};
+use citius_client::{Client, ClusterInfo, MEMORY_TIER, WorkerInfo};
+use citius_control::{backlog_json, device_json};
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 
@@ -101,14 +102,7 @@ fn to_json(cluster: &ClusterInfo) -> Value {
         "uptime_ms": cluster.uptime_ms,
         "applied_index": cluster.applied_index,
         "inodes": cluster.inodes,
-        "backlog": {
-            "files": cluster.backlog.files,
-            "bytes": cluster.backlog.bytes,
-            "bytes_max": cluster.backlog.bytes_max,
-            "oldest_age_ms": cluster.backlog.oldest_age_ms,
-            "failing_files": cluster.backlog.failing_files,
-            "failure": cluster.backlog.failure.as_ref().map(|failure| &failure.message),
-        },
+        "backlog": backlog_json(&cluster.backlog),
         "workers": cluster.workers.iter().map(worker_json).collect::<Vec<_>>(),
         "mounts": cluster.mounts.iter().map(mount::to_json).collect::<Vec<_>>(),
         "warnings": cluster.warnings,
@@ -134,18 +128,5 @@ fn worker_json(worker: &WorkerInfo) -> Value {
         "tiers": tiers,
         "devices": worker.devices.iter().map(device_json).collect::<Vec<_>>(),
         "counters": counters,
-    })
-}
-
-fn device_json(device: &DeviceUsage) -> Value {
-    json!({
-        "tier": device.tier,
-        "path": device.path,
-        "capacity_bytes": device.capacity_bytes,
-        "used_bytes": device.used_bytes,
-        "blocks": device.blocks,
-        "read_bytes": device.read_bytes,
-        "written_bytes": device.written_bytes,
-        "failure": device.failure,
     })
 }

@@ -43,6 +43,11 @@ pub(super) fn number_of(name: &str) -> Option<u64> {
     u64::from_str_radix(name, 16).ok().filter(|number| name_of(*number) == name)
 }
 
+/// Compares bytes of a block with the checksums of their sectors.
+pub(crate) fn verify(bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
+    verify_sectors(bytes, crcs).map_err(|_| DiskError::Damaged("a sector does not match its checksum"))
+}
+
 fn padded(bytes: usize) -> u64 {
     bytes.next_multiple_of(SECTOR_BYTES) as u64
 }
@@ -105,7 +110,7 @@ impl<'a> FileWriter<'a> {
 
     /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied.
     pub(super) fn write(&mut self, offset: u32, bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
-        verify_sectors(bytes, crcs).map_err(|_| DiskError::Damaged("a sector does not match its checksum"))?;
+        verify(bytes, crcs)?;
         let (sectors, tail) = bytes.split_at(bytes.len() / SECTOR_BYTES * SECTOR_BYTES);
         if !sectors.is_empty() {
             self.folder.write(&self.file, sectors, u64::from(offset))?;

@@ -26,7 +26,7 @@ mod faults;
 mod folder;
 mod index;
 
-pub(crate) use block_file::{BlockFile, Piece};
+pub(crate) use block_file::{BlockFile, Piece, verify};
 pub(crate) use buffer::ReadBuffers;
 pub(crate) use device::{Device, Job, Store};
 #[doc(hidden)]
