@@ -4,6 +4,7 @@
 //!   cli ──► engine, control, client, object-stores, network-stores
 //!             engine, control ──► wire, understore        control ──► raft, state ──► wire
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
+//!             cli, engine, control ──► slow-log
 //!             c, java, python ──► client ──► wire
 //!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed
 //! ```
@@ -16,19 +17,30 @@ const CHECK: &str = "arrows";
 /// Each room, and the rooms on which it may depend outside tests. Add a new room here first.
 const ARROWS: &[(&str, &[&str])] = &[
     ("citius-wire", &[]),
+    ("citius-slow-log", &[]),
     ("citius-understore", &["citius-wire"]),
     ("citius-store-http", &["citius-understore"]),
     ("citius-object-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-network-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
-    ("citius-engine", &["citius-wire", "citius-understore"]),
+    ("citius-engine", &["citius-slow-log", "citius-wire", "citius-understore"]),
     ("citius-state", &["citius-wire"]),
     ("citius-raft", &[]),
-    ("citius-control", &["citius-raft", "citius-state", "citius-wire", "citius-understore"]),
+    ("citius-control", &["citius-raft", "citius-slow-log", "citius-state", "citius-wire", "citius-understore"]),
     ("citius-client", &["citius-wire"]),
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
     ("citius-java", &["citius-client"]),
-    ("citius", &["citius-engine", "citius-control", "citius-client", "citius-object-stores", "citius-network-stores"]),
+    (
+        "citius",
+        &[
+            "citius-engine",
+            "citius-slow-log",
+            "citius-control",
+            "citius-client",
+            "citius-object-stores",
+            "citius-network-stores",
+        ],
+    ),
 ];
 
 /// Folders of crates that only measure and check. They may depend on every room, and no room may depend on them.

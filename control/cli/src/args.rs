@@ -1,8 +1,10 @@
 //! Command-line arguments: every command and flag with its help text. `command/` and `serve/` implement the commands.
 
 mod cache_control;
+mod operate;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
+pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs};
 
 use crate::error::CliError;
 use crate::serve::tiers::{EvictionArg, parse_eviction, parse_tier};
@@ -177,6 +179,18 @@ pub(crate) enum Command {
     ///
     /// The same run measures memory copies and TCP loopback of this machine, for comparison.
     Bench(BenchArgs),
+    /// Find what is slow or missing on this machine and in the cluster, and show how to fix it.
+    ///
+    /// It changes nothing and needs no cluster. The exit code is 1 if it finds an error.
+    Doctor(DoctorArgs),
+    /// Print a completion script for a shell.
+    ///
+    /// The script completes commands and options, but not paths of the namespace.
+    Completion(CompletionArgs),
+    /// Write manual pages.
+    ///
+    /// Each command gets one page, such as citius-mount-add.1.
+    Man(ManArgs),
 }
 
 #[derive(Args, Debug)]
@@ -194,6 +208,8 @@ pub(crate) struct LocalArgs {
     /// Keep all state in a temporary directory, and remove it at exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,
+    #[command(flatten)]
+    pub(crate) log: LogFlags,
 }
 
 /// Mounts given at start. The order of the flags assigns each option to a mount; see `serve/mounts.rs`.
@@ -273,6 +289,8 @@ pub(crate) struct MasterArgs {
     pub(crate) mounts: MountArgs,
     #[command(flatten)]
     pub(crate) listen: MasterFlags,
+    #[command(flatten)]
+    pub(crate) log: LogFlags,
 }
 
 #[derive(Args, Debug)]
@@ -284,6 +302,8 @@ pub(crate) struct WorkerArgs {
     /// Address at which clients reach --data-listen, if it differs.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
+    #[command(flatten)]
+    pub(crate) log: LogFlags,
 }
 
 #[derive(Args, Debug)]

@@ -17,7 +17,7 @@ mod output;
 mod serve;
 mod under_stores;
 
-use args::{Cli, Command};
+use args::{Cli, Command, LocalArgs, MasterArgs, WorkerArgs};
 use citius_client::{Client, Config, Location};
 use clap::{CommandFactory, FromArgMatches};
 use error::CliError;
@@ -58,6 +58,12 @@ fn main() -> ExitCode {
         // It would report a log line that cannot be written, as on a full disk, by a panic.
         .log_internal_errors(false)
         .init();
+    if let Command::Local(LocalArgs { log, .. })
+    | Command::Master(MasterArgs { log, .. })
+    | Command::Worker(WorkerArgs { log, .. }) = &cli.command
+    {
+        citius_slow_log::set_threshold(log.slow_threshold);
+    }
     let result = match (&cli.command, matches.subcommand()) {
         (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches),
         (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches),

@@ -3,40 +3,37 @@
 //! All names begin with `citius_`. The values of labels are bounded: `worker` by the ring, `mount` by the mounts, `kind` and
 //! `operation` by the protocol, `tier` and `device` by the flags of workers. Files and clients are never labels.
 //!
-//! | name | content |
-//! |---|---|
-//! | `citius_master_up` | 1 while this master serves |
-//! | `citius_master_uptime_seconds` | time since it started |
-//! | `citius_master_rpc_*` | connections and requests of the metadata RPC |
-//! | `citius_master_cache_*` | the cache of under-store metadata |
-//! | `citius_master_log_*` | the replicated log |
-//! | `citius_master_inodes`, `_intents`, `_publications`, `_remains`, `_tasks` | sizes of the state, and pending work |
-//! | `citius_backlog_*` | files that wait to be persisted |
-//! | `citius_ring_epoch`, `citius_workers_live` | the ring |
-//! | `citius_worker_*{worker}` | all fields of [`Counters`], from heartbeats |
-//! | `citius_tier_*{worker,tier}` | capacity and use of each tier, memory included |
-//! | `citius_device_*{worker,tier,device}` | capacity, use, traffic and failure of each device of a disk tier |
-//! | `citius_mount_*{mount}` | traffic of workers and master with an under-store: requests, bytes, retries, limit, breaker |
-//! | `citius_mount_failures_total{mount,kind}` | failed requests |
-//! | `citius_mount_request_seconds{mount,operation}` | a histogram of response times |
+//! docs/reference/metrics.md is generated from this page.
 
 use std::fmt::Write;
 
-use citius_wire::{
-    BacklogInfo, Counters, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo,
-};
+use citius_wire::{BacklogInfo, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo};
 
 use crate::service::Service;
 
-/// The fields of [`Counters`] that are gauges: their values can decrease.
-const GAUGES: [&str; 7] = [
-    "memory_capacity_bytes",
-    "memory_used_bytes",
-    "memory_pinned_bytes",
-    "memory_mapped_bytes",
-    "blocks",
-    "connections",
-    "waiting_writers",
+/// The fields of [`Counters`](citius_wire::Counters) in their order, each with its type and help text.
+const WORKER_FIELDS: &[(&str, &str, &str)] = &[
+    ("memory_capacity_bytes", "gauge", "Size of the memory tier"),
+    ("memory_used_bytes", "gauge", "Bytes of the memory tier in use"),
+    ("memory_pinned_bytes", "gauge", "Bytes in memory that cannot be evicted"),
+    ("memory_mapped_bytes", "gauge", "Bytes of evicted blocks that clients may still have mapped"),
+    ("blocks", "gauge", "Blocks in memory"),
+    ("connections", "gauge", "Open connections"),
+    ("waiting_writers", "gauge", "Writers that wait for memory"),
+    ("requests", "counter", "Requests answered"),
+    ("failures", "counter", "Requests that failed"),
+    ("hits", "counter", "Reads answered from memory"),
+    ("disk_hits", "counter", "Reads that waited for a disk tier"),
+    ("misses", "counter", "Reads that waited for an under-store"),
+    ("read_bytes", "counter", "Bytes sent to readers, without reads of mapped memory"),
+    ("written_bytes", "counter", "Bytes received from writers"),
+    ("fetched_bytes", "counter", "Bytes fetched from under-stores"),
+    ("moved_bytes", "counter", "Bytes fetched from other workers"),
+    ("promoted_bytes", "counter", "Bytes moved from disk tiers to memory"),
+    ("evictions", "counter", "Blocks evicted"),
+    ("wrong_epochs", "counter", "Requests refused because the client had an old ring"),
+    ("refetched_sectors", "counter", "Sectors fetched again because a reader found them corrupt"),
+    ("maps", "counter", "Blocks mapped by clients"),
 ];
 
 /// Renders all metrics.
@@ -68,6 +65,8 @@ pub(super) fn text(service: &Service) -> String {
     metrics.counter("citius_master_rpc_requests_total", "Requests received", rpc.requests);
     let help = "Requests that could not be answered from memory";
     metrics.counter("citius_master_rpc_requests_elsewhere_total", help, rpc.requests_deferred);
+    let help = "Operations in the process of the master that reached --slow-threshold";
+    metrics.counter("citius_master_slow_operations_total", help, citius_slow_log::count());
 
     let cache = service.cache_figures();
     metrics.counter("citius_master_cache_hits_total", "Lookups answered from the cache", cache.hits);
@@ -138,10 +137,10 @@ impl MetricsPage {
     }
 
     fn workers(&mut self, workers: &[WorkerInfo]) {
-        for (i, (field, _)) in Counters::default().each().enumerate() {
-            let (kind, suffix) = if GAUGES.contains(&field) { ("gauge", "") } else { ("counter", "_total") };
+        for (i, &(field, kind, help)) in WORKER_FIELDS.iter().enumerate() {
+            let suffix = if kind == "counter" { "_total" } else { "" };
             let name = format!("citius_worker_{field}{suffix}");
-            self.head(&name, &format!("{} of a worker, from its heartbeats", field.replace('_', " ")), kind);
+            self.head(&name, help, kind);
             for worker in workers {
                 let value = worker.counters.each().nth(i).map_or(0, |(_, value)| value);
                 self.line(format_args!("{name}{{worker=\"{}\"}} {value}", worker.worker));
@@ -292,9 +291,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gauges_name_existing_counters_and_labels_are_escaped() {
-        let known: Vec<&str> = Counters::default().each().map(|(name, _)| name).collect();
-        assert!(GAUGES.iter().all(|gauge| known.contains(gauge)), "{known:?}");
+    fn all_counters_are_described_and_labels_are_escaped() {
+        let known: Vec<&str> = citius_wire::Counters::default().each().map(|(name, _)| name).collect();
+        assert_eq!(WORKER_FIELDS.iter().map(|(name, ..)| *name).collect::<Vec<_>>(), known);
         assert_eq!(escaped("a\"b\\c\nd"), "a\\\"b\\\\c\\nd");
     }
 }

@@ -10,6 +10,7 @@ use citius_wire::{
 use futures::FutureExt;
 use tokio::sync::mpsc;
 
+use super::slow;
 use crate::service::{PageSink, Service};
 
 /// A frame of a reply, for the connection to write.
@@ -54,10 +55,14 @@ impl DeferredRequest {
     /// Returns the last frame of the reply.
     async fn execute(self, request_id: u64, service: &Arc<Service>, replies: &mpsc::Sender<ReplyFrame>) -> Vec<u8> {
         match self {
-            Self::Batch(client, batch) => encode::<Batch>(request_id, &service.batch(client, batch).await),
+            Self::Batch(client, batch) => {
+                let _timer = slow::time_batch(&batch);
+                encode::<Batch>(request_id, &service.batch(client, batch).await)
+            }
             Self::Register(register) => encode::<Register>(request_id, &service.register(*register).await),
             Self::Heartbeat(heartbeat) => encode::<Heartbeat>(request_id, &service.heartbeat(*heartbeat).await),
             Self::List(list) => {
+                let _timer = slow::time("list", &list.path, 0);
                 let mut pages = Pages { request_id, replies, encoder: Encoder::default() };
                 encode::<List>(request_id, &service.list(list, &mut pages).await)
             }

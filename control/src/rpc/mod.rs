@@ -14,6 +14,7 @@
 mod connection;
 mod deferred;
 mod server;
+mod slow;
 
 pub(crate) use server::{RpcCounters, RpcServer, Shared};
 

@@ -479,3 +479,8 @@ impl Node {
         Ok(ring)
     }
 }
+
+/// Names a file in the log of slow operations. A worker knows the ids of mounts, but not their paths.
+pub(crate) fn subject_of(right: &Right) -> String {
+    format!("{} in mount {}", right.path, right.mount)
+}

@@ -6,9 +6,10 @@
 //! ```
 //! An attempt is made once. The master decides about retries, and settles a publication whose outcome is unknown.
 
-use super::Node;
 use super::master::unexpected_outcome;
 use super::publish::MASTER_TIMEOUT;
+use super::{Node, subject_of};
+use citius_slow_log::Timer;
 use citius_understore::{Condition, FileId, Staged, StagedBody, StorePath};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Operation, Outcome, PersistJob, PersistReport, Status};
@@ -76,6 +77,7 @@ impl Attempt {
 
     async fn persist(&self) -> Result<(), Failure> {
         let PersistJob { attempt, source } = &self.job;
+        let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
         let store = self.node.store(source.mount).await?;
         let path = StorePath::parse(&source.path).map_err(|error| self.failed(&error))?;
         let staged = store.stage(&path, FileId(attempt.0), Some(source.length)).await;

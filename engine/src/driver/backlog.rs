@@ -4,10 +4,11 @@
 use super::read::ColdReply;
 use super::write::stopping;
 use super::{Shard, ShardMessage};
-use crate::agent::Node;
+use crate::agent::{Node, subject_of};
 use crate::shard::{AttachedFile, BlockRange};
 use crate::store::SectorCrcs;
 use crate::uring::{Span, SpanMut};
+use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, Origin, ReadReply, Status, WriteType};
 use std::sync::Arc;
@@ -32,6 +33,7 @@ impl Shard {
     /// The failure of the journal.
     pub(crate) async fn commit(&self, file: &AttachedFile, must_sync: bool) -> Result<(), Failure> {
         let key = file.for_writing()?.file;
+        let _timer = Timer::start("journal-commit", || subject_of(&file.right));
         self.on_agent(move |node| async move { node.journal.commit(key, must_sync).await }).await
     }
 

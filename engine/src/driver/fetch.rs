@@ -19,7 +19,7 @@ use super::evict::key_of;
 use super::files::{self, OpenFile};
 use super::write::stopping;
 use super::{Shard, add};
-use crate::agent::{Node, Peer};
+use crate::agent::{Node, Peer, subject_of};
 use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::executor::catch_panic;
 use crate::fault;
@@ -27,6 +27,7 @@ use crate::shard::{AttachedFile, BlockRange};
 use crate::store::{Fetch, SectorCrcs};
 use crate::tier::mem::{self, Memory};
 use crate::uring::{Fd, SpanMut};
+use citius_slow_log::Timer;
 use citius_understore::{Bridge, FetchJob, ReadSink, Rejected, Stability, UnderStore};
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{BlockId, Failure, Origin, Right, Status};
@@ -279,6 +280,8 @@ impl Shard {
         into: SpanMut,
         purpose: Use,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        let length = into.len();
+        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.right)));
         if file.is_pending() {
             return self.fetch_unpersisted(file, offset, into).await;
         }

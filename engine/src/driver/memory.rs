@@ -4,6 +4,7 @@ use super::write::stopping;
 use super::{Shard, ShardMessage};
 use crate::cache::{Event, Purpose};
 use crate::tier::mem::{MemError, Memory};
+use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Status};
 use futures::future::{Either, select};
@@ -53,9 +54,11 @@ impl Shard {
                 }
                 Err(error) => return Err(Failure::new(Status::Internal, error.to_string())),
             };
-            let (pages, reservation) = waiting.get_or_insert_with(|| {
+            let (pages, reservation, _timer) = waiting.get_or_insert_with(|| {
                 self.cache.send_reads();
-                (wanted_pages, self.cache.shared.reserve(bytes_of(wanted_pages), purpose))
+                let bytes = bytes_of(wanted_pages);
+                let timer = Timer::start("memory-wait", move || format!("{bytes} bytes"));
+                (wanted_pages, self.cache.shared.reserve(bytes, purpose), timer)
             });
             // A small block may find a slot before a whole page is free. The request keeps its place meanwhile.
             if let Either::Left((answer, _)) = select(&mut reservation.answer, self.slots_changed.next()).await {

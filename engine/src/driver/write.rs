@@ -15,13 +15,14 @@
 use super::cached_block::{CachedBlock, OpenWrite};
 use super::evict::key_of;
 use super::{Shard, SharedBlock, add};
-use crate::agent::{CopySource, Step};
+use crate::agent::{CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Purpose, Retention};
 use crate::fault;
 use crate::shard::AttachedFile;
 use crate::store::{BlockState, SectorCrcs};
 use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory, OBJECT_BYTES_MAX};
 use crate::uring::SpanMut;
+use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
 use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
@@ -447,6 +448,7 @@ impl Shard {
     /// # Errors
     /// The failure of the under-store or the master. The write has then failed as a whole.
     pub(crate) async fn stage(&self, file: &AttachedFile, index: u32, length: u32) -> Result<(), Failure> {
+        let _timer = Timer::start("upload", || format!("{}, block {index}", subject_of(&file.right)));
         self.publisher_step(file, |done| Step::Stage { index, length, done }).await
     }
 
@@ -461,6 +463,7 @@ impl Shard {
             return Err(Failure::new(Status::Unsupported, words));
         };
         let source = CopySource { path: source.path, token, length: source.right.length };
+        let _timer = Timer::start("copy", || subject_of(&file.right));
         self.publisher_step(file, |done| Step::Copy { source, done }).await
     }
 
@@ -469,6 +472,7 @@ impl Shard {
     /// # Errors
     /// As [`Shard::stage`].
     pub(crate) async fn publish(&self, file: &AttachedFile, length: u64) -> Result<FileKey, Failure> {
+        let _timer = Timer::start("publish", || subject_of(&file.right));
         self.publisher_step(file, |done| Step::Publish { length, done }).await
     }
 

@@ -5,8 +5,10 @@ mod cache;
 mod check;
 mod cluster;
 mod copy;
+mod doctor;
 mod interrupt;
 mod list;
+mod manual;
 mod mount;
 mod namespace;
 mod persist;
@@ -26,10 +28,18 @@ use citius_client::{Config, MountInfo};
 
 /// Runs any command but `local`, `master` and `worker`.
 pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
-    let global = &cli.global;
-    if let Command::Mount(MountCommand::Check(args)) = &cli.command {
-        return check::run(global, args);
+    match &cli.command {
+        Command::Mount(MountCommand::Check(args)) => check::run(&cli.global, args),
+        Command::Doctor(args) => doctor::run(&cli.global, args),
+        Command::Completion(args) => manual::completion(args),
+        Command::Man(args) => manual::man(args),
+        _ => run_connected(cli),
     }
+}
+
+/// Runs a command that needs a cluster.
+fn run_connected(cli: &Cli) -> Result<(), CliError> {
+    let global = &cli.global;
     let read_type = match &cli.command {
         Command::Cat(args) => args.read.read_type,
         Command::Cp(args) => args.read.read_type,
@@ -40,6 +50,7 @@ pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Keeper(_) => {
             unreachable!("main runs these")
         }
+        Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => unreachable!("these need no cluster"),
         Command::Ls(args) => list::run(&client, global, args),
         Command::Cat(args) => print::cat(&client, args),
         Command::Head(args) => print::head(&client, args),

@@ -1,0 +1,245 @@
+//! Diagnoses a machine as a place for a master or a worker.
+
+use super::finding::Finding;
+use super::finding::Severity::{Error, Note, Warning};
+use crate::output::{counted, human_bytes, human_nanos};
+use citius_client::raw::wire::units::PAGE_BYTES;
+use citius_engine::tier::mem::Backing;
+use std::time::Duration;
+
+const KERNEL_MIN: (u32, u32) = (5, 19);
+/// The kernel's default. A worker needs one mapping and one descriptor for each large or mapped block.
+const MAPPINGS_MIN: u64 = 65_530;
+const OPEN_FILES_MIN: u64 = MAPPINGS_MIN;
+/// Enough for the buffers of the executor.
+const LOCKED_BYTES_MIN: u64 = 1 << 20;
+/// Room for the log to grow until its next snapshot.
+const HOME_FREE_BYTES_MIN: u64 = 1 << 30;
+/// Any SSD is faster.
+const SYNC_TIME_MAX: Duration = Duration::from_millis(10);
+/// Reading these clocks takes a system call.
+const SLOW_CLOCKS: [&str; 3] = ["hpet", "acpi_pm", "jiffies"];
+
+/// Facts about this machine, and the limits that a process started from here would have.
+pub(super) struct Machine {
+    pub(super) is_debug_build: bool,
+    pub(super) kernel: String,
+    /// The error includes the engine's advice.
+    pub(super) io_uring: Result<(), String>,
+    pub(super) cores: u64,
+    pub(super) clock_source: Option<String>,
+    pub(super) memory_bytes: u64,
+    pub(super) cgroup_bytes_max: Option<u64>,
+    pub(super) swap_bytes: u64,
+    /// The best kind of page that a new worker would get.
+    pub(super) backing: Backing,
+    pub(super) hugepages_total: u64,
+    /// The hard limit, to which masters and workers raise their own.
+    pub(super) open_files_max: u64,
+    pub(super) locked_bytes_max: Option<u64>,
+    pub(super) mappings_max: u64,
+    /// The home, and its disk or the reason why it cannot be written.
+    pub(super) home: Option<(String, Result<Disk, String>)>,
+}
+
+/// The file system of a home.
+#[derive(Clone, Copy)]
+pub(super) struct Disk {
+    pub(super) free_bytes: u64,
+    pub(super) is_in_memory: bool,
+    pub(super) sync_time: Duration,
+}
+
+pub(super) fn diagnose(machine: &Machine) -> Vec<Finding> {
+    let checks = [build, kernel, io_uring, cores, memory, hugepages, open_files, locked_memory, mappings];
+    let mut findings = Vec::from(checks.map(|check| check(machine)));
+    findings.extend(machine.clock_source.as_deref().map(clock));
+    findings.extend(machine.home.as_ref().map(|(path, disk)| home(path, disk)));
+    findings
+}
+
+impl Machine {
+    /// The default of `--memory`.
+    fn cache_bytes(&self) -> u64 {
+        self.memory_bytes / 4
+    }
+}
+
+fn build(machine: &Machine) -> Finding {
+    let fact = Finding::new("build", concat!("citius ", env!("CARGO_PKG_VERSION")));
+    if machine.is_debug_build {
+        return fact.problem(Warning, "a debug build is several times slower", "`cargo build --release`");
+    }
+    fact
+}
+
+fn kernel(machine: &Machine) -> Finding {
+    let fact = Finding::new("kernel", format!("Linux {}", machine.kernel));
+    let mut numbers = machine.kernel.split(['.', '-']).map_while(|part| part.parse().ok());
+    if numbers.next().zip(numbers.next()).is_some_and(|version| version < KERNEL_MIN) {
+        let (major, minor) = KERNEL_MIN;
+        return fact.problem(Warning, "workers are not supported on it", format!("boot {major}.{minor} or later"));
+    }
+    fact
+}
+
+fn io_uring(machine: &Machine) -> Finding {
+    match &machine.io_uring {
+        Ok(()) => Finding::new("io-uring", "available"),
+        Err(advice) => Finding::new("io-uring", "not available").problem(Error, "no worker can start here", advice),
+    }
+}
+
+fn cores(machine: &Machine) -> Finding {
+    let fact = Finding::new("cores", counted(machine.cores, "core"));
+    if machine.cores < 2 {
+        return fact.problem(
+            Warning,
+            "cached reads wait for all other work",
+            "give the machine or container two cores",
+        );
+    }
+    fact
+}
+
+fn memory(machine: &Machine) -> Finding {
+    let (installed, cache) = (human_bytes(machine.memory_bytes), human_bytes(machine.cache_bytes()));
+    let fact = Finding::new("memory", format!("{installed}, of which a worker takes {cache} by default"));
+    match machine.cgroup_bytes_max {
+        Some(limit) if limit <= machine.cache_bytes() => fact.problem(
+            Warning,
+            &format!("this control group kills it at {}", human_bytes(limit)),
+            format!("start it with `--memory {}MiB`", (limit / 2) >> 20),
+        ),
+        _ => fact,
+    }
+}
+
+fn hugepages(machine: &Machine) -> Finding {
+    let fact = |text: &str| Finding::new("hugepages", text);
+    let pages = machine.hugepages_total + machine.cache_bytes() / PAGE_BYTES as u64;
+    let fix = format!("`sudo sysctl vm.nr_hugepages={pages}`, then start the worker");
+    match machine.backing {
+        Backing::Hugetlb => fact(&format!("a pool of {}", human_bytes(machine.hugepages_total * PAGE_BYTES as u64))),
+        _ if machine.hugepages_total > 0 => fact("the pool is in use").problem(Note, "a further worker gets none", fix),
+        Backing::Small => fact("none").problem(Warning, "mapping a block takes much longer with 4 KiB pages", fix),
+        _ if machine.swap_bytes > 0 => fact("transparent").problem(Note, "unlike a pool, they can be swapped out", fix),
+        Backing::Thp | Backing::Collapsed => fact("transparent"),
+    }
+}
+
+fn open_files(machine: &Machine) -> Finding {
+    let fact = Finding::new("open-files", format!("at most {}", machine.open_files_max));
+    if machine.open_files_max < OPEN_FILES_MIN {
+        let fix = "`sudo prlimit --pid $$ --nofile=1048576`, or LimitNOFILE in a systemd unit";
+        return fact.problem(Warning, "this limits connections and cached blocks", fix);
+    }
+    fact
+}
+
+fn locked_memory(machine: &Machine) -> Finding {
+    let Some(bytes) = machine.locked_bytes_max else { return Finding::new("locked-memory", "unlimited") };
+    let fact = Finding::new("locked-memory", format!("at most {}", human_bytes(bytes)));
+    if bytes < LOCKED_BYTES_MIN {
+        let fix = "`sudo prlimit --pid $$ --memlock=unlimited`, or LimitMEMLOCK in a systemd unit";
+        return fact.problem(Warning, "a worker may fail to start", fix);
+    }
+    fact
+}
+
+fn mappings(machine: &Machine) -> Finding {
+    let fact = Finding::new("mappings", format!("at most {}", machine.mappings_max));
+    if machine.mappings_max < MAPPINGS_MIN {
+        return fact.problem(Warning, "this limits cached and mapped blocks", "`sudo sysctl vm.max_map_count=1048576`");
+    }
+    fact
+}
+
+fn clock(source: &str) -> Finding {
+    let fact = Finding::new("clock", source);
+    if SLOW_CLOCKS.contains(&source) {
+        let fix = "`sudo dmesg | grep -i clocksource` shows why the kernel chose no faster clock";
+        return fact.problem(Warning, "reading the time takes a system call", fix);
+    }
+    fact
+}
+
+fn home(path: &str, disk: &Result<Disk, String>) -> Finding {
+    let disk = match disk {
+        Ok(disk) => disk,
+        Err(error) => {
+            let fix = "run as the owner of the home, or choose another with `--home DIR`";
+            return Finding::new("home", format!("cannot write in {path}")).problem(Warning, error, fix);
+        }
+    };
+    let (free, sync) = (human_bytes(disk.free_bytes), human_nanos(disk.sync_time.as_nanos() as f64));
+    let fact = Finding::new("home", format!("{path}, {free} free, {sync} per sync"));
+    let fix = "use `--home DIR` on a local SSD";
+    if disk.is_in_memory {
+        fact.problem(Warning, "it is in memory, so a reboot loses the mounts and all unpersisted files", fix)
+    } else if disk.free_bytes < HOME_FREE_BYTES_MIN {
+        fact.problem(Warning, "a master stops when its disk is full", format!("free some space, or {fix}"))
+    } else if disk.sync_time > SYNC_TIME_MAX {
+        fact.problem(Warning, "every change of the namespace waits for a sync", fix)
+    } else {
+        fact
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DISK: Disk = Disk { free_bytes: HOME_FREE_BYTES_MIN, is_in_memory: false, sync_time: SYNC_TIME_MAX };
+
+    /// A machine that is exactly at every limit.
+    fn sound() -> Machine {
+        Machine {
+            is_debug_build: false,
+            kernel: "5.19.0-1-amd64".to_owned(),
+            io_uring: Ok(()),
+            cores: 2,
+            clock_source: Some("tsc".to_owned()),
+            memory_bytes: 16 << 30,
+            cgroup_bytes_max: Some((4 << 30) + 1),
+            swap_bytes: 0,
+            backing: Backing::Collapsed,
+            hugepages_total: 0,
+            open_files_max: OPEN_FILES_MIN,
+            locked_bytes_max: Some(LOCKED_BYTES_MIN),
+            mappings_max: MAPPINGS_MIN,
+            home: Some(("h".to_owned(), Ok(DISK))),
+        }
+    }
+
+    fn fixes(machine: &Machine) -> Vec<String> {
+        diagnose(machine).into_iter().filter_map(|finding| finding.fix).collect()
+    }
+
+    #[test]
+    fn each_defect_gets_its_own_fix_and_no_other() {
+        assert_eq!(fixes(&sound()), [""; 0]);
+        let with_disk = |disk| Machine { home: Some(("h".to_owned(), disk)), ..sound() };
+        for (machine, fix) in [
+            (Machine { is_debug_build: true, ..sound() }, "--release"),
+            (Machine { kernel: "5.4.0".to_owned(), ..sound() }, "5.19"),
+            (Machine { io_uring: Err("seccomp".to_owned()), ..sound() }, "seccomp"),
+            (Machine { cores: 1, ..sound() }, "two cores"),
+            (Machine { clock_source: Some("hpet".to_owned()), ..sound() }, "clocksource"),
+            (Machine { cgroup_bytes_max: Some(4 << 30), ..sound() }, "--memory 2048MiB"),
+            (Machine { backing: Backing::Small, ..sound() }, "nr_hugepages=2048"),
+            (Machine { swap_bytes: 1, ..sound() }, "nr_hugepages=2048"),
+            (Machine { hugepages_total: 100, ..sound() }, "nr_hugepages=2148"),
+            (Machine { open_files_max: OPEN_FILES_MIN - 1, ..sound() }, "--nofile"),
+            (Machine { locked_bytes_max: Some(LOCKED_BYTES_MIN - 1), ..sound() }, "--memlock"),
+            (Machine { mappings_max: MAPPINGS_MIN - 1, ..sound() }, "max_map_count"),
+            (with_disk(Err("denied".to_owned())), "owner"),
+            (with_disk(Ok(Disk { is_in_memory: true, ..DISK })), "SSD"),
+            (with_disk(Ok(Disk { free_bytes: HOME_FREE_BYTES_MIN - 1, ..DISK })), "free some space"),
+            (with_disk(Ok(Disk { sync_time: SYNC_TIME_MAX * 2, ..DISK })), "SSD"),
+        ] {
+            let found = fixes(&machine);
+            assert!(found.len() == 1 && found[0].contains(fix), "expected {fix}: {found:?}");
+        }
+    }
+}

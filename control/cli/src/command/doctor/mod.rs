@@ -1,0 +1,42 @@
+//! `citius doctor`. `probe` gathers facts; `machine` and `cluster` are pure functions from facts to findings.
+
+mod cluster;
+mod finding;
+mod machine;
+mod probe;
+
+use crate::args::{DoctorArgs, GlobalArgs};
+use crate::error::CliError;
+use crate::output::{counted, escape_unprintable, json_line};
+use finding::{Finding, Severity};
+use serde_json::json;
+use std::io::{self, Write};
+
+/// Prints the findings, and fails if one is an error.
+pub(crate) fn run(global: &GlobalArgs, args: &DoctorArgs) -> Result<(), CliError> {
+    let home = crate::home_dir(global).ok();
+    let mut findings = machine::diagnose(&probe::machine(home.as_deref()));
+    findings.extend(cluster::diagnose(&probe::cluster(global, home.as_deref())));
+
+    let mut out = io::stdout().lock();
+    for finding in findings.iter().filter(|finding| !global.quiet || finding.severity >= Severity::Warning) {
+        print(finding, global, &mut out)?;
+    }
+    let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count() as u64;
+    let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
+    if errors > 0 || (args.strict && warnings > 0) {
+        let (errors, warnings) = (counted(errors, "error"), counted(warnings, "warning"));
+        return Err(CliError::failure(format!("found {errors} and {warnings}")));
+    }
+    Ok(())
+}
+
+fn print(finding: &Finding, global: &GlobalArgs, out: &mut impl Write) -> io::Result<()> {
+    let Finding { check, message, fix, .. } = finding;
+    let severity = finding.severity.name();
+    if global.json {
+        return json_line(out, &json!({ "check": check, "severity": severity, "message": message, "fix": fix }));
+    }
+    writeln!(out, "{severity:<9}{check:<15}{}", escape_unprintable(message))?;
+    fix.iter().try_for_each(|fix| writeln!(out, "{:<24}fix: {}", "", escape_unprintable(fix)))
+}

@@ -1,0 +1,143 @@
+# For `promtool test rules`. Each case stays just within the limit for 30 minutes, and then crosses it.
+rule_files:
+  - ../alerts.yml
+
+tests:
+  - name: CitiusMasterDown
+    interval: 1m
+    input_series:
+      - { series: 'up{job="citius"}', values: 1x29 0x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusMasterDown"}', value: 1 }]
+
+  - name: CitiusLogStopped
+    interval: 1m
+    input_series:
+      - { series: 'citius_master_log_stopped', values: 0x29 1x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusLogStopped"}', value: 1 }]
+
+  - name: CitiusNoWorkers
+    interval: 1m
+    input_series:
+      - { series: 'citius_workers_live', values: 1x29 0x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusNoWorkers"}', value: 1 }]
+
+  - name: CitiusUnderStoreDown
+    interval: 1m
+    input_series:
+      - { series: 'citius_mount_breaker{mount="/m"}', values: 0x29 2x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusUnderStoreDown"}', value: 1 }]
+
+  - name: CitiusWorkerLost
+    interval: 1m
+    input_series:
+      - { series: 'citius_worker_live{worker="w"}', values: 1x29 0x30 }
+      - { series: 'citius_worker_live{worker="retired"}', values: 0x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusWorkerLost"}', value: 1 }]
+
+  - name: CitiusDeviceFailed
+    interval: 1m
+    input_series:
+      - { series: 'citius_device_failed{worker="w"}', values: 0x29 1x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusDeviceFailed"}', value: 1 }]
+
+  - name: CitiusUnderStoreErrors
+    interval: 1m
+    input_series:
+      - { series: 'citius_mount_failures_total{mount="/m",kind="server"}', values: 0+4x29 122+6x30 }
+      - { series: 'citius_mount_failures_total{mount="/m",kind="refused"}', values: 0+40x60 }
+      - { series: 'citius_mount_read_requests_total{mount="/m"}', values: 0+50x60 }
+      - { series: 'citius_mount_other_requests_total{mount="/m"}', values: 0+50x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusUnderStoreErrors"}', value: 1 }]
+
+  - name: CitiusUnderStoreSlow
+    interval: 1m
+    input_series:
+      - { series: 'citius_mount_request_seconds_bucket{operation="read",le="1"}', values: 0+100x29 2990+90x30 }
+      - { series: 'citius_mount_request_seconds_bucket{operation="read",le="4"}', values: 0+100x60 }
+      - { series: 'citius_mount_request_seconds_bucket{operation="read",le="+Inf"}', values: 0+100x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusUnderStoreSlow"}', value: 1 }]
+
+  - name: CitiusBacklogOld
+    interval: 1m
+    input_series:
+      - { series: 'citius_backlog_oldest_age_seconds', values: 900x29 901x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusBacklogOld"}', value: 1 }]
+
+  - name: CitiusBacklogNearlyFull
+    interval: 1m
+    input_series:
+      - { series: 'citius_backlog_bytes', values: 90x29 91x30 }
+      - { series: 'citius_backlog_limit_bytes', values: 100x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusBacklogNearlyFull"}', value: 1 }]
+
+  - name: CitiusMemoryUnevictable
+    interval: 1m
+    input_series:
+      - { series: 'citius_worker_memory_pinned_bytes{worker="w"}', values: 90x29 91x30 }
+      - { series: 'citius_worker_memory_capacity_bytes{worker="w"}', values: 100x60 }
+      - { series: 'citius_worker_live{worker="w"}', values: 1x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusMemoryUnevictable"}', value: 1 }]
+
+  - name: CitiusCorruptData
+    interval: 1m
+    input_series:
+      - { series: 'citius_worker_refetched_sectors_total{worker="w"}', values: 3x29 4x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusCorruptData"}', value: 1 }]
+
+  - name: CitiusSlowOperations
+    interval: 1m
+    input_series:
+      - { series: 'citius_master_slow_operations_total', values: 0+5x29 152+7x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusSlowOperations"}', value: 1 }]

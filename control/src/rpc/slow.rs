@@ -1,0 +1,43 @@
+//! Describes batches for the log of slow operations.
+
+use citius_slow_log::Timer;
+use citius_wire::{Batch, Operation};
+
+/// The path is not validated yet, and may be as long as a frame.
+const PATH_BYTES_MAX: usize = 1024;
+
+/// Times a batch under the name of its first operation.
+pub(super) fn time_batch(batch: &Batch) -> Option<Timer<impl Fn() -> String + use<>>> {
+    let (first, others) = batch.operations.split_first()?;
+    let (operation, path) = describe(first)?;
+    Some(time(operation, path, others.len()))
+}
+
+/// Times an operation on a path, which shares its request with a number of `others`.
+pub(super) fn time(operation: &'static str, path: &str, others: usize) -> Timer<impl Fn() -> String + use<>> {
+    let path = path[..path.floor_char_boundary(PATH_BYTES_MAX)].to_owned();
+    Timer::start(operation, move || match others {
+        0 => path.clone(),
+        _ => format!("{path} and {others} more"),
+    })
+}
+
+/// The name and the path of an operation on the namespace. Workers time the steps of publications themselves.
+fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
+    Some(match operation {
+        Operation::Stat { path } => ("stat", path),
+        Operation::Open { path, .. } => ("open", path),
+        Operation::Create { path, .. } => ("create", path),
+        Operation::Put { path, .. } => ("put", path),
+        Operation::Mkdir { path, .. } => ("mkdir", path),
+        Operation::Delete { path, .. } => ("delete", path),
+        Operation::Rename { from, .. } => ("rename", from),
+        Operation::SetAttributes { path, .. } => ("set-attributes", path),
+        Operation::SetPinned { path, .. } => ("pin", path),
+        Operation::SetQuota { path, .. } => ("quota", path),
+        Operation::MountAdd { path, .. } | Operation::MountSet { path, .. } | Operation::MountRemove { path } => {
+            ("mount", path)
+        }
+        _ => return None,
+    })
+}
