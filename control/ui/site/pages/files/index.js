@@ -1,0 +1,15 @@
+// The page of a path: a directory or a file.
+
+import { get } from "../../api.js";
+import { Pending } from "../../components/elements.js";
+import { useLiveQuery } from "../../store.js";
+import { html } from "../../vendor/preact.js";
+import { Directory } from "./directory.js";
+import { File } from "./file.js";
+import { PathHeader } from "./header.js";
+
+export function Files({ path }) {
+  const { data: file, error } = useLiveQuery((signal) => get("/files", { path }, signal), [path]);
+  if (!file) return html`<${PathHeader} path=${path} /><${Pending} error=${error} />`;
+  return html`<${file.kind === "directory" ? Directory : File} file=${file} />`;
+}
