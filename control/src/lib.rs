@@ -9,7 +9,7 @@
 //! | `service` | the metadata service: executes the requests of clients and workers |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
 //! | `rpc` | the server of the metadata RPC |
-//! | `http` | the HTTP server: health, metrics, status |
+//! | `http` | the HTTP server: limits, health, metrics |
 //! | `error` | errors that stop a master from starting |
 //!
 //! Dependencies: `master` uses all modules; `rpc`, `http` and `schedule` use `service`; `service` uses `raft`, `state` and
@@ -29,7 +29,7 @@ pub use citius_raft as raft;
 pub use citius_state as state;
 pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
 pub use error::Error;
-pub use http::status::{backlog_json, device_json};
+pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use service::check_under_store;
 #[doc(hidden)]

@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::error::Error;
-use crate::http::{AppState, HttpServer};
+use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses};
 use crate::raft::{self, Raft, private};
 use crate::rpc::{self, RpcServer};
 use crate::schedule;
@@ -101,6 +101,8 @@ pub struct MasterConfig {
     pub under_stores: Registry,
     /// Host names that HTTP clients may use for this machine, besides addresses and `localhost`.
     pub hosts: Vec<String>,
+    /// Routes besides health and metrics.
+    pub http_application: HttpApplicationFactory,
     /// The writer lease: a write is aborted if its client is silent for this long.
     pub lease_ms: u32,
     /// The interval between the heartbeats of a worker.
@@ -142,6 +144,7 @@ impl MasterConfig {
             root: None,
             under_stores: Registry::new(&[FOLDERS]),
             hosts: Vec::new(),
+            http_application: HttpApplicationFactory::default(),
             lease_ms: LEASE_MS_DEFAULT,
             heartbeat_ms: HEARTBEAT_MS_DEFAULT,
             heartbeats_missed_max: HEARTBEATS_MISSED_MAX_DEFAULT,
@@ -162,7 +165,7 @@ impl MasterConfig {
 /// A running master. Dropping it without [`Master::shutdown`] has the effect of a crash.
 pub struct Master {
     service: Arc<Service>,
-    addresses: (SocketAddr, SocketAddr),
+    addresses: ListenAddresses,
     stop: watch::Sender<bool>,
     rpc: RpcServer,
     http: HttpServer,
@@ -228,7 +231,9 @@ impl Master {
         };
         let rpc = RpcServer::start(rpc_listener, rpc_threads(config.rpc_threads), shared)
             .map_err(Error::listen("the metadata RPC", rpc_address))?;
+        let addresses = ListenAddresses { rpc: rpc_address, http: http_address };
         let http_state = AppState {
+            application: (config.http_application.0)(addresses),
             service: Arc::clone(&service),
             token: config.token,
             hosts: config.hosts,
@@ -238,17 +243,17 @@ impl Master {
         let http = HttpServer::start(http_listener, http_state, &runtime, stopped)
             .map_err(Error::listen("HTTP", http_address))?;
         let ephemeral = if config.ephemeral { vec![raft_dir, config.home.join("root")] } else { Vec::new() };
-        Ok(Self { service, addresses: (rpc_address, http_address), stop, rpc, http, ephemeral })
+        Ok(Self { service, addresses, stop, rpc, http, ephemeral })
     }
 
     /// The address of the metadata RPC.
     pub fn rpc_address(&self) -> SocketAddr {
-        self.addresses.0
+        self.addresses.rpc
     }
 
     /// The address of HTTP.
     pub fn http_address(&self) -> SocketAddr {
-        self.addresses.1
+        self.addresses.http
     }
 
     /// Whether the master serves requests: from its start until its log fails.

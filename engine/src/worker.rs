@@ -154,7 +154,10 @@ impl Worker {
         let member = Member {
             worker: WorkerId(config.worker),
             incarnation: Incarnation(config.incarnation),
-            data_address: config.advertise.clone().unwrap_or_else(|| data_address.to_string()),
+            data_address: config
+                .advertise
+                .clone()
+                .unwrap_or_else(|| reachable_address(data_address, &config.master).to_string()),
             socket_path: socket_name(socket_path.as_deref()),
             host: config.host.clone(),
             shards: config.shards,
@@ -382,6 +385,17 @@ fn check_private(dir: &Path) -> std::io::Result<()> {
     }
     let reason = "other users can write to this folder: set XDG_RUNTIME_DIR to a folder of your own";
     Err(std::io::Error::new(std::io::ErrorKind::PermissionDenied, reason))
+}
+
+/// Replaces a listen address such as `0.0.0.0` by the address from which this machine reaches the master.
+fn reachable_address(listen: SocketAddr, master: &str) -> SocketAddr {
+    // Connecting a datagram socket looks up the route, and sends nothing.
+    let routed = || {
+        let socket = std::net::UdpSocket::bind((listen.ip(), 0)).ok()?;
+        socket.connect(master).ok()?;
+        Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), listen.port()))
+    };
+    listen.ip().is_unspecified().then(routed).flatten().unwrap_or(listen)
 }
 
 fn socket_name(path: Option<&Path>) -> String {

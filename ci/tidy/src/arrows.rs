@@ -27,6 +27,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-raft", &[]),
     ("citius-control", &["citius-raft", "citius-slow-log", "citius-state", "citius-wire", "citius-understore"]),
     ("citius-client", &["citius-wire"]),
+    ("citius-api", &["citius-client", "citius-wire"]),
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
     ("citius-java", &["citius-client"]),
@@ -35,6 +36,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "citius-engine",
             "citius-slow-log",
+            "citius-api",
             "citius-control",
             "citius-client",
             "citius-object-stores",

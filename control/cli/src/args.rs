@@ -2,13 +2,13 @@
 
 mod cache_control;
 mod operate;
+mod serve;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs};
+pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 
 use crate::error::CliError;
-use crate::serve::tiers::{EvictionArg, parse_eviction, parse_tier};
-use citius_engine::tier::disk::TierConfig;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -78,7 +78,8 @@ pub(crate) enum Command {
     Local(LocalArgs),
     /// Run a master, the process that owns the namespace.
     ///
-    /// Workers and clients need its address and its token, which is in the file `token` of its home directory.
+    /// Workers and clients need its address and its token, which is in the file `token` of its home directory. It creates
+    /// the token at its first start, or takes the one of --token-file.
     Master(MasterArgs),
     /// Run a worker, a process that caches data and serves it.
     ///
@@ -168,6 +169,24 @@ pub(crate) enum Command {
     /// The files stay in their under-store and are fetched again when they are read. Pinned files, and data that exists
     /// only in Citius, stay cached.
     Free(FreeArgs),
+    /// Print a link that opens the web UI, already signed in.
+    ///
+    /// The link works once, within an hour, and gives the rights of the token that this command uses.
+    #[command(before_help = "Examples:
+  citius ui
+  xdg-open \"$(citius ui /data)\"")]
+    Ui {
+        /// File or directory to show first.
+        #[arg(value_name = "PATH")]
+        path: Option<String>,
+    },
+    /// Show the settings of the master or worker that runs in the home directory.
+    ///
+    /// Each value comes from a flag, an environment variable or the configuration file, or is the default.
+    #[command(before_help = "Examples:
+  citius config
+  citius config --home ./w1")]
+    Config,
     /// Show the state of the cluster: workers, tiers, mounts and warnings.
     ///
     /// It also shows the hit ratio of each worker, and the requests and bytes of each under-store.
@@ -191,119 +210,6 @@ pub(crate) enum Command {
     ///
     /// Each command gets one page, such as citius-mount-add.1.
     Man(ManArgs),
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Examples:
-  citius local --mount /data=./some/folder
-  citius local --mount /lake=s3://bucket/prefix --option aws_region=eu-central-1
-  citius local --ephemeral --listen 127.0.0.1:0 --memory 4GiB")]
-pub(crate) struct LocalArgs {
-    #[command(flatten)]
-    pub(crate) mounts: MountArgs,
-    #[command(flatten)]
-    pub(crate) listen: MasterFlags,
-    #[command(flatten)]
-    pub(crate) worker: WorkerFlags,
-    /// Keep all state in a temporary directory, and remove it at exit.
-    #[arg(long)]
-    pub(crate) ephemeral: bool,
-    #[command(flatten)]
-    pub(crate) log: LogFlags,
-}
-
-/// Mounts given at start. The order of the flags assigns each option to a mount; see `serve/mounts.rs`.
-#[derive(Args, Debug)]
-pub(crate) struct MountArgs {
-    /// Under-store to mount: a folder, or a URI such as s3://bucket/prefix. Can be repeated.
-    #[arg(long = "mount", value_name = "PATH=URI")]
-    pub(crate) mount: Vec<String>,
-    /// Option of the preceding --mount or --root, such as aws_region=eu-central-1. Can be repeated.
-    ///
-    /// Object stores take the option names of object_store: aws_endpoint, aws_region, aws_access_key_id,
-    /// aws_secret_access_key, aws_allow_http and others (docs/mount-options.md). A value of @FILE is read from that
-    /// file.
-    #[arg(long = "option", value_name = "KEY=VALUE")]
-    pub(crate) option: Vec<String>,
-    /// Under-store to mount at / [default: the folder root in the home directory].
-    #[arg(long, value_name = "URI")]
-    pub(crate) root: Option<String>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct MasterFlags {
-    /// Address to listen on for metadata requests; port 0 picks free ports for all listeners.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7700")]
-    pub(crate) listen: String,
-    /// Address to listen on for HTTP: /healthz, /metrics and /api/v1/status [default: 127.0.0.1:7702].
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) http_listen: Option<String>,
-    /// New async-through writers wait while this much data waits to be persisted [default: 16GiB].
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub(crate) backlog_limit: Option<u64>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct WorkerFlags {
-    /// Address to listen on for reads and writes [default: 127.0.0.1:7701].
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) data_listen: Option<String>,
-    /// Folder on a local disk for async-through files until they are persisted [default: journal in the home directory].
-    #[arg(long, value_name = "DIR")]
-    pub(crate) journal: Option<PathBuf>,
-    /// Memory for cached data, such as 512MiB or 8GiB [default: a quarter of this machine's memory].
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub(crate) memory: Option<u64>,
-    /// A cache tier below memory, with a folder and a size for each of its disks, such as ssd=/nvme0:200GiB,/nvme1:200GiB.
-    /// Repeat it for further tiers, the fastest first.
-    #[arg(long = "tier", value_name = "NAME=DIR:SIZE,...", value_parser = parse_tier)]
-    pub(crate) tiers: Vec<TierConfig>,
-    /// Eviction policy of all tiers, or of one, such as mem=lru: lru, lrfu or s3-fifo [default: s3-fifo].
-    #[arg(long, value_name = "[TIER=]POLICY", value_parser = parse_eviction)]
-    pub(crate) eviction: Vec<EvictionArg>,
-    /// Number of shards, each on a core of its own [default: all cores but one, at least one].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub(crate) shards: Option<u16>,
-    /// How long cached data stays in memory after the worker has stopped or crashed; 0 frees it at once.
-    ///
-    /// A background process, `citius keeper`, holds the memory. A worker that starts in the same home within this time takes it
-    /// over. Not with --ephemeral.
-    #[arg(long, env = "CITIUS_KEEP_MEMORY", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
-    pub(crate) keep_memory: Duration,
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius keeper --home ./w1 --keep-memory 60s")]
-pub(crate) struct KeeperArgs {
-    /// How long to wait for the next worker.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub(crate) keep_memory: Duration,
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius master --home ./m --listen 127.0.0.1:7700 --mount /data=./some/folder")]
-pub(crate) struct MasterArgs {
-    #[command(flatten)]
-    pub(crate) mounts: MountArgs,
-    #[command(flatten)]
-    pub(crate) listen: MasterFlags,
-    #[command(flatten)]
-    pub(crate) log: LogFlags,
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius worker --home ./w1 --master 127.0.0.1:7700 --token-file ./m/token --memory 8GiB")]
-pub(crate) struct WorkerArgs {
-    #[command(flatten)]
-    pub(crate) worker: WorkerFlags,
-    /// Address at which clients reach --data-listen, if it differs.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) advertise: Option<String>,
-    #[command(flatten)]
-    pub(crate) log: LogFlags,
 }
 
 #[derive(Args, Debug)]
@@ -593,7 +499,7 @@ pub(crate) struct LoadArgs {
     #[arg(long, hide = true)]
     pub(crate) wait: bool,
     /// Number of blocks to load in parallel; a small file is one block.
-    #[arg(long, short, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    #[arg(long, short, value_name = "N", default_value_t = citius_api::cache::BLOCKS_IN_FLIGHT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(crate) jobs: u16,
 }
 

@@ -110,6 +110,12 @@ impl From<citius_client::Error> for CliError {
     }
 }
 
+impl From<citius_client::WalkError> for CliError {
+    fn from(error: citius_client::WalkError) -> Self {
+        citius_client::Error::from(error).into()
+    }
+}
+
 impl From<std::io::Error> for CliError {
     fn from(error: std::io::Error) -> Self {
         Self { is_closed_pipe: error.kind() == std::io::ErrorKind::BrokenPipe, ..Self::failure(error.to_string()) }

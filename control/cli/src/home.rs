@@ -8,6 +8,7 @@
 //!   client-token  0600  the token for machines that only read and write files; derived from the first
 //!   worker           id of the worker that uses the home
 //!   endpoint         HOST:PORT of the master; written when it is ready, removed at a clean exit
+//!   settings         the settings of the running process as JSON, without secrets
 //!   given-options    digests of the options that the command line gave to mounts
 //!   keeper.sock      socket of the process that keeps the memory tier; it ends when this is removed
 //!   raft/  root/     the log, and the folder mounted at /
@@ -18,6 +19,7 @@
 //! created that too.
 
 use crate::error::CliError;
+use citius_api::Setting;
 use citius_client::{Location, Token};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -139,11 +141,21 @@ impl Home {
                     CliError::failure(format!("cannot create a token: the system has no random bytes: {error}"))
                 })?;
                 let token = Token(bytes);
-                write_atomically(&path, &format!("{}\n", token.to_hex()), 0o600)?;
+                self.write_token(&token)?;
                 Ok(token)
             }
             Err(error) => Err(CliError::failure(format!("cannot read {}: {error}", path.display()))),
         }
+    }
+
+    /// Makes a token from elsewhere the cluster's token.
+    pub(crate) fn write_token(&self, token: &Token) -> Result<(), CliError> {
+        write_atomically(&self.dir.join("token"), &format!("{}\n", token.to_hex()), 0o600)
+    }
+
+    /// Writes the settings for `citius config`.
+    pub(crate) fn write_settings(&self, settings: &[Setting]) -> Result<(), CliError> {
+        write_atomically(&self.dir.join("settings"), &serde_json::json!(settings).to_string(), 0o600)
     }
 
     /// Writes the token for clients on other machines.
@@ -182,6 +194,7 @@ impl Home {
 impl Drop for Home {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.dir.join("endpoint"));
+        let _ = fs::remove_file(self.dir.join("settings"));
         let Some(cleanup) = &self.cleanup else { return };
         let _ = fs::remove_dir_all(&self.state);
         for path in &cleanup.created {
@@ -193,6 +206,17 @@ impl Drop for Home {
             None => fs::remove_dir(&self.dir),
         };
     }
+}
+
+/// The settings of the process that runs in a home.
+pub(crate) fn read_settings(dir: &Path) -> Result<Vec<Setting>, CliError> {
+    let read = || -> std::io::Result<_> { Ok(serde_json::from_slice(&fs::read(dir.join("settings"))?)?) };
+    read().map_err(|error| {
+        let dir = dir.display();
+        CliError::unavailable(format!(
+            "cannot read the settings in {dir}: {error}; name the home of a running master or worker with --home DIR"
+        ))
+    })
 }
 
 /// Refuses a folder that others use: a home is accessible to its owner only.

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `args` | every command and flag, with its help text |
+//! | `settings` | the configuration file, and the source of each value |
 //! | `home` | the directory with all state of a process |
 //! | `serve/` | `local`, `master`, `worker`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
@@ -15,11 +16,12 @@ mod error;
 mod home;
 mod output;
 mod serve;
+mod settings;
 mod under_stores;
 
 use args::{Cli, Command, LocalArgs, MasterArgs, WorkerArgs};
-use citius_client::{Client, Config, Location};
-use clap::{CommandFactory, FromArgMatches};
+use citius_client::{Client, Config, Endpoint, Location};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use error::CliError;
 use mimalloc::MiMalloc;
 use std::io::IsTerminal;
@@ -35,17 +37,15 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const LOG_FILTER_DEFAULT: &str = "warn,openraft=error,raft_log=error,hdfs_native=off,rustls_platform_verifier=off";
 
 fn main() -> ExitCode {
-    // A closed pipe (`citius cat x | head`) is a normal end, neither a signal nor a panic.
-    let parsed = Cli::command().try_get_matches();
-    let (matches, cli) = match parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
-        Ok((cli, matches)) => (matches, cli),
-        // Arguments that cannot be parsed may still include --json.
-        Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
-            let error = CliError::usage(error.to_string().trim_end());
-            error.report(true);
+    let arguments: Vec<_> = std::env::args_os().collect();
+    // Arguments that cannot be parsed may still include --json.
+    let has_json = arguments.iter().any(|argument| argument == "--json");
+    let (cli, matches, settings) = match parse(&arguments, has_json) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            error.report(has_json);
             return ExitCode::from(error.code());
         }
-        Err(error) => error.exit(),
     };
     tracing_subscriber::fmt()
         .with_env_filter(
@@ -65,14 +65,15 @@ fn main() -> ExitCode {
         citius_slow_log::set_threshold(log.slow_threshold);
     }
     let result = match (&cli.command, matches.subcommand()) {
-        (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches),
-        (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches),
-        (Command::Worker(args), _) => serve::run_worker(&cli.global, args),
+        (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches, settings),
+        (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches, settings),
+        (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),
         (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
         _ => command::run(&cli),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
+        // A closed pipe (`citius cat x | head`) is a normal end, neither a signal nor a panic.
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error) => {
             error.report(cli.global.json);
@@ -81,16 +82,35 @@ fn main() -> ExitCode {
     }
 }
 
+/// Parses the command line and the configuration file. Exits after printing help, or a usage error as text.
+fn parse(
+    arguments: &[std::ffi::OsString],
+    has_json: bool,
+) -> Result<(Cli, ArgMatches, Vec<citius_api::Setting>), CliError> {
+    let fail = |error: clap::Error| {
+        if has_json && error.use_stderr() { CliError::usage(error.to_string().trim_end()) } else { error.exit() }
+    };
+    let given = Cli::command().try_get_matches_from(arguments).map_err(fail)?;
+    let (matches, settings) = match given.subcommand_name() {
+        Some("local" | "master" | "worker") => settings::resolve(Cli::command(), arguments, &given)?,
+        _ => (given, Vec::new()),
+    };
+    Ok((Cli::from_arg_matches(&matches).map_err(fail)?, matches, settings))
+}
+
 /// Connects to the cluster that the global options name.
 fn connect(global: &args::GlobalArgs, config: Config) -> Result<Client, CliError> {
+    Ok(Client::connect(endpoint(global)?, config)?)
+}
+
+fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {
     let (master, token_file) = (global.master.clone(), global.token_file.clone());
     if let Some(master) = &master {
         check_address("--master", master)?;
     }
     // The options include the environment.
     let home = if master.is_some() && token_file.is_some() { None } else { Some(home_dir(global)?) };
-    let endpoint = Location { home, master, token_file, token: None }.endpoint()?;
-    Ok(Client::connect(endpoint, config)?)
+    Ok(Location { home, master, token_file, token: None }.endpoint()?)
 }
 
 /// Rejects text that is not an address, so that it is a usage error rather than a failed connection.

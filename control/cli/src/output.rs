@@ -1,5 +1,7 @@
 //! Output formats: tables, sizes and times for people, JSON for programs.
 
+use crate::args::GlobalArgs;
+pub(crate) use citius_api::text::{counted, human_bytes};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -16,27 +18,6 @@ pub(crate) use eprint_line;
 /// Implements [`eprint_line!`].
 pub(crate) fn write_error_line(message: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{message}");
-}
-
-/// Formats a size for people: 1536 as 1.5 KiB.
-pub(crate) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{bytes} B"),
-        _ if value < 10.0 => format!("{value:.1} {}", UNITS[unit]),
-        _ => format!("{value:.0} {}", UNITS[unit]),
-    }
-}
-
-/// Formats a count with its noun: 1 file, 2 files.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats milliseconds since 1970 as 2026-11-22 07:40:01, in UTC. 0 means that the time is unknown, as for directories
@@ -92,8 +73,29 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 }
 
 /// Writes a JSON value on a line of its own.
-pub(crate) fn json_line(out: &mut impl Write, value: &serde_json::Value) -> io::Result<()> {
-    writeln!(out, "{value}")
+pub(crate) fn json_line(out: &mut impl Write, value: &impl serde::Serialize) -> io::Result<()> {
+    writeln!(out, "{}", serde_json::to_string(value)?)
+}
+
+/// Prints a list as a table, or with --json one item per line.
+pub(crate) fn print_list<T: serde::Serialize>(
+    global: &GlobalArgs,
+    items: &[T],
+    as_table: impl FnOnce(&[T]) -> String,
+) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    if global.json {
+        items.iter().try_for_each(|item| json_line(&mut out, item))
+    } else {
+        write!(out, "{}", as_table(items))
+    }
+}
+
+/// Prints warnings to standard error, except with --json and --quiet.
+pub(crate) fn print_warnings(global: &GlobalArgs, warnings: &[String]) {
+    if !global.json && !global.quiet {
+        warnings.iter().for_each(|warning| eprint_line!("warning: {}", escape_unprintable(warning)));
+    }
 }
 
 /// Escapes control and invisible characters of untrusted text, such as file names. Such text can then neither move the

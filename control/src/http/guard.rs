@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use citius_wire::Token;
+use citius_wire::{Status, Token};
 use serde_json::json;
 
 use super::AppState;
@@ -20,13 +20,14 @@ pub(super) async fn check_host(State(state): State<Arc<AppState>>, request: Requ
             let headers = response.headers_mut();
             headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static("default-src 'none'"));
             response
         }
         Some(_) => {
-            let message = "unknown host name: use the address of this server, localhost, or its configured host name";
-            error_response(StatusCode::MISDIRECTED_REQUEST, message)
+            let message = "unknown host name: use the address of this server, or start it with --http-host NAME";
+            error_response(StatusCode::MISDIRECTED_REQUEST, Status::InvalidArgument, message)
         }
-        None => error_response(StatusCode::BAD_REQUEST, "the request has no Host header"),
+        None => error_response(StatusCode::BAD_REQUEST, Status::InvalidArgument, "the request has no Host header"),
     }
 }
 
@@ -36,7 +37,7 @@ pub(super) async fn check_token(State(state): State<Arc<AppState>>, request: Req
         return next.run(request).await;
     }
     let message = "this page requires the token: send `Authorization: Bearer <content of <home>/token>`";
-    let mut response = error_response(StatusCode::UNAUTHORIZED, message);
+    let mut response = error_response(StatusCode::UNAUTHORIZED, Status::Unauthenticated, message);
     response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     response
 }
@@ -52,9 +53,9 @@ pub(super) fn has_token(headers: &HeaderMap, token: &Token) -> bool {
 }
 
 /// An error response with a JSON body.
-pub(super) fn error_response(status: StatusCode, message: &str) -> Response {
-    let body = json!({ "error": status.canonical_reason().unwrap_or("refused"), "message": message });
-    (status, axum::Json(body)).into_response()
+pub(super) fn error_response(code: StatusCode, status: Status, message: &str) -> Response {
+    let body = json!({ "error": format!("{status:?}"), "message": message });
+    (code, axum::Json(body)).into_response()
 }
 
 fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> Option<&'a str> {

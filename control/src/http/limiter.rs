@@ -1,6 +1,6 @@
 //! The connection limiter: separate limits for unauthenticated and authenticated connections.
 //!
-//! A connection is unauthenticated until one of its requests has the token.
+//! A connection is unauthenticated until one of its requests has the token, or a credential of the application.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
-use citius_wire::{HandshakeLimiter, HandshakeSlot};
+use citius_wire::{HandshakeLimiter, HandshakeSlot, Status};
 use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -69,17 +69,21 @@ impl ConnectionLimiter {
 impl Connection {
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        if guard::has_token(request.headers(), &self.limiter.state.token) && !self.try_authenticate() {
+        let (head, body) = request.into_parts();
+        let state = &self.limiter.state;
+        let has_credential =
+            guard::has_token(&head.headers, &state.token) || (state.application.is_authenticated)(&head);
+        if has_credential && !self.try_authenticate() {
             let message = format!(
                 "this server has reached its limit of {} connections, which depends on its limit of open files: close \
                  some, or raise its `ulimit -n`",
-                self.limiter.state.connections_max
+                state.connections_max
             );
-            let mut error_response = guard::error_response(StatusCode::SERVICE_UNAVAILABLE, &message);
+            let mut error_response = guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::Busy, &message);
             error_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             return Ok(error_response);
         }
-        self.limiter.router.call(request).await
+        self.limiter.router.call(Request::from_parts(head, body)).await
     }
 
     fn is_authenticated(&self) -> bool {

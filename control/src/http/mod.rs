@@ -1,25 +1,27 @@
-//! The HTTP server: health, metrics and status. It has its own accept loop, because `axum::serve` has no timeouts.
+//! The HTTP server: health, metrics, and the routes of an [`HttpApplication`].
+//! It has its own accept loop, because `axum::serve` has no timeouts.
 //!
-//! All pages except `/healthz` require the token, as `Authorization: Bearer <64 hexadecimal digits>`. The `Host` header must
+//! `/metrics` requires the token, as `Authorization: Bearer <64 hexadecimal digits>`. The `Host` header must
 //! be an address, `localhost` or a configured name. This prevents DNS rebinding, where a web page of another site makes its
 //! own name resolve to this address.
 //!
 //! Connections are limited to a part of the process's open files once they have shown the token. Unauthenticated ones have a
 //! separate limit: beyond it the oldest is closed for each new one, as in the metadata RPC.
 
+mod application;
 mod guard;
 mod limiter;
 mod metrics;
 mod server;
-pub(crate) mod status;
 
+pub use application::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub(crate) use server::{AppState, HttpServer};
 
 use std::time::Duration;
 
 /// How long a client may take to send the head of a request, including idle time between requests.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may last.
-pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a client may take no byte of a response.
+pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest head of a request.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;

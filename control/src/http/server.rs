@@ -11,14 +11,15 @@ use axum::http::{StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use citius_wire::Token;
+use citius_wire::{Status, Token};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::limiter::ConnectionLimiter;
-use super::{CONNECTION_TIMEOUT, HEAD_BYTES_MAX, HEADER_TIMEOUT, guard, metrics, status};
+use super::{HEAD_BYTES_MAX, HEADER_TIMEOUT, HttpApplication, SEND_TIMEOUT, guard, metrics};
 use crate::service::Service;
 
 /// How long the acceptor waits after an error that only time resolves, such as too many open files.
@@ -28,6 +29,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 pub(crate) struct AppState {
     pub(crate) service: Arc<Service>,
     pub(crate) token: Token,
+    pub(crate) application: HttpApplication,
     /// Host names that this server accepts, besides addresses and `localhost`.
     pub(crate) hosts: Vec<String>,
     /// Limit of authenticated connections. Beyond it, new ones get an error.
@@ -53,6 +55,9 @@ impl HttpServer {
         mut stop: watch::Receiver<bool>,
     ) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
+        // Accepted sockets inherit both options.
+        set_tcp_user_timeout(&listener, SEND_TIMEOUT.as_millis() as u32)?;
+        set_tcp_nodelay(&listener, true)?;
         let _entered = runtime.enter();
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let state = Arc::new(state);
@@ -74,22 +79,16 @@ impl HttpServer {
 }
 
 fn router(state: Arc<AppState>) -> Router {
-    let guarded = Router::new()
-        .route("/readyz", get(ready))
-        .route("/metrics", get(metrics_text))
-        .route("/api/v1/status", get(status_json))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(&state), guard::check_token));
+    let message = "no such page: try / for the web UI, /api/v1/openapi.json, /metrics or /healthz";
     Router::new()
+        .route("/metrics", get(metrics_text))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&state), guard::check_token))
         .route("/healthz", get(healthy))
-        .merge(guarded)
-        .fallback(async || {
-            guard::error_response(
-                StatusCode::NOT_FOUND,
-                "no such page: try /healthz, /readyz, /metrics or /api/v1/status",
-            )
-        })
-        .layer(middleware::from_fn_with_state(Arc::clone(&state), guard::check_host))
-        .with_state(state)
+        .route("/readyz", get(healthy))
+        .with_state(Arc::clone(&state))
+        .merge(state.application.router.clone())
+        .fallback(async move || guard::error_response(StatusCode::NOT_FOUND, Status::NotFound, message))
+        .layer(middleware::from_fn_with_state(state, guard::check_host))
 }
 
 /// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures contain.
@@ -99,23 +98,12 @@ async fn healthy(State(state): State<Arc<AppState>>) -> Response {
         Some(why) => format!("the log stopped: {why}. Free space or repair the disk, then restart the master"),
         None => failure.message,
     };
-    guard::error_response(StatusCode::SERVICE_UNAVAILABLE, &message)
-}
-
-async fn ready(State(state): State<Arc<AppState>>) -> Response {
-    match state.service.check_read_lease() {
-        Ok(()) => "ready\n".into_response(),
-        Err(failure) => guard::error_response(StatusCode::SERVICE_UNAVAILABLE, &failure.message),
-    }
+    guard::error_response(StatusCode::SERVICE_UNAVAILABLE, failure.status, &message)
 }
 
 async fn metrics_text(State(state): State<Arc<AppState>>) -> Response {
     let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     (content_type, metrics::text(&state.service)).into_response()
-}
-
-async fn status_json(State(state): State<Arc<AppState>>) -> Response {
-    axum::Json(status::json(&state.service.cluster_info())).into_response()
 }
 
 async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimiter>) {
@@ -137,8 +125,8 @@ async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimite
                 .max_buf_size(HEAD_BYTES_MAX)
                 .serve_connection(TokioIo::new(stream), service);
             tokio::select! {
-                served = tokio::time::timeout(CONNECTION_TIMEOUT, serving) => {
-                    if let Ok(Err(error)) = served {
+                served = serving => {
+                    if let Err(error) = served {
                         tracing::debug!(%error, "an HTTP connection failed");
                     }
                 }

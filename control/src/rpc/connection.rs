@@ -49,6 +49,7 @@ pub(super) async fn serve(
     };
     drop(slot);
     let Some((peer, _slot)) = admitted else { return Ok(()) };
+    shared.service.client_addresses.record(peer.client, stream.peer_addr()?.ip());
     buffer.limit_frames(REQUEST_BYTES_MAX);
 
     let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);

@@ -48,6 +48,7 @@ mod report;
 mod resolve;
 mod state_machine;
 mod workers;
+mod writers;
 mod writing;
 
 pub use checkup::check_under_store;
@@ -80,6 +81,7 @@ use locks::PathLocks;
 use mounts::{MountTable, Mounted};
 use pending_intents::PendingIntents;
 use registry::WorkerRegistry;
+use writers::ClientAddresses;
 
 /// How long an operation waits for the locks on its paths.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -121,6 +123,7 @@ pub(crate) struct Service {
     pub(crate) config: ServiceConfig,
     pub(crate) addresses: Addresses,
     pub(crate) rpc: Arc<RpcCounters>,
+    pub(crate) client_addresses: ClientAddresses,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
     pub(crate) recovery_needed: Notify,
     pub(crate) started: Instant,
@@ -147,6 +150,7 @@ impl Service {
             raft,
             addresses,
             rpc: Arc::default(),
+            client_addresses: ClientAddresses::new(),
             recovery_needed: Notify::new(),
             started: Instant::now(),
             runtime,

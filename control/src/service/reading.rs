@@ -134,6 +134,7 @@ impl Service {
             Operation::Backlog { path, until_ms } => {
                 Ok(Outcome::Backlog(Box::new(self.backlog_info(&NamespacePath::parse(path)?, *until_ms))))
             }
+            Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
             Operation::PersistedKey { file } => self.persisted_key(*file),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),

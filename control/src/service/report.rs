@@ -96,7 +96,10 @@ impl Service {
         for mounted in self.mounts.all() {
             if mounted.open().is_none() {
                 let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
-                warnings.push(format!("the mount at {} is degraded, retrying: {reason}", mounted.path));
+                warnings.push(format!(
+                    "the mount at {0} is degraded, retrying: {reason}; run `citius mount check {0}`",
+                    mounted.path
+                ));
             }
         }
         for MountInfo { path, uri, traffic, .. } in mounts {
@@ -110,22 +113,20 @@ impl Service {
         }
         if let Some(failure) = &backlog.failure {
             warnings
-                .push(format!("retrying {} of the files in the backlog; last error: {failure}", backlog.failing_files));
+                .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));
         }
         if backlog.files > 0 && backlog.bytes >= backlog.bytes_max {
-            warnings.push("the backlog has reached --backlog-limit: new async-through writers wait".to_owned());
+            warnings.push("the backlog has reached --backlog-limit: new async-through writers wait; raise the limit, or write with cache-through".to_owned());
         }
         let (intents, unsettled, remains) =
             self.state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));
-        if intents > 0 {
-            warnings.push(format!("{intents} namespace changes wait for their under-stores"));
-        }
-        if unsettled > 0 {
-            warnings.push(format!("{unsettled} files are being published"));
-        }
-        if remains > 0 {
-            warnings.push(format!("{remains} aborted writes still have to be cleaned up in their under-stores"));
-        }
+        let in_progress = [
+            (intents, "namespace changes wait for their under-stores"),
+            (unsettled, "files are being published"),
+            (remains, "aborted writes still have to be cleaned up in their under-stores"),
+        ];
+        let in_progress = in_progress.into_iter().filter(|(count, _)| *count > 0);
+        warnings.extend(in_progress.map(|(count, text)| format!("{}{count} {text}", ClusterInfo::IN_PROGRESS)));
         warnings
     }
 

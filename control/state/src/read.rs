@@ -188,6 +188,11 @@ impl State {
         self.files.unsettled()
     }
 
+    /// Files that are not complete yet.
+    pub fn being_written(&self) -> impl Iterator<Item = &WrittenFile> {
+        self.files.leased().chain(self.files.unsettled())
+    }
+
     /// Data that aborted writes may have left in under-stores.
     pub fn orphaned_uploads(&self) -> impl Iterator<Item = (FileKey, &OrphanedUpload)> {
         self.orphaned_uploads.iter().map(|(key, upload)| (*key, upload))

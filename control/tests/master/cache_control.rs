@@ -117,7 +117,7 @@ fn tiers_sum_their_working_devices_and_failed_ones_are_reported() {
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} in {metrics}");
     }
-    let status = page(&rig, "/api/v1/status");
+    let status = rig.master().warnings().concat();
     assert!(
         status.contains("/b (tier ssd) of the worker at 127.0.0.1:1 has failed and is not used: I/O error"),
         "{status}"

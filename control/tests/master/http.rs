@@ -27,21 +27,20 @@ pub(crate) fn page(rig: &Rig, path: &str) -> String {
 fn pages_require_the_token_and_a_known_host_name() {
     let rig = Rig::with(|config| config.hosts = vec!["node1".into()]);
     assert_eq!(get(&rig, "/healthz", "127.0.0.1", None).0, 200);
-    for path in ["/readyz", "/metrics", "/api/v1/status"] {
-        for token in [None, Some("00"), Some("0".repeat(64).as_str())] {
-            let (status, answer) = get(&rig, path, "localhost", token);
-            assert_eq!(status, 401, "{path}");
-            assert!(answer.contains("application/json") && answer.contains("Bearer"), "{answer}");
-        }
-        assert_eq!(get(&rig, path, "node1:80", Some(&TOKEN.to_hex())).0, 200, "{path}");
-        assert_eq!(get(&rig, path, "evil.example", Some(&TOKEN.to_hex())).0, 421, "{path}");
+    assert_eq!(get(&rig, "/readyz", "127.0.0.1", None).0, 200);
+    for token in [None, Some("00"), Some("0".repeat(64).as_str())] {
+        let (status, answer) = get(&rig, "/metrics", "localhost", token);
+        assert_eq!(status, 401);
+        assert!(answer.contains("application/json") && answer.contains("Bearer"), "{answer}");
     }
+    assert_eq!(get(&rig, "/metrics", "node1:80", Some(&TOKEN.to_hex())).0, 200);
+    assert_eq!(get(&rig, "/metrics", "evil.example", Some(&TOKEN.to_hex())).0, 421);
     assert_eq!(get(&rig, "/healthz", "evil.example", None).0, 421);
     assert_eq!(get(&rig, "/nothing", "localhost", None).0, 404);
 }
 
 #[test]
-fn metrics_and_status_describe_the_cluster() {
+fn metrics_describe_the_cluster() {
     let rig = Rig::new();
     let mut client = rig.client();
     register(&mut client, 5, 1);
@@ -65,13 +64,6 @@ fn metrics_and_status_describe_the_cluster() {
     }
     let requests = metrics.lines().find(|line| line.starts_with("citius_master_rpc_requests_total")).unwrap();
     assert_eq!(requests.rsplit(' ').next(), Some("2"));
-    let status = page(&rig, "/api/v1/status");
-    let (_, body) = status.split_once("\r\n\r\n").unwrap();
-    let status: serde_json::Value = serde_json::from_str(body).unwrap();
-    assert_eq!(status["workers"][0]["worker"], "0000000000000005");
-    assert_eq!(status["mounts"][1]["path"], "/a\"b");
-    assert_eq!(status["rpc_address"], rig.master().rpc_address().to_string());
-    assert!(page(&rig, "/readyz").ends_with("ready\n"));
 }
 
 /// Sends a request on a connection that stays open, and returns the status.

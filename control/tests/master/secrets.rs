@@ -69,8 +69,7 @@ fn secrets_appear_in_no_output() {
         outputs.push(format!("{:?}", client.one(Operation::MountList).unwrap()));
         outputs.push(format!("{:?}", client.one(Operation::Cluster).unwrap()));
         outputs.push(page(&rig, "/metrics"));
-        outputs.push(page(&rig, "/api/v1/status"));
-        outputs.push(get(&rig, "/api/v1/status", "localhost", None).1);
+        outputs.push(get(&rig, "/metrics", "localhost", None).1);
         outputs.push(format!("{:?} {:?}", rig.master(), rig.master().warnings()));
     }
     outputs.push(String::from_utf8_lossy(&logs.0.lock()).into_owned());

@@ -186,7 +186,7 @@ impl Shard {
         if self.is_cached(wanted) { Ok(()) } else { failed }
     }
 
-    fn is_cached(&self, wanted: &BlockRange) -> bool {
+    pub(super) fn is_cached(&self, wanted: &BlockRange) -> bool {
         let Range { start, end } = wanted.range;
         self.blocks.borrow().lookup(wanted.block, start, end - start).is_ok()
     }

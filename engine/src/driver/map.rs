@@ -32,6 +32,14 @@ impl Shard {
     ) -> Result<(Mapped, OwnedFd), Failure> {
         let wanted = file.whole_block(index)?;
         self.verify_kept(wanted.block).await;
+        // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
+        let outcome = if self.is_cached(&wanted) {
+            &self.counters.hits
+        } else if self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
+            &self.counters.disk_hits
+        } else {
+            &self.counters.misses
+        };
         for _ in 0..ATTEMPTS_MAX {
             if mode == MapMode::Resident && self.blocks.borrow().crcs(wanted.block).is_none() {
                 self.check_owner(file, index).await?;
@@ -48,6 +56,8 @@ impl Shard {
                 hold.record_read(wanted.block_length);
                 hold.is_in_file_map.update(|before| before || mode == MapMode::Copy);
                 add(&self.counters.maps, 1);
+                add(outcome, 1);
+                add(&self.counters.read_bytes, u64::from(wanted.block_length));
                 return Ok(exported);
             }
         }

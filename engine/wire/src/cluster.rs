@@ -205,7 +205,7 @@ counters! {
     disk_hits,
     /// Reads that waited for an under-store.
     misses,
-    /// Bytes sent to readers.
+    /// Bytes sent to readers, and those of the blocks that they mapped.
     read_bytes,
     /// Bytes received from writers.
     written_bytes,

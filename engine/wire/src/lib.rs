@@ -72,7 +72,7 @@ pub use handshake::{HandshakeLimiter, HandshakeSlot};
 pub use ids::{BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, MountId, Place, Serial, WorkerId};
 pub use meta::{
     Batch, BatchReply, ClusterInfo, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo,
-    OPERATIONS_MAX, Opened, Operation, Outcome, PUT_BYTES_MAX, Persistence, WorkerInfo,
+    OPERATIONS_MAX, Opened, Operation, Outcome, PUT_BYTES_MAX, Persistence, WRITERS_LISTED_MAX, WorkerInfo, WriterInfo,
 };
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};

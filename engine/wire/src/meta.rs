@@ -12,7 +12,7 @@ use crate::checkup::MountCheckup;
 use crate::cluster::Counters;
 use crate::codec::Request;
 use crate::frame::Kind;
-use crate::ids::{ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
+use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
 use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
@@ -26,6 +26,8 @@ pub const OPERATIONS_MAX: usize = 4096;
 pub const PUT_BYTES_MAX: usize = 256 << 10;
 /// The most entries in one page of a listing.
 pub const LIST_PAGE_ENTRIES_MAX: usize = 1000;
+/// The most files in [`Outcome::Writers`].
+pub const WRITERS_LISTED_MAX: usize = 256;
 
 /// Runs operations in order. Each succeeds or fails independently of the others.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
@@ -252,6 +254,11 @@ pub enum Operation {
     },
     /// Asks for files to persist. Returns [`Outcome::PersistOrders`].
     PersistReport(Box<PersistReport>),
+    /// Lists files that are being written. Returns [`Outcome::Writers`].
+    Writers {
+        /// Only files at and below this path are listed.
+        path: String,
+    },
 }
 
 impl Operation {
@@ -267,6 +274,7 @@ impl Operation {
                 | Self::Cluster
                 | Self::Ring { .. }
                 | Self::Backlog { .. }
+                | Self::Writers { .. }
                 | Self::PersistedKey { .. }
         )
     }
@@ -320,6 +328,7 @@ impl fmt::Debug for Operation {
             Self::PublishFailed { file } => ("PublishFailed", file),
             Self::Persist { path } => ("Persist", path),
             Self::Backlog { path, .. } => ("Backlog", path),
+            Self::Writers { path } => ("Writers", path),
             Self::PersistedKey { file } => ("PersistedKey", file),
             Self::PersistReport(report) => ("PersistReport", &report.worker),
         };
@@ -365,6 +374,8 @@ pub enum Outcome {
     Backlog(Box<BacklogInfo>),
     /// The attempts that a worker must start and cancel.
     PersistOrders(Box<PersistOrders>),
+    /// At most [`WRITERS_LISTED_MAX`] files that are being written, sorted by path.
+    Writers(Vec<WriterInfo>),
 }
 
 /// The type of a directory entry.
@@ -482,6 +493,23 @@ impl fmt::Debug for Created {
     }
 }
 
+/// A file that is being written.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct WriterInfo {
+    /// Its path.
+    pub path: String,
+    /// The client that writes it.
+    pub client: ClientId,
+    /// The IP address of that client, if it has connected to this master recently.
+    pub address: Option<String>,
+    /// Its write type.
+    pub write_type: WriteType,
+    /// When it was created, in milliseconds since 1970.
+    pub started_ms: u64,
+    /// Whether it is complete, and about to appear in the under-store.
+    pub is_publishing: bool,
+}
+
 /// A mount as users see it, without secrets.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct MountInfo {
@@ -529,8 +557,13 @@ pub struct ClusterInfo {
     pub workers: Vec<WorkerInfo>,
     /// All mounts.
     pub mounts: Vec<MountInfo>,
-    /// Problems that an operator should know about, as sentences.
+    /// Problems that an operator should know about, as sentences. Advice follows the last semicolon.
     pub warnings: Vec<String>,
+}
+
+impl ClusterInfo {
+    /// Begins a warning about work that normally ends by itself.
+    pub const IN_PROGRESS: &str = "in progress: ";
 }
 
 /// A worker, as `citius cluster` shows it.

@@ -81,6 +81,7 @@ mod stats;
 mod stream;
 mod version;
 mod view;
+mod walk;
 mod writer;
 
 pub use client::Client;
@@ -94,6 +95,7 @@ pub use namespace::MountOptions;
 pub use read_queue::{QueuedRead, ReadQueue};
 pub use stats::ClientStats;
 pub use view::{View, Views};
+pub use walk::{Walk, WalkEntry, WalkError};
 pub use writer::{CreateOptions, Writer, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
@@ -101,7 +103,7 @@ pub use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
     FileInfo, FileKey, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome,
     PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret, Status, StepResult, TierUsage, Token, WorkerInfo,
-    WriteType,
+    WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

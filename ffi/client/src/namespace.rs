@@ -6,7 +6,7 @@ use crate::listing::Listing;
 use crate::retry::Retry;
 use citius_wire::{
     Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
-    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status,
+    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriterInfo,
 };
 
 /// Estimated bytes that one batch may have, and likewise its reply. A header has at most [`HEADER_BYTES_MAX`] bytes;
@@ -107,6 +107,18 @@ impl Client {
         attributes.check().map_err(|failure| error_at(failure, Some(path.as_str())))?;
         let operation = Operation::SetAttributes { path: path.to_string(), attributes: Box::new(attributes) };
         self.execute_expecting_done(operation, &path)
+    }
+
+    /// Up to 256 files that are being written at or below a path, sorted by path.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub fn writers(&self, path: &str) -> Result<Vec<WriterInfo>, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::Writers { path: path.to_string() }, &path)? {
+            Outcome::Writers(writers) => Ok(writers),
+            _ => Err(self.unexpected_outcome()),
+        }
     }
 
     /// Mounts the under-store at `uri` at a path of the namespace.

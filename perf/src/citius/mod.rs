@@ -16,6 +16,7 @@
 pub(crate) mod cold;
 pub(crate) mod creates;
 pub(crate) mod disk;
+pub(crate) mod flood;
 pub(crate) mod many;
 pub(crate) mod mapped;
 pub(crate) mod reads;

@@ -38,11 +38,13 @@ impl Calls {
         ensure!(count == workload.length && has_expected_words(&first, 0), "the bytes read differ from those written");
         Ok(Some(Self { citius, file, workload }))
     }
-}
 
-impl Side for Calls {
-    /// Returns the median time of a read in nanoseconds.
-    fn round(&mut self, seed: u64) -> Result<f64> {
+    pub(crate) fn http_address(&self) -> Result<std::net::SocketAddr> {
+        Ok(self.citius.client(remote())?.cluster()?.http_address.parse()?)
+    }
+
+    /// Times each read of one round.
+    pub(crate) fn latencies(&self, seed: u64) -> Result<Latencies> {
         let workload = self.workload;
         let mut offsets = Offsets::new(seed, self.file.len() as usize, workload.length);
         let mut latencies = Latencies::with_capacity(workload.requests);
@@ -55,7 +57,14 @@ impl Side for Calls {
             ensure!(count == workload.length, "short read at offset {offset}");
             black_box(&mut target);
         }
-        Ok(latencies.percentile(50.0) as f64)
+Ok(latencies)
+}
+}
+
+impl Side for Calls {
+    /// Returns the median time of a read in nanoseconds.
+    fn round(&mut self, seed: u64) -> Result<f64> {
+Ok(self.latencies(seed)?.percentile(50.0) as f64)
     }
 }
 

@@ -8,7 +8,6 @@ use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
 use citius_client::{CheckedStep, Config, MountCheckup, StepResult};
 use citius_control::check_under_store;
-use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &MountCheckArgs) -> Result<(), CliE
     let checkup = if args.target.starts_with('/') { check_mount(global, args)? } else { check_uri(args)? };
     let mut out = io::stdout().lock();
     if global.json {
-        json_line(&mut out, &to_json(&checkup))?;
+        json_line(&mut out, &citius_api::Checkup::from(checkup.clone()))?;
     } else if !global.quiet {
         print(&mut out, &checkup)?;
     }
@@ -98,25 +97,4 @@ fn duration(step: &CheckedStep) -> String {
 /// Returns the details of a step. Those of a failed step are in the error message instead.
 fn details(step: &CheckedStep) -> String {
     if step.result == StepResult::Failed { String::new() } else { escape_unprintable(&step.words) }
-}
-
-fn to_json(checkup: &MountCheckup) -> Value {
-    let steps: Vec<Value> = checkup
-        .steps
-        .iter()
-        .map(|step| {
-            json!({"name": step.name, "result": step.result.name(), "words": step.words, "took_us": step.took_us})
-        })
-        .collect();
-    let abilities: Vec<Value> = checkup
-        .abilities
-        .iter()
-        .map(|ability| json!({"name": ability.name, "answer": ability.answer, "seen": ability.is_seen}))
-        .collect();
-    json!({
-        "uri": checkup.uri,
-        "works": checkup.failure().is_none(),
-        "steps": steps,
-        "abilities": abilities,
-    })
 }

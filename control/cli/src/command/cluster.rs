@@ -4,24 +4,23 @@ use super::mount;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::{counted, escape_unprintable, human_bytes, json_line, table};
-use citius_client::{Client, ClusterInfo, MEMORY_TIER, WorkerInfo};
-use citius_control::{backlog_json, device_json};
-use serde_json::{Map, Value, json};
+use citius_api::{Cluster, Worker};
+use citius_client::{Client, MEMORY_TIER};
 use std::io::{self, Write};
 
 /// Prints the state of the cluster.
 pub(crate) fn run(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {
-    let cluster = client.cluster()?;
+    let cluster = citius_api::status(client)?;
     let mut out = io::stdout().lock();
     if global.json {
-        json_line(&mut out, &to_json(&cluster))?;
+        json_line(&mut out, &cluster)?;
     } else {
         print(&cluster, &mut out)?;
     }
     Ok(())
 }
 
-fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
+fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
     writeln!(
         out,
         "cluster {}  release {}  ring epoch {}  uptime {} s",
@@ -30,7 +29,7 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
         cluster.epoch,
         cluster.uptime_ms / 1000
     )?;
-    writeln!(out, "master  {}  http://{}", cluster.rpc_address, cluster.http_address)?;
+    writeln!(out, "master  {}  http://{}", cluster.endpoints.rpc, cluster.endpoints.http)?;
     let backlog = &cluster.backlog;
     let (bytes, limit) = (human_bytes(backlog.bytes), human_bytes(backlog.bytes_max));
     write!(out, "backlog {} to persist, {bytes} of at most {limit}", counted(backlog.files, "file"))?;
@@ -42,12 +41,10 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "warning: {}", escape_unprintable(warning))?;
     }
     let workers = cluster.workers.iter().map(|worker| {
-        let counters = &worker.counters;
-        let hits = counters.hits + counters.disk_hits;
-        let reads = hits + counters.misses;
+        let memory = &worker.tiers[MEMORY_TIER];
         vec![
-            worker.worker.to_string(),
-            worker.data_address.clone(),
+            worker.id.clone(),
+            worker.data.clone(),
             if worker.live {
                 "live".to_owned()
             } else {
@@ -55,8 +52,8 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
             },
             worker.shards.to_string(),
             worker.backing.clone(),
-            format!("{} of {}", human_bytes(counters.memory_used_bytes), human_bytes(counters.memory_capacity_bytes)),
-            if reads == 0 { "-".to_owned() } else { format!("{:.1}%", 100.0 * hits as f64 / reads as f64) },
+            format!("{} of {}", human_bytes(memory.used_bytes), human_bytes(memory.capacity_bytes)),
+            worker.totals().hit_ratio.map_or("-".to_owned(), |ratio| format!("{:.1}%", 100.0 * ratio)),
         ]
     });
     writeln!(out)?;
@@ -71,12 +68,12 @@ fn print(cluster: &ClusterInfo, out: &mut impl Write) -> io::Result<()> {
 }
 
 /// Prints the devices of the live workers, if they have any. The warnings say why a device has failed.
-fn print_devices(workers: &[WorkerInfo], out: &mut impl Write) -> io::Result<()> {
+fn print_devices(workers: &[Worker], out: &mut impl Write) -> io::Result<()> {
     let mut rows = Vec::new();
     for worker in workers.iter().filter(|worker| worker.live) {
         rows.extend(worker.devices.iter().map(|device| {
             vec![
-                worker.worker.to_string(),
+                worker.id.clone(),
                 escape_unprintable(&device.tier),
                 escape_unprintable(&device.path),
                 if device.failure.is_some() { "FAILED" } else { "ok" }.to_owned(),
@@ -91,42 +88,4 @@ fn print_devices(workers: &[WorkerInfo], out: &mut impl Write) -> io::Result<()>
         return Ok(());
     }
     write!(out, "\n{}", table(&["worker", "tier", "device", "state", ">used", ">blocks", ">read", ">written"], rows))
-}
-
-fn to_json(cluster: &ClusterInfo) -> Value {
-    json!({
-        "cluster": cluster.cluster.to_string(),
-        "release": cluster.release,
-        "epoch": cluster.epoch.0,
-        "endpoints": { "rpc": cluster.rpc_address, "http": cluster.http_address },
-        "uptime_ms": cluster.uptime_ms,
-        "applied_index": cluster.applied_index,
-        "inodes": cluster.inodes,
-        "backlog": backlog_json(&cluster.backlog),
-        "workers": cluster.workers.iter().map(worker_json).collect::<Vec<_>>(),
-        "mounts": cluster.mounts.iter().map(mount::to_json).collect::<Vec<_>>(),
-        "warnings": cluster.warnings,
-    })
-}
-
-fn worker_json(worker: &WorkerInfo) -> Value {
-    let counters: Map<String, Value> =
-        worker.counters.each().map(|(name, value)| (name.to_owned(), Value::from(value))).collect();
-    let mut tiers: Value = worker
-        .tiers()
-        .map(|tier| (tier.name, json!({ "capacity_bytes": tier.capacity_bytes, "used_bytes": tier.used_bytes })))
-        .collect();
-    tiers[MEMORY_TIER]["pinned_bytes"] = json!(worker.counters.memory_pinned_bytes);
-    json!({
-        "id": worker.worker.to_string(),
-        "incarnation": worker.incarnation.0,
-        "data": worker.data_address,
-        "live": worker.live,
-        "seen_ms_ago": worker.seen_ms_ago,
-        "shards": worker.shards,
-        "backing": worker.backing,
-        "tiers": tiers,
-        "devices": worker.devices.iter().map(device_json).collect::<Vec<_>>(),
-        "counters": counters,
-    })
 }

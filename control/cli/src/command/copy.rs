@@ -3,12 +3,12 @@
 use super::interrupt::Interrupt;
 use super::pool::{self, TaskSender};
 use super::progress::Progress;
-use super::walk::Walk;
 use crate::args::{CpArgs, GlobalArgs, WriteTypeFlag};
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable};
+use citius_api::cache::Progress as _;
 use citius_client::{
-    Client, CreateOptions, EntryKind, File, MountInfo, NamespacePath, Operation, PUT_BYTES_MAX, Status, WriteType,
+    Client, CreateOptions, EntryKind, File, MountInfo, NamespacePath, Operation, PUT_BYTES_MAX, Status, Walk, WriteType,
 };
 use std::cell::RefCell;
 use std::fs;

@@ -3,8 +3,9 @@
 use crate::args::{GlobalArgs, LsArgs};
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable, format_time, human_bytes, json_line};
-use citius_client::{Client, EntryKind, FileInfo, Persistence};
-use serde_json::{Value, json};
+use citius_api::Metadata;
+use citius_client::{Client, EntryKind, Error, FileInfo, Persistence, WalkError};
+use serde_json::json;
 use std::io::{self, BufWriter, Write};
 
 /// Lists the entries of directories, and files themselves.
@@ -38,12 +39,13 @@ fn list(client: &Client, global: &GlobalArgs, args: &LsArgs, path: &str, out: &m
         }
         if listing.unnameable() > 0 && !global.quiet {
             out.flush()?;
-            let message = super::skipped_names_message(&dir, listing.unnameable());
+            let message =
+                Error::from(WalkError::SkippedNames { dir: dir.clone(), count: listing.unnameable() }).to_string();
             if global.json {
                 let warning = json!({ "message": message, "path": dir, "names": listing.unnameable() });
                 eprint_line!("{}", json!({ "warning": warning }));
             } else {
-                eprint_line!("warning: {message}");
+                eprint_line!("warning: {}", escape_unprintable(&message));
             }
         }
         pending.extend(subdirectories.into_iter().rev());
@@ -62,7 +64,7 @@ fn print_entry(
     out: &mut impl Write,
 ) -> Result<(), CliError> {
     if global.json {
-        json_line(out, &to_json(path, info))?;
+        json_line(out, &Metadata::new(path, info))?;
         return Ok(());
     }
     let is_dir = info.kind == EntryKind::Directory;
@@ -82,25 +84,4 @@ fn print_entry(
         writeln!(out, "{name}")?;
     }
     Ok(())
-}
-
-/// Returns a file or directory as JSON. `path` is its full path.
-pub(crate) fn to_json(path: &str, info: &FileInfo) -> Value {
-    let is_file = info.kind == EntryKind::File;
-    let attributes = info.attributes.clone().unwrap_or_default();
-    json!({
-        "path": path,
-        "kind": if is_file { "file" } else { "directory" },
-        "length": info.length,
-        "modified_ms": info.modified_ms,
-        "version": is_file.then(|| info.version.to_string()),
-        "persisted": info.persistence == Persistence::Persisted,
-        "pending": info.persistence == Persistence::Pending,
-        "lost": info.persistence == Persistence::Lost,
-        "is_mount": info.is_mount,
-        "owner": attributes.owner,
-        "group": attributes.group,
-        "mode": attributes.mode.map(|mode| format!("{mode:04o}")),
-        "accessed_ms": attributes.accessed_ms,
-    })
 }

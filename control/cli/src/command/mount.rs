@@ -2,10 +2,10 @@
 
 use crate::args::{GlobalArgs, MountCommand};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, json_line, table};
+use crate::output::{escape_unprintable, human_bytes, json_line, print_list, table};
 use crate::serve::mounts::{parse_add_args, parse_options};
-use citius_client::{Client, MountInfo, MountTraffic};
-use serde_json::{Map, Value, json};
+use citius_api::Mount;
+use citius_client::Client;
 use std::io::{self, Write};
 
 /// Runs a subcommand of `citius mount`.
@@ -14,22 +14,13 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
     match command {
         MountCommand::Add(args) => {
             let (path, uri, options) = parse_add_args(args)?;
-            print_mount(&mut out, global, &client.mount_add(&path, &uri, options)?)?;
+            print_mount(&mut out, global, &client.mount_add(&path, &uri, options)?.into())?;
         }
         MountCommand::Set(args) => {
             let options = parse_options(&args.options)?;
-            print_mount(&mut out, global, &client.mount_set(&args.path, options, args.unset.clone())?)?;
+            print_mount(&mut out, global, &client.mount_set(&args.path, options, args.unset.clone())?.into())?;
         }
-        MountCommand::Ls => {
-            let mounts = client.mounts()?;
-            if global.json {
-                for mount in &mounts {
-                    json_line(&mut out, &to_json(mount))?;
-                }
-            } else {
-                write!(out, "{}", as_table(&mounts))?;
-            }
-        }
+        MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table)?,
         MountCommand::Check(_) => unreachable!("it needs no connection and ran before"),
         MountCommand::Rm { path } => client.mount_remove(path)?,
     }
@@ -37,9 +28,9 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
 }
 
 /// Prints a mount that was added or changed.
-fn print_mount(out: &mut impl Write, global: &GlobalArgs, mount: &MountInfo) -> io::Result<()> {
+fn print_mount(out: &mut impl Write, global: &GlobalArgs, mount: &Mount) -> io::Result<()> {
     if global.json {
-        json_line(out, &to_json(mount))
+        json_line(out, mount)
     } else if !global.quiet {
         writeln!(out, "{} -> {}", escape_unprintable(&mount.path), escape_unprintable(&mount.uri))
     } else {
@@ -48,11 +39,11 @@ fn print_mount(out: &mut impl Write, global: &GlobalArgs, mount: &MountInfo) -> 
 }
 
 /// Formats mounts as a table.
-pub(crate) fn as_table(mounts: &[MountInfo]) -> String {
+pub(crate) fn as_table(mounts: &[Mount]) -> String {
     table(
         &["path", "under-store", "access", "sync interval", ">requests", ">failures", ">read", ">written"],
         mounts.iter().map(|mount| {
-            let traffic = &mount.traffic;
+            let traffic = &mount.under_store;
             vec![
                 escape_unprintable(&mount.path),
                 escape_unprintable(&mount.uri),
@@ -63,60 +54,10 @@ pub(crate) fn as_table(mounts: &[MountInfo]) -> String {
                     ms => format!("{} s", ms as f64 / 1000.0),
                 },
                 (traffic.read_requests + traffic.other_requests).to_string(),
-                traffic.failures_total().to_string(),
+                traffic.failures.values().sum::<u64>().to_string(),
                 human_bytes(traffic.read_bytes),
                 human_bytes(traffic.write_bytes),
             ]
         }),
     )
-}
-
-/// Returns a mount as JSON. The master has already removed the secrets.
-pub(crate) fn to_json(mount: &MountInfo) -> Value {
-    let options: Map<String, Value> =
-        mount.options.iter().map(|(key, value)| (key.clone(), Value::from(value.clone()))).collect();
-    json!({
-        "id": mount.mount.0,
-        "path": mount.path,
-        "uri": mount.uri,
-        "options": options,
-        "read_only": mount.read_only,
-        "sync_interval_ms": mount.sync_interval_ms,
-        "under_store": traffic_json(&mount.traffic),
-    })
-}
-
-fn traffic_json(traffic: &MountTraffic) -> Value {
-    let failures: Map<String, Value> =
-        traffic.each_failure().map(|(kind, count)| (kind.to_owned(), count.into())).collect();
-    // Operations without requests have no latencies.
-    let latencies: Map<String, Value> = traffic
-        .each_latency()
-        .filter(|(_, latency)| latency.count() > 0)
-        .map(|(operation, latency)| {
-            let values = json!({
-                "requests": latency.count(),
-                "p50_us": latency.percentile_us(50),
-                "p99_us": latency.percentile_us(99),
-            });
-            (operation.to_owned(), values)
-        })
-        .collect();
-    json!({
-        "read_requests": traffic.read_requests,
-        "read_bytes": traffic.read_bytes,
-        "other_requests": traffic.other_requests,
-        "write_bytes": traffic.write_bytes,
-        "retries": traffic.retries,
-        "retries_denied": traffic.retries_denied,
-        "hedges": traffic.hedges,
-        "barred": traffic.barred,
-        "saved_requests": traffic.saved_requests,
-        "failures": failures,
-        "latencies": latencies,
-        "concurrency_limit": traffic.concurrency_limit,
-        "in_flight": traffic.in_flight,
-        "breaker": traffic.breaker.name(),
-        "breaker_reason": traffic.breaker_reason,
-    })
 }

@@ -28,18 +28,18 @@ impl Progress {
         Self(bar)
     }
 
-    /// Adds bytes to the total.
-    pub(crate) fn add_total(&self, bytes: u64) {
-        self.0.inc_length(bytes);
-    }
-
-    /// Advances the bar.
-    pub(crate) fn advance(&self, bytes: u64) {
-        self.0.inc(bytes);
-    }
-
     /// Removes the bar.
     pub(crate) fn clear(&self) {
         self.0.finish_and_clear();
+    }
+}
+
+impl citius_api::cache::Progress for Progress {
+    fn add_total(&self, bytes: u64) {
+        self.0.inc_length(bytes);
+    }
+
+    fn advance(&self, bytes: u64) {
+        self.0.inc(bytes);
     }
 }

@@ -2,36 +2,26 @@
 
 use crate::args::{GlobalArgs, QuotaCommand};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, json_line, table};
+use crate::output::{escape_unprintable, human_bytes, print_list, print_warnings, table};
+use citius_api::{Quota, cache::uncovered_mounts};
 use citius_client::Client;
-use serde_json::json;
-use std::io::{self, Write};
 
 /// Runs a subcommand of `citius quota`.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &QuotaCommand) -> Result<(), CliError> {
     match command {
         QuotaCommand::Set { path, bytes } => {
             client.set_quota(path, Some(*bytes))?;
-            super::warn_of_mounts_below(global, &client.mounts()?, path, "quota");
+            print_warnings(global, &uncovered_mounts(&citius_api::mounts(client)?, path, "quota"));
             Ok(())
         }
         QuotaCommand::Rm { path } => Ok(client.set_quota(path, None)?),
-        QuotaCommand::Ls => list(client, global),
+        QuotaCommand::Ls => Ok(print_list(global, &citius_api::quotas(client)?, as_table)?),
     }
 }
 
-fn list(client: &Client, global: &GlobalArgs) -> Result<(), CliError> {
-    let quotas = client.cache_rules()?.into_iter().filter_map(|rule| Some((rule.quota_bytes?, rule)));
-    let mut out = io::stdout().lock();
-    if global.json {
-        for (quota, rule) in quotas {
-            json_line(&mut out, &json!({ "path": rule.path, "quota_bytes": quota, "used_bytes": rule.used_bytes }))?;
-        }
-    } else {
-        let rows = quotas.map(|(quota, rule)| {
-            vec![escape_unprintable(&rule.path), human_bytes(rule.used_bytes), human_bytes(quota)]
-        });
-        write!(out, "{}", table(&["path", ">used", ">quota"], rows))?;
-    }
-    Ok(())
+fn as_table(quotas: &[Quota]) -> String {
+    let row = |quota: &Quota| {
+        vec![escape_unprintable(&quota.path), human_bytes(quota.used_bytes), human_bytes(quota.quota_bytes)]
+    };
+    table(&["path", ">used", ">quota"], quotas.iter().map(row))
 }

@@ -10,6 +10,7 @@ pub(crate) mod mounts;
 mod processes;
 pub(crate) mod tiers;
 pub(crate) mod warm_restart;
+mod web;
 
 pub(crate) use processes::{run_local, run_master, run_worker};
 
@@ -56,6 +57,15 @@ async fn wait_for_shutdown_signal() -> Result<(), CliError> {
         _ = terminate.recv() => {}
     }
     Ok(())
+}
+
+/// Tells systemd that a service of `Type=notify` has started; see sd_notify(3).
+fn notify_ready() {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let sent = std::os::unix::net::UnixDatagram::unbound().and_then(|sender| sender.send_to(b"READY=1", socket));
+    if let Err(error) = sent {
+        tracing::warn!(%error, "cannot tell systemd that the service is ready");
+    }
 }
 
 /// Name of this host. Clients compare it with their own to find out whether a worker is local.

@@ -1,16 +1,22 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
-use super::{Cores, host_name, incarnation, mounts, runtime, tiers, wait_for_shutdown_signal, warm_restart};
+use super::{
+    Cores, host_name, incarnation, mounts, notify_ready, runtime, tiers, wait_for_shutdown_signal, warm_restart, web,
+};
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
-use crate::home::{self, Home};
+use crate::home::Home;
+use crate::home_dir;
 use crate::output::{counted, eprint_line, human_bytes};
+use crate::settings::show_default;
 use crate::under_stores::UNDER_STORES;
+use citius_api::Setting;
 use citius_client::{Client, Config, Endpoint, Token};
 use citius_control::{Master, MasterConfig, RootSpec};
 use citius_engine::{Worker, WorkerConfig};
 use clap::ArgMatches;
 use mounts::{GivenOptions, StartupMount};
+use std::io::Write;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -29,16 +35,22 @@ const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `citius local`.
-pub(crate) fn run_local(global: &GlobalArgs, args: &LocalArgs, matches: &ArgMatches) -> Result<(), CliError> {
+pub(crate) fn run_local(
+    global: &GlobalArgs,
+    args: &LocalArgs,
+    matches: &ArgMatches,
+    mut settings: Vec<Setting>,
+) -> Result<(), CliError> {
     let started = Instant::now();
     let mounts = mounts::from_args(&args.mounts, matches)?;
     let home = Home::lock(&home_dir(global)?, args.ephemeral)?;
     let token = home.token()?;
     home.write_client_token(&token)?;
     let (cores, shards) = Cores::divide(args.worker.shards);
+    show_worker_defaults(&mut settings, &home, &args.listen.listen, shards);
     let runtime = runtime(&cores)?;
     runtime.block_on(async {
-        let master = start_master(&home, &token, &args.listen, &mounts).await?;
+        let master = start_master(&home, &token, &args.listen, &mounts, settings).await?;
         let worker = start_worker(
             &home,
             &token,
@@ -46,15 +58,17 @@ pub(crate) fn run_local(global: &GlobalArgs, args: &LocalArgs, matches: &ArgMatc
             &cores,
             shards,
             master.rpc_address().to_string(),
-            &args.listen,
+            &args.listen.listen,
             None,
         )
         .await?;
         let endpoint = master.rpc_address().to_string();
-        mount_all(&endpoint, &token, &mounts, &home).await?;
+        let client = mount_all(&endpoint, &token, &mounts, &home).await?;
         home.write_endpoint(&endpoint)?;
+        notify_ready();
         if !global.quiet {
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
+            print_link(web::link(&client, &token, first_path(&mounts), true));
         }
         wait_for_shutdown_signal().await?;
         if args.ephemeral {
@@ -70,22 +84,29 @@ pub(crate) fn run_local(global: &GlobalArgs, args: &LocalArgs, matches: &ArgMatc
 }
 
 /// Runs `citius master`.
-pub(crate) fn run_master(global: &GlobalArgs, args: &MasterArgs, matches: &ArgMatches) -> Result<(), CliError> {
+pub(crate) fn run_master(
+    global: &GlobalArgs,
+    args: &MasterArgs,
+    matches: &ArgMatches,
+    settings: Vec<Setting>,
+) -> Result<(), CliError> {
     let started = Instant::now();
     let mounts = mounts::from_args(&args.mounts, matches)?;
     let home = Home::lock(&home_dir(global)?, false)?;
-    let token = home.token()?;
+    let token = master_token(global, &home)?;
     home.write_client_token(&token)?;
     let (cores, _) = Cores::divide(Some(1));
     let all = Cores { runtime: cores.runtime.iter().chain(&cores.shards).copied().collect(), shards: Vec::new() };
     let runtime = runtime(&all)?;
     runtime.block_on(async {
-        let master = start_master(&home, &token, &args.listen, &mounts).await?;
+        let master = start_master(&home, &token, &args.listen, &mounts, settings).await?;
         let endpoint = master.rpc_address().to_string();
-        mount_all(&endpoint, &token, &mounts, &home).await?;
+        let client = mount_all(&endpoint, &token, &mounts, &home).await?;
         home.write_endpoint(&endpoint)?;
+        notify_ready();
         if !global.quiet {
             print_ready(&home, global, &master, None, &mounts, false, started);
+            print_link(web::link(&client, &token, first_path(&mounts), false));
         }
         wait_for_shutdown_signal().await?;
         shut_down(master.shutdown()).await;
@@ -94,7 +115,7 @@ pub(crate) fn run_master(global: &GlobalArgs, args: &MasterArgs, matches: &ArgMa
 }
 
 /// Runs `citius worker`.
-pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs) -> Result<(), CliError> {
+pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: Vec<Setting>) -> Result<(), CliError> {
     let master = global.master.clone().ok_or_else(|| {
         CliError::usage(
             "missing --master HOST:PORT; a worker also needs --token-file with the file token from the master's home",
@@ -110,11 +131,13 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs) -> Result<(), C
     let runtime = runtime(&cores)?;
     runtime.block_on(async {
         wait_for_master(&master).await;
-        let listen = MasterFlags { listen: master.clone(), http_listen: None, backlog_limit: None };
+        show_worker_defaults(&mut settings, &home, &master, shards);
+        home.write_settings(&settings)?;
         let worker =
-            start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &listen, args.advertise.clone())
+            start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &master, args.advertise.clone())
                 .await?;
         home.write_endpoint(&master)?;
+        notify_ready();
         if !global.quiet {
             eprint_line!("citius worker is ready: {}, master {master}", describe_worker(&worker));
             print_tiers(&worker);
@@ -136,8 +159,32 @@ async fn wait_for_master(master: &str) {
     }
 }
 
-fn home_dir(global: &GlobalArgs) -> Result<PathBuf, CliError> {
-    global.home.clone().map_or_else(home::default_dir, Ok)
+/// The token of a master: that of --token-file, or else the one in its home.
+fn master_token(global: &GlobalArgs, home: &Home) -> Result<Token, CliError> {
+    // A shell may name a token in this very home, for its other commands.
+    let is_elsewhere =
+        |file: &&PathBuf| file.parent().and_then(|dir| dir.canonicalize().ok()).as_deref() != Some(home.dir());
+    if let Some(file) = global.token_file.as_ref().filter(is_elsewhere) {
+        home.write_token(&Endpoint::token_from_file(file)?)?;
+    }
+    home.token()
+}
+
+fn show_worker_defaults(settings: &mut [Setting], home: &Home, listen: &str, shards: u16) {
+    show_default(settings, "home", &home.dir().display());
+    show_default(settings, "data-listen", &default_listen(listen, DATA_LISTEN_DEFAULT));
+    show_default(settings, "journal", &default_journal(home).display());
+    show_default(settings, "memory", &human_bytes(default_memory()));
+    show_default(settings, "eviction", &citius_engine::cache::policy::Eviction::default().name());
+    show_default(settings, "shards", &shards);
+}
+
+fn default_memory() -> u64 {
+    (installed_memory() / 4).max(MEMORY_BYTES_MIN)
+}
+
+fn default_journal(home: &Home) -> PathBuf {
+    home.state().join("journal")
 }
 
 async fn start_master(
@@ -145,6 +192,7 @@ async fn start_master(
     token: &Token,
     listen: &MasterFlags,
     mounts: &[StartupMount],
+    mut settings: Vec<Setting>,
 ) -> Result<Master, CliError> {
     let http = listen.http_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, HTTP_LISTEN_DEFAULT));
     let mut config = MasterConfig::new(home.state(), token.clone());
@@ -152,7 +200,12 @@ async fn start_master(
     config.http_listen = resolve("--http-listen", &http)?;
     config.under_stores = UNDER_STORES;
     config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
-    config.hosts = vec![host_name()];
+    config.hosts = listen.http_host.iter().cloned().chain([host_name()]).collect();
+    show_default(&mut settings, "home", &home.dir().display());
+    show_default(&mut settings, "http-listen", &http);
+    show_default(&mut settings, "backlog-limit", &human_bytes(config.backlog_bytes_max));
+    home.write_settings(&settings)?;
+    config.http_application = web::application(token.clone(), settings);
     config.root = mounts.iter().find(|mount| mount.path == "/").map(|mount| RootSpec {
         uri: mount.uri.clone(),
         options: mount.options.clone(),
@@ -182,7 +235,7 @@ async fn start_worker(
     cores: &Cores,
     shards: u16,
     master: String,
-    listen: &MasterFlags,
+    listen: &str,
     advertise: Option<String>,
 ) -> Result<Worker, CliError> {
     let memory_installed = installed_memory();
@@ -202,9 +255,9 @@ async fn start_worker(
             )));
         }
         Some(bytes) => bytes,
-        None => (memory_installed / 4).max(MEMORY_BYTES_MIN),
+        None => default_memory(),
     };
-    let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, DATA_LISTEN_DEFAULT));
+    let data_listen = flags.data_listen.clone().unwrap_or_else(|| default_listen(listen, DATA_LISTEN_DEFAULT));
     let (eviction, tiers) = tiers::resolve(&flags.tiers, &flags.eviction)?;
     Worker::start(WorkerConfig {
         worker: home.worker_id()?,
@@ -214,7 +267,7 @@ async fn start_worker(
         data_listen,
         advertise,
         socket_path: socket_path(home.dir()),
-        journal_dir: flags.journal.clone().unwrap_or_else(|| home.state().join("journal")),
+        journal_dir: flags.journal.clone().unwrap_or_else(|| default_journal(home)),
         host: host_name(),
         shards,
         cores: cores.shards.clone(),
@@ -252,13 +305,16 @@ fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) -> Result<(), CliError> {
+async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) -> Result<Client, CliError> {
     let given = GivenOptions::new(home.state(), token);
     let endpoint = Endpoint { master: endpoint.to_owned(), token: token.clone() };
     let mounts = mounts.to_vec();
-    tokio::task::spawn_blocking(move || mounts::ensure(&Client::connect(endpoint, Config::default())?, &mounts, &given))
-        .await
-        .map_err(|error| CliError::failure(format!("mounting was interrupted: {error}")))?
+    tokio::task::spawn_blocking(move || {
+        let client = Client::connect(endpoint, Config::default())?;
+        mounts::ensure(&client, &mounts, &given).map(|()| client)
+    })
+    .await
+    .map_err(|error| CliError::failure(format!("mounting was interrupted: {error}")))?
 }
 
 /// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
@@ -339,11 +395,23 @@ fn print_ready(
         Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),
         _ => String::new(),
     };
-    let path = mounts.iter().find(|mount| mount.path != "/").map_or("/", |mount| mount.path.as_str());
+    let path = first_path(mounts).unwrap_or("/");
     eprint_line!("Next commands:");
     eprint_line!("  citius{home_flag} ls {path}");
     eprint_line!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/'));
     eprint_line!("  citius{home_flag} cluster");
+    eprint_line!("  citius{home_flag} ui");
+}
+
+fn first_path(mounts: &[StartupMount]) -> Option<&str> {
+    mounts.iter().map(|mount| mount.path.as_str()).find(|path| *path != "/")
+}
+
+/// The link is a credential, so it goes to standard output and not with the log.
+fn print_link(link: Option<String>) {
+    if let Some(link) = link {
+        let _ = writeln!(std::io::stdout(), "Web UI: {link}");
+    }
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ fn object_store_errors_name_the_cause_and_never_the_secret() {
     ] {
         said.push_str(&local.text(arguments));
     }
-    for page in ["/metrics", "/api/v1/status", "/readyz", "/nothing"] {
+    for page in ["/metrics", "/api/v1/status", "/api/v1/config", "/readyz", "/nothing"] {
         said.push_str(&http_get(&http, page, Some(token.trim())));
     }
     assert!(said.contains("citius_") && said.contains("/s"), "the pages must not be empty: {said}");
@@ -238,7 +238,7 @@ fn invalid_frames_close_only_their_connection() {
     let http = cluster["endpoints"]["http"].as_str().unwrap();
     assert!(http_get(http, "/healthz", None).starts_with("HTTP/1.1 200"));
     for token in [None, Some("0".repeat(64)), Some("x".to_owned())] {
-        for page in ["/metrics", "/api/v1/status", "/readyz"] {
+        for page in ["/metrics", "/api/v1/status"] {
             assert!(http_get(http, page, token.as_deref()).starts_with("HTTP/1.1 401"), "{page}");
         }
     }

@@ -1,15 +1,14 @@
 //! Recursive listing of the namespace. Entries are listed while the caller processes earlier ones, so a tree is never in
 //! memory as a whole.
 
-use crate::error::CliError;
-use citius_client::{Client, EntryKind, FileInfo, Listing};
+use crate::{Client, EntryKind, Error, FileInfo, Listing, Status};
 
 /// A file or directory of the namespace.
-pub(crate) struct WalkEntry {
+pub struct WalkEntry {
     /// Full path.
-    pub(crate) path: String,
+    pub path: String,
     /// Metadata.
-    pub(crate) info: FileInfo,
+    pub info: FileInfo,
 }
 
 impl AsRef<str> for WalkEntry {
@@ -19,30 +18,46 @@ impl AsRef<str> for WalkEntry {
 }
 
 /// Why an entry is missing. The walk continues after it.
-pub(crate) enum WalkError {
+pub enum WalkError {
     /// A stat or a listing failed.
-    Failed(CliError),
-    /// A directory has names that cannot be used; contains the message for the user.
-    SkippedNames(String),
+    Failed(Error),
+    /// A directory has names that cannot be used.
+    SkippedNames {
+        /// The directory.
+        dir: String,
+        /// The number of these names.
+        count: u64,
+    },
 }
 
-impl From<CliError> for WalkError {
-    fn from(error: CliError) -> Self {
+impl From<Error> for WalkError {
+    fn from(error: Error) -> Self {
         Self::Failed(error)
     }
 }
 
-impl From<WalkError> for CliError {
+impl From<WalkError> for Error {
     fn from(error: WalkError) -> Self {
         match error {
             WalkError::Failed(error) => error,
-            WalkError::SkippedNames(message) => Self::failure(message),
+            // The master reports only their number, so the message lists all possible reasons.
+            WalkError::SkippedNames { dir, count } => Self::new(
+                Status::Unsupported,
+                format!(
+                    "skipped {count} name{} in {dir}: a name cannot be used if it is not UTF-8, is too long, or contains \
+                     control characters or empty or dotted parts; if a file of the same name hides it; if it is a \
+                     directory key with content, a special file, or an entry that Citius has no permission to read; or \
+                     if it is a symbolic link that is broken, leaves the mount or leads back to a directory that \
+                     contains it. To see the names and reasons, run `citius mount check` with the URI of that directory",
+                    if count == 1 { "" } else { "s" }
+                ),
+            ),
         }
     }
 }
 
 /// Lists a path and everything below it, each directory before its entries.
-pub(crate) struct Walk<'a> {
+pub struct Walk<'a> {
     client: &'a Client,
     first: Option<WalkEntry>,
     /// Whether it lists the mounts below the first path too.
@@ -53,7 +68,7 @@ pub(crate) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     /// Starts at `path`, which is also the first entry.
-    pub(crate) fn new(client: &'a Client, path: &str) -> Result<Self, CliError> {
+    pub fn new(client: &'a Client, path: &str) -> Result<Self, Error> {
         let info = client.stat(path)?;
         Ok(Self {
             client,
@@ -63,7 +78,20 @@ impl<'a> Walk<'a> {
         })
     }
 
-    fn enter(&mut self, entry: &WalkEntry) -> Result<(), CliError> {
+    /// Lists all files at and below several paths, without the directories.
+    pub fn files(client: &'a Client, paths: &'a [String]) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
+        list_files(client, paths, true)
+    }
+
+    /// Like [`Walk::files`], without the files of other mounts below the paths.
+    pub fn files_of_same_mount(
+        client: &'a Client,
+        paths: &'a [String],
+    ) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
+        list_files(client, paths, false)
+    }
+
+    fn enter(&mut self, entry: &WalkEntry) -> Result<(), Error> {
         if entry.info.kind == EntryKind::Directory {
             self.open.push((entry.path.clone(), self.client.list(&entry.path)?));
         }
@@ -84,12 +112,12 @@ impl Iterator for Walk<'_> {
                     let skipped = listing.unnameable();
                     let Some((dir, _)) = self.open.pop() else { break };
                     if skipped > 0 {
-                        return Some(Err(WalkError::SkippedNames(super::skipped_names_message(&dir, skipped))));
+                        return Some(Err(WalkError::SkippedNames { dir, count: skipped }));
                     }
                 }
                 Some(Err(error)) => {
                     self.open.pop();
-                    return Some(Err(WalkError::Failed(error.into())));
+                    return Some(Err(WalkError::Failed(error)));
                 }
                 Some(Ok(info)) if info.is_mount && !self.can_enter_mounts => {}
                 Some(Ok(info)) => {
@@ -102,22 +130,6 @@ impl Iterator for Walk<'_> {
     }
 }
 
-/// Lists all files at and below several paths, without the directories.
-pub(crate) fn files<'a>(
-    client: &'a Client,
-    paths: &'a [String],
-) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
-    list_files(client, paths, true)
-}
-
-/// Like [`files`], without the files of other mounts below the paths.
-pub(crate) fn files_of_same_mount<'a>(
-    client: &'a Client,
-    paths: &'a [String],
-) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
-    list_files(client, paths, false)
-}
-
 fn list_files<'a>(
     client: &'a Client,
     paths: &'a [String],
@@ -126,9 +138,8 @@ fn list_files<'a>(
     paths
         .iter()
         .flat_map(move |path| match Walk::new(client, path) {
-            Ok(walk) => {
-                Box::new(Walk { can_enter_mounts, ..walk }) as Box<dyn Iterator<Item = Result<WalkEntry, WalkError>>>
-            }
+            Ok(walk) => Box::new(Walk { can_enter_mounts, ..walk })
+                as Box<dyn Iterator<Item = Result<WalkEntry, WalkError>> + Send>,
             Err(error) => Box::new(std::iter::once(Err(error.into()))),
         })
         .filter(|entry| !matches!(entry, Ok(entry) if entry.info.kind == EntryKind::Directory))

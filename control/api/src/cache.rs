@@ -1,0 +1,244 @@
+//! Load, free and pin of files and whole directories. A failure of one file is part of the [`Report`].
+
+use crate::text::{counted, human_bytes};
+use crate::{Mount, error};
+use citius_client::{CacheRuleInfo, Client, Error, ExitCode, FileInfo, Operation, Status, Walk, WalkEntry, WalkError};
+use parking_lot::Mutex;
+use std::cell::{OnceCell, RefCell};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::sync_channel;
+use std::thread;
+
+/// Number of blocks that are loaded in parallel, unless the caller chooses.
+pub const BLOCKS_IN_FLIGHT_DEFAULT: u16 = 64;
+/// Maximum number of files that are listed before they are loaded.
+const LISTED_AHEAD_MAX: usize = 256;
+/// Number of files to free in parallel.
+const FREE_THREADS: usize = 4;
+/// Maximum number of errors in a report, and of warnings.
+const MESSAGES_MAX: usize = 20;
+const PIN_ADVICE: &str =
+    "pin less, remove other pins (`citius pin --list`), or give the workers more --memory or a --tier";
+
+/// The result of an operation on many files.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Files for which it succeeded.
+    pub files: u64,
+    /// Files for which it failed.
+    pub failed: u64,
+    /// Bytes that were loaded or freed.
+    pub bytes: u64,
+    /// Effects that the user may not expect.
+    pub warnings: Vec<String>,
+    /// The first failures.
+    pub errors: Vec<Error>,
+    /// Whether more files were left untried, because nothing answers.
+    pub is_cut_short: bool,
+}
+
+impl Report {
+    fn add(&mut self, result: Result<u64, Error>) {
+        match result {
+            Ok(bytes) => (self.files, self.bytes) = (self.files + 1, self.bytes + bytes),
+            Err(error) => {
+                self.failed += 1;
+                self.errors.push(error);
+                self.errors.truncate(MESSAGES_MAX);
+            }
+        }
+    }
+}
+
+/// Follows an operation. The total grows while files are found.
+pub trait Progress {
+    /// A file of this length was found.
+    fn add_total(&self, _bytes: u64) {}
+    /// This many more bytes are done.
+    fn advance(&self, _bytes: u64) {}
+}
+
+impl Progress for () {}
+
+/// Loads the files at and below the paths into memory.
+pub fn load(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &dyn Progress) -> Report {
+    let (mut report, _) = load_files(client, Walk::files(client, paths), blocks_in_flight, progress, None);
+    if let Ok(cluster) = crate::status(client)
+        && report.bytes > cluster.memory_bytes()
+    {
+        let fate = if report.bytes > cluster.capacity_bytes() { "evicted" } else { "moved to disk" };
+        report.warnings.push(format!(
+            "the loaded files are larger than the workers' memory of {}, so some of their blocks were {fate}; run \
+             `citius stat PATH` to see how much of a file is cached",
+            human_bytes(cluster.memory_bytes())
+        ));
+    }
+    report
+}
+
+/// Loads files until one fails with the status `stop_at`. That error is returned apart from the report.
+fn load_files(
+    client: &Client,
+    mut files: impl Iterator<Item = Result<WalkEntry, WalkError>> + Send,
+    blocks_in_flight: u16,
+    progress: &dyn Progress,
+    stop_at: Option<Status>,
+) -> (Report, Option<Error>) {
+    let (report, stopped_by) = (RefCell::new(Report::default()), OnceCell::new());
+    thread::scope(|scope| {
+        // Lists files while earlier ones are loaded, until the receiver is dropped.
+        let (sender, receiver) = sync_channel(LISTED_AHEAD_MAX);
+        scope.spawn(move || files.all(|entry| sender.send(entry).is_ok()));
+        let next = |may_wait: bool| loop {
+            if stopped_by.get().is_some() {
+                return None;
+            }
+            let entry = if may_wait { receiver.recv().ok()? } else { receiver.try_recv().ok()? };
+            match entry {
+                Ok(entry) => {
+                    progress.add_total(entry.info.length);
+                    return Some(entry);
+                }
+                Err(error) => report.borrow_mut().add(Err(error.into())),
+            }
+        };
+        client.load_all(usize::from(blocks_in_flight), next, |entry, loaded| {
+            progress.advance(entry.info.length);
+            match loaded {
+                Err(error) if Some(error.status()) == stop_at => drop(stopped_by.set(error)),
+                loaded => report.borrow_mut().add(loaded),
+            }
+        });
+    });
+    (report.into_inner(), stopped_by.into_inner())
+}
+
+/// Evicts the clean blocks of the files at and below the paths, unless they are pinned.
+///
+/// # Errors
+/// If the master does not answer at the start.
+pub fn free(client: &Client, paths: &[String]) -> Result<Report, Error> {
+    let (rules, pinned_count) = (client.cache_rules()?, AtomicU64::new(0));
+    let (files, report) = (Mutex::new(Walk::files(client, paths)), Mutex::new(Report::default()));
+    let next = || {
+        let file = files.lock().next()?;
+        // After one timeout, each further file would wait as long.
+        let mut report = report.lock();
+        report.is_cut_short = report.errors.iter().any(|error| error.exit_code() == ExitCode::Unavailable);
+        (!report.is_cut_short).then_some(file)
+    };
+    let free_one = |file: Result<WalkEntry, WalkError>| match file {
+        // Files that cannot be opened are not cached either.
+        Err(skipped @ WalkError::SkippedNames { .. }) => {
+            let warnings = &mut report.lock().warnings;
+            warnings.push(Error::from(skipped).to_string());
+            warnings.truncate(MESSAGES_MAX);
+        }
+        Ok(file) if pinned_by(&rules, &file.path, &file.info).is_some() => {
+            pinned_count.fetch_add(1, Ordering::Relaxed);
+        }
+        file => {
+            let freed = file.map_err(Error::from).and_then(|file| client.open(&file.path)?.free());
+            report.lock().add(freed);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..FREE_THREADS {
+            scope.spawn(|| std::iter::from_fn(next).for_each(free_one));
+        }
+    });
+    let mut report = report.into_inner();
+    if let count @ 1.. = pinned_count.into_inner() {
+        let files = counted(count, "pinned file");
+        report
+            .warnings
+            .push(format!("skipped {files}: find the pins with `citius pin --list`, and `citius unpin` them first"));
+    }
+    Ok(report)
+}
+
+/// Pins paths and loads their files.
+///
+/// # Errors
+/// `NoSpace` if the files do not fit, because such a pin would leave no room for any other file. Their size is checked
+/// before anything is evicted, and the new pins are taken back if a worker runs out of room later. Otherwise as
+/// [`Client::pin`].
+pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &dyn Progress) -> Result<Report, Error> {
+    let (rules, cluster) = (client.cache_rules()?, crate::status(client)?);
+    let mut targets = paths.iter().map(|path| client.stat(path)).collect::<Result<Vec<_>, _>>()?;
+    targets.sort_by(|one, other| one.path.cmp(&other.path));
+    targets.dedup_by(|one, other| one.path == other.path);
+    let outermost = outermost_paths(&targets);
+    let mut paths: Vec<String> = targets.into_iter().map(|target| target.path).collect();
+    let files = || Walk::files_of_same_mount(client, &outermost);
+
+    // Loading meets the errors of this listing again, and reports them.
+    let bytes = files().flatten().map(|file| file.info.length).sum();
+    let (size, capacity) = (human_bytes(bytes), human_bytes(cluster.capacity_bytes()));
+    if cluster.capacity_bytes() == 0 {
+        return Err(error(
+            Status::Unavailable,
+            "no worker is running, so nothing can be loaded: start `citius worker`",
+        ));
+    }
+    if bytes > cluster.capacity_bytes() {
+        let message = format!("{size} do not fit into the cache of {capacity}, so no pin was added: {PIN_ADVICE}");
+        return Err(error(Status::NoSpace, message));
+    }
+
+    set_pinned(client, &paths, true)?.into_iter().collect::<Result<(), _>>()?;
+    let (mut report, stopped_by) = load_files(client, files(), blocks_in_flight, progress, Some(Status::NoSpace));
+    if let Some(cause) = stopped_by {
+        paths.retain(|path| !rules.iter().any(|rule| rule.is_pinned && rule.path == *path));
+        set_pinned(client, &paths, false)?.into_iter().collect::<Result<(), _>>()?;
+        let message = format!("the files do not fit into the cache, so no pin was added: {PIN_ADVICE} ({cause})");
+        return Err(error(Status::NoSpace, message));
+    }
+    if bytes > cluster.memory_bytes() {
+        let memory = human_bytes(cluster.memory_bytes());
+        report
+            .warnings
+            .push(format!("{size} are more than the workers' memory of {memory}; the rest has to go to disk"));
+    }
+    report.warnings.extend(paths.iter().flat_map(|path| uncovered_mounts(&cluster.mounts, path, "pin")));
+    Ok(report)
+}
+
+/// Pins or unpins all paths without loading them, and returns the result of each.
+///
+/// # Errors
+/// As [`Client::wait_for_workers`].
+pub fn set_pinned(client: &Client, paths: &[String], is_pinned: bool) -> Result<Vec<Result<(), Error>>, Error> {
+    let operations = paths.iter().map(|path| Operation::SetPinned { path: path.clone(), is_pinned });
+    let results = client.batch(operations.collect());
+    if results.iter().any(Result::is_ok) {
+        client.wait_for_workers()?;
+    }
+    Ok(results.into_iter().map(|result| result.map(drop)).collect())
+}
+
+/// Warnings that a `rule`, which is a pin or a quota, does not cover the mounts below its directory.
+pub fn uncovered_mounts(mounts: &[Mount], dir: &str, rule: &str) -> Vec<String> {
+    let below = mounts.iter().map(|mount| &mount.path).filter(|path| is_below(path, dir));
+    below
+        .map(|path| format!("the {rule} does not cover {path}, which is another mount and needs a {rule} of its own"))
+        .collect()
+}
+
+/// The path of the outermost pin that covers the file or directory at `path`.
+pub(crate) fn pinned_by<'a>(rules: &'a [CacheRuleInfo], path: &str, info: &FileInfo) -> Option<&'a str> {
+    let pins = rules.iter().filter(|rule| rule.is_pinned && rule.mount == info.mount);
+    pins.map(|pin| pin.path.as_str()).find(|pin| *pin == path || is_below(path, pin))
+}
+
+/// Leaves out the paths that another one covers, so that no file counts twice.
+fn outermost_paths(targets: &[FileInfo]) -> Vec<String> {
+    let is_covered =
+        |inner: &FileInfo| targets.iter().any(|outer| outer.mount == inner.mount && is_below(&inner.path, &outer.path));
+    targets.iter().filter(|target| !is_covered(target)).map(|target| target.path.clone()).collect()
+}
+
+/// Whether a path lies inside a directory, at any depth.
+fn is_below(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir.trim_end_matches('/')).is_some_and(|rest| rest.len() > 1 && rest.starts_with('/'))
+}

@@ -1,0 +1,72 @@
+//! Routes that describe the cluster.
+
+use super::extract::Caller;
+use super::{Reply, Routes};
+use crate::monitor::Event;
+use crate::{Cluster, Sample, Setting, Tier, Worker};
+use axum::Json;
+use axum::response::sse::{self, Sse};
+use futures::{Stream, StreamExt, stream};
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(status))
+        .routes(routes!(workers))
+        .routes(routes!(tiers))
+        .routes(routes!(metrics))
+        .routes(routes!(events))
+        .routes(routes!(config))
+}
+
+/// The state of the cluster, as `citius cluster --json` prints it.
+#[utoipa::path(get, path = "/status", tag = "cluster", responses((status = OK, body = Cluster)))]
+async fn status(caller: Caller) -> Reply<Json<Cluster>> {
+    caller.query(crate::status).await
+}
+
+/// Live workers and recently lost ones, with their devices.
+#[utoipa::path(get, path = "/workers", tag = "cluster", responses((status = OK, body = [Worker])))]
+async fn workers(caller: Caller) -> Reply<Json<Vec<Worker>>> {
+    caller.query(|client| Ok(crate::status(client)?.workers)).await
+}
+
+/// Capacity and use of each tier, fastest first.
+#[utoipa::path(get, path = "/tiers", tag = "cluster", responses((status = OK, body = [Tier])))]
+async fn tiers(caller: Caller) -> Reply<Json<Vec<Tier>>> {
+    caller.query(|client| Ok(crate::status(client)?.tiers)).await
+}
+
+/// Throughput and hit ratio of each second of the last 15 minutes, oldest first.
+#[utoipa::path(get, path = "/metrics", tag = "cluster", responses((status = OK, body = [Sample])))]
+async fn metrics(caller: Caller) -> Json<Vec<Sample>> {
+    Json(caller.api.monitor.samples())
+}
+
+/// Server-sent events with the state of the cluster, at once and then every second.
+///
+/// A slow reader skips events. The stream ends when the session expires.
+#[utoipa::path(get, path = "/events", tag = "cluster",
+    responses((status = OK, body = Event, content_type = "text/event-stream")))]
+async fn events(caller: Caller) -> Sse<impl Stream<Item = Result<sse::Event, axum::Error>>> {
+    let (mut events, expires_ms) = (caller.api.monitor.subscribe(), caller.expires_ms);
+    // The last sample may be a second old, and miss a change that the caller has just made.
+    let first = match caller.run(crate::status).await {
+        Ok(cluster) => Event::Status { cluster: Box::new(cluster), sample: None },
+        Err(error) => Event::Unavailable { message: error.message },
+    };
+    events.mark_unchanged();
+    let later = stream::unfold(events, move |mut events| async move {
+        events.changed().await.ok().filter(|()| crate::now_ms() < expires_ms)?;
+        let event = sse::Event::default().data(&*events.borrow_and_update());
+        Some((Ok(event), events))
+    });
+    Sse::new(stream::iter([sse::Event::default().json_data(first)]).chain(later))
+}
+
+/// The settings of this process, with the source of each value. For administrators.
+#[utoipa::path(get, path = "/config", tag = "cluster", responses((status = OK, body = [Setting])))]
+async fn config(caller: Caller) -> Reply<Json<Vec<Setting>>> {
+    caller.require_administrator()?;
+    Ok(Json(caller.api.config.settings.clone()))
+}

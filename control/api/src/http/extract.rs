@@ -1,0 +1,152 @@
+//! The arguments of handlers: the authenticated caller, the query and the JSON body.
+
+use super::content::DownloadParams;
+use super::error::ApiError;
+use super::{Api, PREFIX, Reply};
+use crate::ticket::{self, Purpose};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{FromRequest, FromRequestParts, Query, Request};
+use axum::http::{StatusCode, header, request::Parts};
+use citius_client::{Client, Error, Status, Token};
+use citius_wire::Role;
+use serde::{Deserialize, de::DeserializeOwned};
+use std::sync::Arc;
+use std::time::Duration;
+use utoipa::{IntoParams, ToSchema};
+
+/// Largest JSON body. Options of a mount may contain keys and certificates.
+pub(super) const JSON_BYTES_MAX: usize = 256 << 10;
+/// How long a JSON body may take, and an upload may be silent.
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A file, directory or mount point.
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Target {
+    /// An absolute path in the namespace.
+    pub(super) path: String,
+}
+
+/// The authenticated sender of a request.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) api: Arc<Api>,
+    pub(super) role: Role,
+    pub(super) expires_ms: u64,
+}
+
+impl Caller {
+    pub(super) fn authenticate(api: &Arc<Api>, request: &Parts) -> Option<Self> {
+        let verify = |purpose: Purpose<'_>, text: &str| {
+            ticket::verify(&api.config.token, purpose, text, crate::now_ms())
+                .map(|ticket| (ticket.role, ticket.expires_ms))
+        };
+        let (role, expires_ms) = match bearer(request) {
+            Some(text) => match Token::from_hex(text) {
+                Some(token) => (api.config.token.role_of(&token)?, u64::MAX),
+                None => verify(Purpose::Session, text)?,
+            },
+            None if request.method.is_safe() && is_content(request) => {
+                let Query(DownloadParams { path, ticket }) = Query::try_from_uri(&request.uri).ok()?;
+                verify(Purpose::Download(&path), &ticket?)?
+            }
+            None => return None,
+        };
+        Some(Self { api: Arc::clone(api), role, expires_ms })
+    }
+
+    pub(super) fn require_administrator(&self) -> Reply<()> {
+        let message = "this needs the token of the cluster, not the client token";
+        (self.role == Role::Administrator).then_some(()).ok_or_else(|| ApiError::new(Status::PermissionDenied, message))
+    }
+
+    /// Calls the cluster with the rights of this caller.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
+    ) -> Reply<T> {
+        Arc::clone(&self.api).run(self.role, Box::new(call)).await
+    }
+
+    /// Like [`Caller::run`], and answers with the result.
+    pub(super) async fn query<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
+    ) -> Reply<Json<T>> {
+        self.run(call).await.map(Json)
+    }
+
+    /// Like [`Caller::run`], and answers without a body.
+    pub(super) async fn change(
+        &self,
+        call: impl FnOnce(&Client) -> Result<(), Error> + Send + 'static,
+    ) -> Reply<StatusCode> {
+        self.run(call).await.map(|()| StatusCode::NO_CONTENT)
+    }
+}
+
+fn bearer(request: &Parts) -> Option<&str> {
+    let (scheme, text) = request.headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(text)
+}
+
+/// The server sees the path with its prefix, and handlers without.
+fn is_content(request: &Parts) -> bool {
+    let path = request.uri.path();
+    path.strip_prefix(PREFIX).unwrap_or(path) == "/content"
+}
+
+impl FromRequestParts<Arc<Api>> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(request: &mut Parts, api: &Arc<Api>) -> Reply<Self> {
+        let message = "the token is missing, wrong or expired: send `Authorization: Bearer TOKEN`, with the content of the \
+                       file `token` in the home of the master";
+        Self::authenticate(api, request).ok_or_else(|| ApiError::new(Status::Unauthenticated, message))
+    }
+}
+
+/// The query of a request.
+pub(super) struct Params<T>(pub(super) T);
+
+impl<T: DeserializeOwned> FromRequestParts<Arc<Api>> for Params<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(request: &mut Parts, _: &Arc<Api>) -> Reply<Self> {
+        // The parser would replace such bytes, and the request would act on another path.
+        if percent_encoding::percent_decode_str(request.uri.query().unwrap_or_default()).decode_utf8().is_err() {
+            return Err(ApiError::invalid("the query is not UTF-8"));
+        }
+        Query::try_from_uri(&request.uri)
+            .map(|Query(params)| Self(params))
+            .map_err(|error| ApiError::invalid(error.body_text()))
+    }
+}
+
+/// The JSON body of a request, whatever its `Content-Type`.
+pub(super) struct Body<T>(pub(super) T);
+
+impl<T: DeserializeOwned> FromRequest<Arc<Api>> for Body<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, _: &Arc<Api>) -> Reply<Self> {
+        serde_json::from_slice(&read_body(request).await?).map(Self).map_err(|error| describe(&error))
+    }
+}
+
+async fn read_body(request: Request) -> Reply<Bytes> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await;
+    read.map_err(|_| ApiError::body_timed_out())?.map_err(|error| {
+        ApiError::invalid(format!("the body broke off, or has more than {JSON_BYTES_MAX} bytes"))
+            .with_code(error.status())
+    })
+}
+
+/// Leaves out the value that the parser quotes, which may be a secret.
+fn describe(error: &serde_json::Error) -> ApiError {
+    let text = error.to_string();
+    let reason = text.rfind(", expected").filter(|_| text.starts_with("invalid")).map_or(&*text, |at| &text[at + 2..]);
+    ApiError::invalid(format!("invalid JSON body: {reason}"))
+}

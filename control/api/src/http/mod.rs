@@ -1,0 +1,181 @@
+//! The HTTP API and the web UI, as routes for the master's server. That server limits connections and headers.
+//!
+//! A handler reaches the cluster only through an [`extract::Caller`], which only a valid credential can create. Credentials are
+//! never cookies, so another site cannot make a browser send them.
+
+mod cache;
+mod cluster;
+mod content;
+mod error;
+mod extract;
+mod files;
+mod mounts;
+mod sessions;
+mod site;
+
+use crate::Setting;
+use crate::listings::Listings;
+use crate::monitor::{Monitor, SAMPLE_INTERVAL};
+use crate::ticket::UsedCodes;
+use axum::extract::DefaultBodyLimit;
+use axum::http::{StatusCode, header, request::Parts};
+use axum::{Router, routing::get};
+use citius_client::{Client, Config, Endpoint, Error, Local, Status, Token};
+use citius_wire::Role;
+use error::ApiError;
+use parking_lot::Mutex;
+use serde_json::json;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
+use tokio::sync::Semaphore;
+use utoipa::OpenApi;
+
+const PREFIX: &str = "/api/v1";
+/// Calls of the client that run at once, each on a thread. Others wait.
+const CALLS_MAX: usize = 64;
+
+type Routes = utoipa_axum::router::OpenApiRouter<Arc<Api>>;
+type Reply<T> = Result<T, ApiError>;
+
+/// The configuration of an [`Api`].
+pub struct ApiConfig {
+    /// `HOST:PORT` of the metadata RPC.
+    pub master: String,
+    /// The listen address of HTTP, as the status of the cluster shows it.
+    pub http_address: String,
+    /// The token of the cluster.
+    pub token: Token,
+    /// The settings of this process.
+    pub settings: Vec<Setting>,
+    /// A folder to serve instead of the embedded web UI, for work on the UI.
+    pub site_dir: Option<PathBuf>,
+}
+
+/// The state that all routes share.
+pub struct Api {
+    config: ApiConfig,
+    /// A client for each role, connected at its first use.
+    clients: [OnceLock<Client>; 2],
+    calls: Arc<Semaphore>,
+    used_codes: Mutex<UsedCodes>,
+    listings: Listings,
+    monitor: Monitor,
+}
+
+impl Api {
+    /// Starts to sample the cluster on the current tokio runtime, until the result and its routers are dropped.
+    pub fn start(config: ApiConfig) -> Arc<Self> {
+        let api = Arc::new(Self {
+            config,
+            clients: Default::default(),
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            used_codes: Mutex::new(UsedCodes::new(crate::now_ms())),
+            listings: Listings::default(),
+            monitor: Monitor::default(),
+        });
+        tokio::spawn(Self::tick(Arc::downgrade(&api)));
+        api
+    }
+
+    /// The routes of the API and of the web UI.
+    pub fn router(self: &Arc<Self>) -> Router {
+        let wrong_method = ApiError::invalid("this path does not take this method: see the header Allow");
+        let (router, _) = routes().split_for_parts();
+        router
+            .route(
+                &format!("{PREFIX}/openapi.json"),
+                get(async || ([(header::CONTENT_TYPE, "application/json")], openapi())),
+            )
+            .route("/", get(site::serve))
+            .route("/ui/{*file}", get(site::serve))
+            .method_not_allowed_fallback(async || wrong_method.with_code(StatusCode::METHOD_NOT_ALLOWED))
+            .layer(DefaultBodyLimit::max(extract::JSON_BYTES_MAX))
+            .with_state(Arc::clone(self))
+    }
+
+    /// Whether a request has a valid token, session or download ticket.
+    pub fn is_authenticated(self: &Arc<Self>, request: &Parts) -> bool {
+        extract::Caller::authenticate(self, request).is_some()
+    }
+
+    async fn tick(api: Weak<Self>) {
+        let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            interval.tick().await;
+            let Some(api) = api.upgrade() else { return };
+            let work = tokio::task::spawn_blocking(move || {
+                api.listings.expire();
+                api.monitor.record(api.client(Role::Client).and_then(crate::status).map_err(|error| error.to_string()));
+            });
+            // An error means a panic, which the panic hook has already reported.
+            drop(work.await);
+        }
+    }
+
+    fn token_of(&self, role: Role) -> Token {
+        match role {
+            Role::Administrator => self.config.token.clone(),
+            Role::Client => self.config.token.for_clients(),
+        }
+    }
+
+    fn client(&self, role: Role) -> Result<&Client, Error> {
+        let cell = &self.clients[usize::from(role == Role::Administrator)];
+        if let Some(client) = cell.get() {
+            return Ok(client);
+        }
+        // Without mappings, a preview fetches only its own bytes and keeps no block in memory.
+        let config = Config { local: Local::Never, ..Config::default() };
+        let client =
+            Client::connect(Endpoint { master: self.config.master.clone(), token: self.token_of(role) }, config)?;
+        Ok(cell.get_or_init(|| client))
+    }
+
+    /// Runs a blocking call of the client on a thread.
+    async fn run<T: Send + 'static>(self: Arc<Self>, role: Role, call: Call<T>) -> Reply<T> {
+        let permit = Arc::clone(&self.calls).acquire_owned().await;
+        let called = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            call(self.client(role)?)
+        });
+        let stopped = |_| ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
+        Ok(called.await.map_err(stopped)??)
+    }
+}
+
+/// Boxed, so that tokio's task is compiled for each type of result and not for each route.
+type Call<T> = Box<dyn FnOnce(&Client) -> Result<T, Error> + Send>;
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "Citius", description = "Files, cache, mounts and state of a Citius cluster."),
+    components(schemas(ApiError)),
+    security(("token" = []))
+)]
+struct Document;
+
+fn routes() -> Routes {
+    let groups = [cluster::routes(), files::routes(), content::routes(), cache::routes(), mounts::routes()];
+    Routes::with_openapi(Document::openapi()).nest(PREFIX, groups.into_iter().fold(sessions::routes(), Routes::merge))
+}
+
+/// The OpenAPI document of the API, as JSON.
+pub fn openapi() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let mut document = json!(routes().into_openapi());
+        document["components"]["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
+        let content = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/ApiError" } } });
+        document["components"]["responses"] = json!({ "Error": { "description": "An error.", "content": content } });
+        for operation in members(&mut document["paths"]).flat_map(members) {
+            members(&mut operation["responses"]).for_each(|response| response["description"] = json!("Success."));
+            operation["responses"]["default"] = json!({ "$ref": "#/components/responses/Error" });
+        }
+        format!("{document:#}\n")
+    });
+    &TEXT
+}
+
+fn members(object: &mut serde_json::Value) -> impl Iterator<Item = &mut serde_json::Value> {
+    object.as_object_mut().into_iter().flat_map(|object| object.values_mut())
+}

@@ -1,0 +1,97 @@
+//! Routes that list, add, change, check and remove mounts.
+
+use super::extract::{Body, Caller, Params, Target};
+use super::{Reply, Routes};
+use crate::{Checkup, Mount};
+use axum::Json;
+use axum::http::StatusCode;
+use citius_client::{MountOptions, Secret};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(mounts, add_mount, change_mount, remove_mount)).routes(routes!(check_mount))
+}
+
+/// An under-store to mount.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewMount {
+    /// The mount point.
+    path: String,
+    /// A URI such as `s3://bucket/prefix`, or the absolute path of a folder on the servers.
+    uri: String,
+    /// Options of the under-store, such as `aws_region`.
+    #[serde(default)]
+    options: BTreeMap<String, String>,
+    /// Refuse writes.
+    #[serde(default)]
+    read_only: bool,
+    /// How long cached metadata is used; -1 for ever. The default depends on the URI.
+    sync_interval_ms: Option<i64>,
+}
+
+/// Changes to the options of a mount.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct MountChange {
+    /// The mount point.
+    path: String,
+    /// Options to set.
+    #[serde(default)]
+    options: BTreeMap<String, String>,
+    /// Options to remove.
+    #[serde(default)]
+    unset: Vec<String>,
+}
+
+/// A mount to check.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct MountCheck {
+    /// The mount point.
+    path: String,
+    /// Also test writes, in a temporary directory.
+    #[serde(default)]
+    write: bool,
+}
+
+/// All mounts, with latencies and failures of their under-stores.
+#[utoipa::path(get, path = "/mounts", tag = "mounts", responses((status = OK, body = [Mount])))]
+async fn mounts(caller: Caller) -> Reply<Json<Vec<Mount>>> {
+    caller.query(crate::mounts).await
+}
+
+/// Checks an under-store and mounts it. For administrators.
+#[utoipa::path(post, path = "/mounts", tag = "mounts", request_body = NewMount, responses((status = OK, body = Mount)))]
+async fn add_mount(caller: Caller, Body(mount): Body<NewMount>) -> Reply<Json<Mount>> {
+    let NewMount { path, uri, options, read_only, sync_interval_ms } = mount;
+    let options = MountOptions { options: secrets(options), read_only, sync_interval_ms };
+    caller.query(move |client| Ok(client.mount_add(&path, &uri, options)?.into())).await
+}
+
+/// Changes options of a mount, if the under-store works with them. For administrators.
+#[utoipa::path(patch, path = "/mounts", tag = "mounts", request_body = MountChange,
+    responses((status = OK, body = Mount)))]
+async fn change_mount(caller: Caller, Body(change): Body<MountChange>) -> Reply<Json<Mount>> {
+    caller.query(move |client| Ok(client.mount_set(&change.path, secrets(change.options), change.unset)?.into())).await
+}
+
+/// Removes a mount. The files stay in the under-store. For administrators.
+#[utoipa::path(delete, path = "/mounts", tag = "mounts", params(Target), responses((status = NO_CONTENT)))]
+async fn remove_mount(caller: Caller, Params(target): Params<Target>) -> Reply<StatusCode> {
+    caller.change(move |client| client.mount_remove(&target.path)).await
+}
+
+/// Tests the under-store of a mount step by step. A failed step is a result, not an error.
+#[utoipa::path(post, path = "/mounts/check", tag = "mounts", request_body = MountCheck,
+    responses((status = OK, body = Checkup)))]
+async fn check_mount(caller: Caller, Body(check): Body<MountCheck>) -> Reply<Json<Checkup>> {
+    caller.query(move |client| Ok(client.mount_check(&check.path, check.write)?.into())).await
+}
+
+fn secrets(options: BTreeMap<String, String>) -> Vec<(String, Secret)> {
+    options.into_iter().map(|(name, value)| (name, value.into())).collect()
+}

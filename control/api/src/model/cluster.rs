@@ -1,0 +1,275 @@
+//! The cluster, its workers and their tiers.
+
+use super::{Health, Mount};
+use citius_client::{BacklogInfo, ClusterInfo, DeviceUsage, MEMORY_TIER, TierUsage, WorkerInfo};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// The state of a cluster at one moment.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Cluster {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The Citius release of the master.
+    pub release: String,
+    /// The master's clock, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The epoch of the ring. It grows when a worker joins or leaves.
+    pub epoch: u64,
+    /// The addresses of the master.
+    pub endpoints: Endpoints,
+    /// Time since the master started.
+    pub uptime_ms: u64,
+    /// Number of applied log entries.
+    pub applied_index: u64,
+    /// Number of names in the replicated state.
+    pub inodes: u64,
+    /// Problems that need an operator.
+    pub health: Health,
+    /// Traffic of the live workers since each of them started.
+    pub totals: Totals,
+    /// The tiers of all live workers, fastest first.
+    pub tiers: Vec<Tier>,
+    /// Files that wait to be persisted.
+    pub backlog: Backlog,
+    /// Live workers and recently lost ones.
+    pub workers: Vec<Worker>,
+    /// All mounts.
+    pub mounts: Vec<Mount>,
+    /// Problems, and changes of under-stores that are in progress, as sentences.
+    pub warnings: Vec<String>,
+}
+
+/// The listen addresses of a master, as `HOST:PORT`.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Endpoints {
+    /// For clients and workers.
+    pub rpc: String,
+    /// For the web UI, this API and metrics.
+    pub http: String,
+}
+
+/// Reads and writes of workers. Mapping a block counts as one read of the whole block: workers do not see later accesses.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Totals {
+    /// Requests of all kinds.
+    pub requests: u64,
+    /// Reads that were answered from memory or from a disk tier.
+    pub hits: u64,
+    /// Reads that waited for an under-store.
+    pub misses: u64,
+    /// The share of hits, from 0 to 1; null without reads.
+    pub hit_ratio: Option<f64>,
+    /// Bytes given to readers.
+    pub read_bytes: u64,
+    /// Bytes received from writers.
+    pub written_bytes: u64,
+    /// Bytes fetched from under-stores.
+    pub fetched_bytes: u64,
+    /// Bytes given to readers, less those fetched from under-stores.
+    pub saved_bytes: u64,
+}
+
+/// One tier, summed over workers.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Tier {
+    /// Its name; `mem` is memory.
+    pub name: String,
+    /// The bytes that it may hold.
+    pub capacity_bytes: u64,
+    /// The bytes that it holds.
+    pub used_bytes: u64,
+}
+
+/// Complete files that have not reached their under-store yet.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Backlog {
+    /// Number of files.
+    pub files: u64,
+    /// Sum of their lengths.
+    pub bytes: u64,
+    /// New `async-through` writers wait at this size.
+    pub bytes_max: u64,
+    /// How long the oldest file has waited.
+    pub oldest_age_ms: u64,
+    /// Files whose last attempt failed.
+    pub failing_files: u64,
+    /// The most recent of these failures.
+    pub failure: Option<String>,
+}
+
+/// A process that caches data.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Worker {
+    /// Its id, which survives restarts.
+    pub id: String,
+    /// Changes with every start.
+    pub incarnation: u64,
+    /// `HOST:PORT` for reads and writes.
+    pub data: String,
+    /// True while it is in the ring.
+    pub live: bool,
+    /// Time since its last heartbeat.
+    pub seen_ms_ago: u64,
+    /// Number of shards.
+    pub shards: u16,
+    /// The kind of pages behind its memory tier.
+    pub backing: String,
+    /// Its tiers by name.
+    pub tiers: BTreeMap<String, WorkerTier>,
+    /// The devices of its disk tiers, fastest tier first.
+    pub devices: Vec<Device>,
+    /// Its counters, named like the metrics `citius_worker_*`.
+    pub counters: BTreeMap<String, u64>,
+}
+
+/// One tier of one worker.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct WorkerTier {
+    /// The bytes that it may hold.
+    pub capacity_bytes: u64,
+    /// The bytes that it holds.
+    pub used_bytes: u64,
+    /// Bytes that cannot be evicted; only for memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned_bytes: Option<u64>,
+}
+
+/// One device of a disk tier.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Device {
+    /// The name of its tier.
+    pub tier: String,
+    /// Its folder on the worker's machine.
+    pub path: String,
+    /// The bytes that it may hold.
+    pub capacity_bytes: u64,
+    /// The bytes that it holds.
+    pub used_bytes: u64,
+    /// The blocks that it holds, completely or in part.
+    pub blocks: u64,
+    /// Bytes read since the worker started.
+    pub read_bytes: u64,
+    /// Bytes written since the worker started.
+    pub written_bytes: u64,
+    /// The reason if it was taken out of use.
+    pub failure: Option<String>,
+}
+
+impl From<ClusterInfo> for Cluster {
+    fn from(info: ClusterInfo) -> Self {
+        let tiers = sum_tiers(&info.workers);
+        let workers: Vec<Worker> = info.workers.into_iter().map(Worker::from).collect();
+        let live = || workers.iter().filter(|worker| worker.live);
+        Self {
+            cluster: info.cluster.to_string(),
+            release: info.release,
+            time_ms: info.backlog.now_ms,
+            epoch: info.epoch.0,
+            endpoints: Endpoints { rpc: info.rpc_address, http: info.http_address },
+            uptime_ms: info.uptime_ms,
+            applied_index: info.applied_index,
+            inodes: info.inodes,
+            health: Health::new(&info.warnings, &workers),
+            totals: Totals::new(|name| live().map(|worker| worker.counter(name)).sum()),
+            tiers,
+            backlog: info.backlog.into(),
+            workers,
+            mounts: info.mounts.into_iter().map(Mount::from).collect(),
+            warnings: info.warnings,
+        }
+    }
+}
+
+impl Cluster {
+    /// The memory of all live workers, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.tiers.first().map_or(0, |memory| memory.capacity_bytes)
+    }
+
+    /// The size of all tiers of all live workers, in bytes.
+    pub fn capacity_bytes(&self) -> u64 {
+        self.tiers.iter().map(|tier| tier.capacity_bytes).sum()
+    }
+}
+
+fn sum_tiers(workers: &[WorkerInfo]) -> Vec<Tier> {
+    let mut sums: Vec<Tier> = Vec::new();
+    for TierUsage { name, capacity_bytes, used_bytes } in
+        workers.iter().filter(|worker| worker.live).flat_map(WorkerInfo::tiers)
+    {
+        match sums.iter_mut().find(|sum| sum.name == name) {
+            Some(sum) => {
+                sum.capacity_bytes += capacity_bytes;
+                sum.used_bytes += used_bytes;
+            }
+            None => sums.push(Tier { name: name.to_owned(), capacity_bytes, used_bytes }),
+        }
+    }
+    sums
+}
+
+impl Totals {
+    /// `counter` returns the value of a worker counter by its name.
+    pub(super) fn new(counter: impl Fn(&str) -> u64) -> Self {
+        let (hits, misses) = (counter("hits") + counter("disk_hits"), counter("misses"));
+        let (read_bytes, fetched_bytes) = (counter("read_bytes"), counter("fetched_bytes"));
+        Self {
+            requests: counter("requests"),
+            hits,
+            misses,
+            hit_ratio: (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64),
+            read_bytes,
+            written_bytes: counter("written_bytes"),
+            fetched_bytes,
+            saved_bytes: read_bytes.saturating_sub(fetched_bytes),
+        }
+    }
+}
+
+impl Worker {
+    /// One of its counters; 0 if there is none of this name.
+    pub fn counter(&self, name: &str) -> u64 {
+        self.counters.get(name).copied().unwrap_or(0)
+    }
+
+    /// Its traffic since it started.
+    pub fn totals(&self) -> Totals {
+        Totals::new(|name| self.counter(name))
+    }
+}
+
+impl From<WorkerInfo> for Worker {
+    fn from(info: WorkerInfo) -> Self {
+        let tiers = info.tiers().map(|TierUsage { name, capacity_bytes, used_bytes }| {
+            let pinned_bytes = (name == MEMORY_TIER).then_some(info.counters.memory_pinned_bytes);
+            (name.to_owned(), WorkerTier { capacity_bytes, used_bytes, pinned_bytes })
+        });
+        Self {
+            tiers: tiers.collect(),
+            id: info.worker.to_string(),
+            incarnation: info.incarnation.0,
+            data: info.data_address,
+            live: info.live,
+            seen_ms_ago: info.seen_ms_ago,
+            shards: info.shards,
+            backing: info.backing,
+            devices: info.devices.into_iter().map(Device::from).collect(),
+            counters: info.counters.each().map(|(name, value)| (name.to_owned(), value)).collect(),
+        }
+    }
+}
+
+impl From<DeviceUsage> for Device {
+    fn from(usage: DeviceUsage) -> Self {
+        let DeviceUsage { tier, path, capacity_bytes, used_bytes, blocks, read_bytes, written_bytes, failure } = usage;
+        Self { tier, path, capacity_bytes, used_bytes, blocks, read_bytes, written_bytes, failure }
+    }
+}
+
+impl From<BacklogInfo> for Backlog {
+    fn from(BacklogInfo { files, bytes, bytes_max, oldest_age_ms, failing_files, failure, .. }: BacklogInfo) -> Self {
+        Self { files, bytes, bytes_max, oldest_age_ms, failing_files, failure: failure.map(|failure| failure.message) }
+    }
+}

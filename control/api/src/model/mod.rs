@@ -1,0 +1,17 @@
+//! The results of all operations. Their doc comments are the descriptions in the OpenAPI document.
+//!
+//! Fields may be added within `/api/v1`, but are never renamed or removed. No type contains a secret.
+
+mod cluster;
+mod file;
+mod health;
+mod mount;
+mod sample;
+mod setting;
+
+pub use cluster::{Backlog, Cluster, Device, Endpoints, Tier, Totals, Worker, WorkerTier};
+pub use file::{Block, BlockCopy, BlockPage, File, FileState, Kind, Metadata, Pin, Quota, Writer};
+pub use health::{Health, HealthState, Problem};
+pub use mount::{Ability, Checkup, Latency, Mount, Step, Traffic};
+pub use sample::Sample;
+pub use setting::{Setting, Source};

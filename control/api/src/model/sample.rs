@@ -1,0 +1,62 @@
+//! Rates between two states of a cluster.
+
+use super::{Cluster, Totals, Worker};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The traffic of a short interval.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Sample {
+    /// The end of the interval, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Requests that workers answered.
+    pub requests_per_s: f64,
+    /// Bytes given to readers.
+    pub read_bytes_per_s: f64,
+    /// Bytes received from writers.
+    pub written_bytes_per_s: f64,
+    /// Bytes fetched from under-stores.
+    pub fetched_bytes_per_s: f64,
+    /// Bytes written to under-stores.
+    pub persisted_bytes_per_s: f64,
+    /// The share of reads that needed no under-store, from 0 to 1; null without reads.
+    pub hit_ratio: Option<f64>,
+    /// Bytes in all tiers at the end.
+    pub used_bytes: u64,
+}
+
+impl Sample {
+    /// The traffic of the whole cluster. Workers that started or stopped in between do not count.
+    pub fn between(earlier: &Cluster, later: &Cluster) -> Self {
+        let persisted =
+            |cluster: &Cluster| cluster.mounts.iter().map(|mount| mount.under_store.write_bytes).sum::<u64>();
+        Self::new(earlier, later, |_| true, persisted(later).saturating_sub(persisted(earlier)))
+    }
+
+    /// The traffic of one worker. Persisted bytes are counted by mount, and are 0 here.
+    pub fn of_worker(earlier: &Cluster, later: &Cluster, id: &str) -> Self {
+        Self::new(earlier, later, |worker| worker.id == id, 0)
+    }
+
+    fn new(earlier: &Cluster, later: &Cluster, is_chosen: impl Fn(&Worker) -> bool, persisted_bytes: u64) -> Self {
+        let chosen = || later.workers.iter().filter(|worker| worker.live && is_chosen(worker));
+        let before =
+            |now: &Worker| earlier.workers.iter().find(|then| then.id == now.id && then.incarnation == now.incarnation);
+        let pairs: Vec<_> = chosen().filter_map(|now| Some((before(now)?, now))).collect();
+        let growth = Totals::new(|name| {
+            pairs.iter().map(|(then, now)| now.counter(name).saturating_sub(then.counter(name))).sum()
+        });
+        let interval_ms = later.time_ms.saturating_sub(earlier.time_ms).max(1);
+        let per_s = |count: u64| count as f64 * 1000.0 / interval_ms as f64;
+        Self {
+            time_ms: later.time_ms,
+            requests_per_s: per_s(growth.requests),
+            read_bytes_per_s: per_s(growth.read_bytes),
+            written_bytes_per_s: per_s(growth.written_bytes),
+            fetched_bytes_per_s: per_s(growth.fetched_bytes),
+            persisted_bytes_per_s: per_s(persisted_bytes),
+            hit_ratio: growth.hit_ratio,
+            used_bytes: chosen().flat_map(|worker| worker.tiers.values()).map(|tier| tier.used_bytes).sum(),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Settings from flags, variables and the configuration file.
+
+use crate::http_api::Api;
+use crate::support::{Process, citius, put};
+use serde_json::{Value, json};
+
+#[test]
+fn flags_override_variables_and_variables_the_file() {
+    let (dir, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("citius.toml");
+    let mount = format!("[[mount]]\npath = '/data'\nuri = {:?}\noptions.read_type = 'no-cache'", data.path());
+    put(&file, format!("listen = '127.0.0.1:0'\nmemory = '32MiB'\nbacklog-limit = 1\nshards = 1\n{mount}").as_bytes());
+    let variables = [("CITIUS_MEMORY", "48MiB"), ("CITIUS_BACKLOG_LIMIT", "2GiB")];
+    let local = Process::start_in(&variables, &["local", "--config", file.to_str().unwrap(), "--memory", "64MiB"]);
+
+    let cluster = local.json(&["cluster"]);
+    assert_eq!(cluster["tiers"][0]["capacity_bytes"], 64 << 20);
+    assert_eq!(cluster["backlog"]["bytes_max"], 2_u64 << 30);
+    assert_eq!(cluster["mounts"][1]["options"]["read_type"], "no-cache");
+    let settings: Vec<Value> = local.text(&["config", "--json"]).lines().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(json!(settings), Api::of(&local).get("/config"));
+    for (name, source, value) in [
+        ("memory", "flag", "64MiB"),
+        ("backlog-limit", "environment", "2GiB"),
+        ("shards", "file", "1"),
+        ("option", "file", "read_type=***"),
+        ("eviction", "default", "s3-fifo"),
+    ] {
+        let setting = settings.iter().find(|setting| setting["name"] == name).unwrap();
+        assert_eq!((&setting["source"], &setting["values"]), (&json!(source), &json!([value])), "{name}");
+    }
+}
+
+#[test]
+fn a_master_takes_a_given_token() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, token) = (dir.path().join("master.toml"), dir.path().join("secret"));
+    put(&token, "ab".repeat(32).as_bytes());
+    put(&file, format!("token-file = {token:?}\nlisten = '127.0.0.1:0'").as_bytes());
+    let master = Process::start(&["master", "--config", file.to_str().unwrap()]);
+    assert_eq!(master.json(&["cluster", "--token-file", token.to_str().unwrap()])["health"]["state"], "unavailable");
+}
+
+#[test]
+fn mistakes_in_the_file_are_named_without_its_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("citius.toml");
+    for (text, expected) in [
+        ("memroy = '1GiB'", "unknown key \"memroy\""),
+        ("memory = 'much'", "expected a size"),
+        ("shards = 1\nkey = 'hunter2", "line 2"),
+        ("option = ['key=hunter2']", "[[mount]]"),
+        ("[[mount]]\npath = '/a'\nuri = '/b'\nkey = 'hunter2'", "table of options"),
+    ] {
+        put(&file, text.as_bytes());
+        let output = citius()
+            .args(["local", "--listen", "nowhere", "--home"])
+            .arg(dir.path())
+            .arg("--config")
+            .arg(&file)
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{error}");
+        assert!(error.contains("citius.toml") && error.contains(expected) && !error.contains("hunter2"), "{error}");
+    }
+}

@@ -1,0 +1,40 @@
+//! Routes that the program adds to the master's own. The API is a client of the cluster, and this crate knows no client.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::request::Parts;
+
+/// Further routes of the HTTP server. They check credentials themselves.
+pub struct HttpApplication {
+    /// The routes, without a fallback.
+    pub router: Router,
+    /// Whether the routes accept the credential of a request. Its connection then counts as authenticated.
+    pub is_authenticated: Box<dyn Fn(&Parts) -> bool + Send + Sync>,
+}
+
+/// The addresses on which a master listens.
+#[derive(Clone, Copy, Debug)]
+pub struct ListenAddresses {
+    /// The metadata RPC.
+    pub rpc: SocketAddr,
+    /// HTTP.
+    pub http: SocketAddr,
+}
+
+/// Creates the [`HttpApplication`] once the master serves. The default has no routes.
+#[derive(Clone)]
+pub struct HttpApplicationFactory(pub Arc<dyn Fn(ListenAddresses) -> HttpApplication + Send + Sync>);
+
+impl Default for HttpApplicationFactory {
+    fn default() -> Self {
+        Self(Arc::new(|_| HttpApplication { router: Router::new(), is_authenticated: Box::new(|_| false) }))
+    }
+}
+
+impl std::fmt::Debug for HttpApplicationFactory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HttpApplicationFactory")
+    }
+}

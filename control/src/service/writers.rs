@@ -1,0 +1,48 @@
+//! Reports the files that are being written, and the machines of their writers.
+
+use std::net::IpAddr;
+use std::num::NonZeroUsize;
+
+use citius_wire::{ClientId, NamespacePath, WRITERS_LISTED_MAX, WriterInfo};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use super::Service;
+
+const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
+
+/// The addresses of the clients that have connected most recently. They are only shown, so they are not logged.
+pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);
+
+impl ClientAddresses {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(LruCache::new(CLIENT_ADDRESSES_MAX)))
+    }
+
+    pub(crate) fn record(&self, client: ClientId, address: IpAddr) {
+        self.0.lock().put(client, address);
+    }
+}
+
+impl Service {
+    /// The files that are being written at or below a path, by path.
+    pub(super) fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
+        let mut writers: Vec<_> = self.state(|state| {
+            let below = state
+                .being_written()
+                .map(|file| (state.path_of(file), file))
+                .filter(|(path, _)| path.relative_to(top).is_some());
+            let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file)| WriterInfo {
+                path: path.to_string(),
+                client: file.client,
+                address: self.client_addresses.0.lock().get(&file.client).map(IpAddr::to_string),
+                write_type: file.write_type,
+                started_ms: file.created_ms,
+                is_publishing: file.is_unsettled(),
+            });
+            infos.collect()
+        });
+        writers.sort_by(|one, other| one.path.cmp(&other.path));
+        writers
+    }
+}
