@@ -28,7 +28,8 @@ impl Flood {
         ensure!(limit.maximum.is_none_or(|files| files > IDLE_CLIENTS as u64 + 1000), "raise `ulimit -Hn` above 11000");
         let idle = (0..IDLE_CLIENTS).map(|_| std::net::TcpStream::connect(address)).collect::<io::Result<_>>()?;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).on_thread_start(move || drop(cpu::unpin(cores))).enable_all().build()?;
+        let runtime =
+            builder.worker_threads(1).on_thread_start(move || drop(cpu::unpin(cores))).enable_all().build()?;
         for client in 0..HOSTILE_CLIENTS {
             runtime.spawn(async move {
                 loop {

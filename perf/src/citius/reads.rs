@@ -57,14 +57,14 @@ impl Calls {
             ensure!(count == workload.length, "short read at offset {offset}");
             black_box(&mut target);
         }
-Ok(latencies)
-}
+        Ok(latencies)
+    }
 }
 
 impl Side for Calls {
     /// Returns the median time of a read in nanoseconds.
     fn round(&mut self, seed: u64) -> Result<f64> {
-Ok(self.latencies(seed)?.percentile(50.0) as f64)
+        Ok(self.latencies(seed)?.percentile(50.0) as f64)
     }
 }
 

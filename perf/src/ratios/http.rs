@@ -5,10 +5,10 @@ use crate::citius::flood::Flood;
 use crate::citius::reads::Calls;
 use crate::context::Context;
 use crate::cpu::{self, Cores};
-use crate::measure::Side;
+use crate::measure::{Constant, Side};
 use crate::raw::tcp::Workload;
 use crate::report::{Goal, Row};
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use std::net::SocketAddr;
 
 pub(super) const FLOOD: Spec = Spec { name: "http.flood.read.p99", unit: "ns", goal: Goal::AtMost(1.1) };
@@ -17,7 +17,9 @@ pub(super) const FLOOD: Spec = Spec { name: "http.flood.read.p99", unit: "ns", g
 pub(super) fn flood(context: &Context) -> Result<Row> {
     cpu::pin(context.cores.client)?;
     let workload = Workload { requests: 100_000, length: 4 << 10, depth: 1 };
-    let calls = &Calls::new(context, workload)?.context("both sides of this ratio are Citius")?;
+    let Some(calls) = &Calls::new(context, workload)? else {
+        return FLOOD.measure(context, None, &mut Constant(f64::NAN));
+    };
     let flood = Some((calls.http_address()?, context.cores));
     FLOOD.measure(context, Some(&mut Tail { calls, flood }), &mut Tail { calls, flood: None })
 }

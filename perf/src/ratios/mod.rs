@@ -31,7 +31,7 @@ pub(crate) const ALL: [Ratio; 26] = [
     Ratio { name: tcp::READ_4K_D1_P50.name, run: tcp::read_4k_d1_p50 },
     Ratio { name: tcp::READ_4K_D32.name, run: tcp::read_4k_d32 },
     Ratio { name: tcp::READ_1M_D4.name, run: tcp::read_1m_d4 },
-Ratio { name: http::FLOOD.name, run: http::flood },
+    Ratio { name: http::FLOOD.name, run: http::flood },
     Ratio { name: disk::READ_4K.name, run: disk::read_4k },
     Ratio { name: disk::READ_1M.name, run: disk::read_1m },
     Ratio { name: disk::MOVING.name, run: disk::moving },

@@ -29,7 +29,7 @@ use citius_client::Config;
 pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
     match &cli.command {
         Command::Mount(MountCommand::Check(args)) => check::run(&cli.global, args),
-Command::Config => config::run(&cli.global),
+        Command::Config => config::run(&cli.global),
         Command::Doctor(args) => doctor::run(&cli.global, args),
         Command::Completion(args) => manual::completion(args),
         Command::Man(args) => manual::man(args),
@@ -50,7 +50,9 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Keeper(_) => {
             unreachable!("main runs these")
         }
-        Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => unreachable!("these need no cluster"),
+        Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => {
+            unreachable!("these need no cluster")
+        }
         Command::Ls(args) => list::run(&client, global, args),
         Command::Cat(args) => print::cat(&client, args),
         Command::Head(args) => print::head(&client, args),
