@@ -1,0 +1,54 @@
+{{- $worker := list . "worker" -}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-worker
+  labels: {{- include "citius.labels" $worker | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "citius.labels" $worker | nindent 4 }}
+  ports:
+    - { name: data, port: 7701 }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}-worker
+  labels: {{- include "citius.labels" $worker | nindent 4 }}
+spec:
+  replicas: {{ int .Values.worker.replicas }}
+  {{- include "citius.statefulSet" $worker | nindent 2 }}
+  template:
+    metadata:
+      labels: {{- include "citius.labels" $worker | nindent 8 }}
+    spec:
+      {{- include "citius.pod" $worker | nindent 6 }}
+      containers:
+        - name: worker
+          {{- include "citius.container" $worker | nindent 10 }}
+          args:
+            - worker
+            - --master={{ .Release.Name }}-master-0.{{ .Release.Name }}-master:7700
+            - --data-listen=0.0.0.0:7701
+            - --shards={{ int .Values.worker.shards }}
+            - --memory={{ int .Values.worker.cacheMiB }}MiB
+            {{- range .Values.worker.args }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - { name: data, containerPort: 7701 }
+          # Whole cores, with requests equal to limits: the kubelet's static CPU policy then gives the pod its own cores.
+          resources:
+            limits:
+              cpu: {{ add1 .Values.worker.shards }}
+              memory: {{ add .Values.worker.cacheMiB .Values.worker.overheadMiB }}Mi
+          readinessProbe:
+            tcpSocket: { port: data }
+      # Citius takes each pod for a host. The two copies of an async-through file must not share a node.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "citius.labels" $worker | nindent 18 }}

@@ -1,0 +1,74 @@
+"""Workers as a YARN service on Hadoop's mini cluster, by the commands of docs/deploy/yarn.md."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from commands import CITIUS, DEPLOY, Client, background, examples, run, wait_until
+
+# Hadoop's scripts are not in its jars. These are the classes that they start.
+LAUNCHERS = """
+hdfs() { java org.apache.hadoop.fs.FsShell "${@:2}"; }
+yarn() { java org.apache.hadoop.yarn.client.cli.ApplicationCLI "$@"; }
+"""
+
+
+@pytest.fixture
+def hadoop(tmp_path):
+    """A function that runs a script with the commands `hdfs` and `yarn`."""
+    libraries, conf = Path(os.environ["HADOOP_LIBRARIES"]), tmp_path / "conf"
+    conf.mkdir()
+    shutil.copy(libraries / "log4j.properties", conf)
+    settings = examples("yarn", "What YARN needs")[0].replace("zookeeper.example.com", "127.0.0.1")
+    (conf / "yarn-site.xml").write_text(f"<configuration>{settings}</configuration>")
+    environment = os.environ | {
+        "CLASSPATH": ":".join(map(str, [conf, *sorted(libraries.glob("jars/*.jar"))])),
+        "HADOOP_CONF_DIR": str(conf),
+        "JAVA_HOME": str(Path(shutil.which("java")).resolve().parents[1]),
+        "JDK_JAVA_OPTIONS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -XX:-UseContainerSupport "
+        f"--add-opens=java.base/java.lang=ALL-UNNAMED -Djava.io.tmpdir={tmp_path} -Dservice.libdir={libraries}/jars",
+    }
+    with background("java", Path(__file__).with_name("MiniCluster.java"), cwd=tmp_path, env=environment) as cluster:
+        wait_until((conf / "core-site.xml").exists, cluster)
+        yield lambda script: run("bash", "-ec", LAUNCHERS + script, cwd=tmp_path, env=environment)
+        for log in tmp_path.glob("target/**/*logDir*/*/container_*/*.txt"):
+            print(log, log.read_text()[-2000:])
+
+
+@pytest.fixture
+def client(shared, tmp_path):
+    home = tmp_path / "master"
+    with background(CITIUS, "master", "--home", home, "--root", shared) as master:
+        wait_until((home / "endpoint").exists, master)
+        yield Client("127.0.0.1", (home / "token").read_text(), tmp_path)
+
+
+def worker_processes():
+    """Only processes of the sandbox are visible."""
+    return run("pgrep", "-f", r"^\S*citius worker", status=None).split()
+
+
+def test_service_starts_replaces_a_worker_grows_and_ends(hadoop, client, shared, tmp_path):
+    shutil.copy(CITIUS, tmp_path / "citius")
+    service = (DEPLOY / "yarn/citius.json").read_text()
+    (tmp_path / "citius.json").write_text(service.replace("master.example.com", "127.0.0.1"))
+    hadoop(examples("yarn", "Start")[0].replace("resourcemanager.example.com", "localhost"))
+    workers = client.wait_for_workers(2)
+    assert [worker["tiers"]["mem"]["capacity_bytes"] for worker in workers] == [4 << 30] * 2
+    client.check_round_trip(shared, "first")
+
+    killed = worker_processes()[0]
+    run("kill", "-9", killed)
+    addresses = {worker["data"] for worker in workers}
+    wait_until(lambda: {worker["data"] for worker in client.workers()} - addresses)
+    client.wait_for_workers(2)
+    client.check_round_trip(shared, "second")
+
+    grow, end = examples("yarn", "Resize and stop")
+    hadoop(grow)
+    client.wait_for_workers(3)
+    client.check_round_trip(shared, "third")
+
+    hadoop(end)
+    wait_until(lambda: not worker_processes())
