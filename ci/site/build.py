@@ -83,6 +83,7 @@ def build(root: Path, output: Path) -> None:
             copied |= remaining
             wanted = wanted.union(*(copy_page(root, source, project / "docs") for source in remaining))
 
+        shutil.copy(HERE / "site.css", project / "docs")
         settings = (HERE / "zensical.toml").read_text() + navigation((project / "docs/index.md").read_text())
         (project / "zensical.toml").write_text(settings)
         command = [sys.executable, "-m", "zensical", "build", "--strict"]

@@ -3,10 +3,12 @@
 mod cache_control;
 mod operate;
 mod serve;
+mod tree;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
-pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs};
+pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
+pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
 
 use crate::error::CliError;
 use clap::builder::styling::{AnsiColor, Styles};
@@ -134,6 +136,21 @@ pub(crate) enum Command {
     ///
     /// A cached block is complete, partial (some of its ranges are cached) or dirty (not yet in the under-store).
     Stat(StatArgs),
+    /// Search directories for files by name, size or state.
+    ///
+    /// It prints the paths that meet all conditions, also those in mounts below the directories.
+    Find(FindArgs),
+    /// Show the size of directories, and how many files they contain.
+    ///
+    /// It lists each directory with everything below it, other mounts included.
+    Du(DuArgs),
+    /// Show the size and use of each cache tier.
+    ///
+    /// The figures are sums over all live workers. Under-stores are not included.
+    #[command(before_help = "Examples:
+  citius df
+  citius df --json | jq .used_bytes")]
+    Df,
     /// Add, list, check, change and remove mounts.
     ///
     /// A mount is an under-store (a local folder, S3, HDFS and others) at a path of the namespace.
@@ -194,6 +211,10 @@ pub(crate) enum Command {
   citius cluster
   citius cluster --json | jq .warnings")]
     Cluster,
+    /// Show the traffic of workers and under-stores, live.
+    ///
+    /// On a terminal it fills the screen until you press q. In a pipe it prints one update after another.
+    Top(TopArgs),
     /// Measure the throughput and latency of the running cluster.
     ///
     /// The same run measures memory copies and TCP loopback of this machine, for comparison.

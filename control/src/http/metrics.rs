@@ -25,7 +25,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("hits", "counter", "Reads answered from memory"),
     ("disk_hits", "counter", "Reads that waited for a disk tier"),
     ("misses", "counter", "Reads that waited for an under-store"),
-    ("read_bytes", "counter", "Bytes sent to readers, without reads of mapped memory"),
+    ("read_bytes", "counter", "Bytes given to readers; mapping a block counts as reading it once"),
     ("written_bytes", "counter", "Bytes received from writers"),
     ("fetched_bytes", "counter", "Bytes fetched from under-stores"),
     ("moved_bytes", "counter", "Bytes fetched from other workers"),

@@ -45,3 +45,24 @@ pub(crate) struct ManArgs {
     #[arg(long, conflicts_with = "dir")]
     pub(crate) markdown: bool,
 }
+
+#[derive(Args, Debug)]
+#[command(before_help = "Examples:
+  citius top
+  citius top --count 1 --interval 10s
+  citius top --json | jq .sample.hit_ratio")]
+pub(crate) struct TopArgs {
+    /// Time between two updates, at least 1s.
+    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]
+    pub(crate) interval: Duration,
+    /// Print this many updates and exit.
+    #[arg(long, short = 'n', value_name = "N")]
+    pub(crate) count: Option<usize>,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    match parse_duration(text)? {
+        interval if interval.as_secs() > 0 => Ok(interval),
+        _ => Err("must be at least 1s, because workers report once a second".to_owned()),
+    }
+}

@@ -6,6 +6,7 @@ mod check;
 mod cluster;
 mod config;
 mod copy;
+mod df;
 mod doctor;
 mod interrupt;
 mod list;
@@ -18,6 +19,8 @@ mod print;
 mod progress;
 mod quota;
 mod stat;
+mod top;
+mod tree;
 mod ui;
 
 use crate::args::{Cli, Command, MountCommand};
@@ -62,6 +65,9 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Rm(args) => namespace::rm(&client, args),
         Command::Mkdir(args) => namespace::mkdir(&client, args),
         Command::Persist(args) => persist::run(&client, global, args),
+        Command::Find(args) => tree::find(&client, global, args),
+        Command::Du(args) => tree::du(&client, global, args),
+        Command::Df => df::run(&client, global),
         Command::Stat(args) => stat::run(&client, global, args),
         Command::Mount(command) => mount::run(&client, global, command),
         Command::Pin(args) => cache::pin(&client, global, args),
@@ -71,6 +77,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Free(args) => cache::free(&client, global, args),
         Command::Ui { path } => ui::run(&client, global, path.as_deref()),
         Command::Cluster => cluster::run(&client, global),
+        Command::Top(args) => top::run(client, global, args),
         Command::Bench(args) => bench::run(&client, global, args),
     }
 }

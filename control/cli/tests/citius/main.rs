@@ -32,3 +32,5 @@ mod slow_log;
 mod support;
 mod systems;
 mod tiers;
+mod top;
+mod tree;

@@ -3,7 +3,7 @@
 use super::finding::Finding;
 use super::finding::Severity::{Error, Note, Warning};
 use crate::output::{counted, human_bytes};
-use citius_client::{ClusterInfo, MountInfo, WorkerInfo};
+use citius_api::{Cluster, HealthState, Mount, Worker};
 use citius_engine::tier::mem::Backing;
 
 /// Fewer requests say nothing about a ratio.
@@ -19,7 +19,7 @@ pub(super) enum Contact {
     NoCluster,
     Failed(String),
     Reached {
-        cluster: Box<ClusterInfo>,
+        cluster: Box<Cluster>,
         /// Addresses of live workers to which this machine cannot connect.
         unreachable: Vec<String>,
     },
@@ -39,9 +39,14 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
     };
     let live = || cluster.workers.iter().filter(|worker| worker.live);
     let (workers, mounts) = (counted(live().count() as u64, "worker"), counted(cluster.mounts.len() as u64, "mount"));
-    let mut findings = vec![Finding::new("cluster", format!("master {}, {workers}, {mounts}", cluster.rpc_address))];
-    let severity = if live().count() == 0 { Error } else { Warning };
-    findings.extend(cluster.warnings.iter().map(|warning| Finding { severity, ..Finding::new("health", warning) }));
+    let mut findings = vec![Finding::new("cluster", format!("master {}, {workers}, {mounts}", cluster.endpoints.rpc))];
+    let severity = if cluster.health.state == HealthState::Unavailable { Error } else { Warning };
+    findings.extend(cluster.health.problems.iter().map(|problem| Finding {
+        check: "health",
+        severity,
+        message: problem.message.clone(),
+        fix: problem.advice.clone(),
+    }));
     findings.extend(unreachable.iter().map(|address| {
         let fix = "open its port in the firewall, or correct its `--data-listen` and `--advertise`";
         Finding::new("worker", address).problem(Error, "this machine cannot connect to it", fix)
@@ -51,27 +56,26 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
     findings
 }
 
-fn worker(worker: &WorkerInfo) -> Vec<Finding> {
-    let (mut findings, counters) = (Vec::new(), &worker.counters);
-    let fact = || Finding::new("worker", &worker.data_address);
+fn worker(worker: &Worker) -> Vec<Finding> {
+    let (mut findings, totals, pinned_bytes) = (Vec::new(), worker.totals(), worker.counter("memory_pinned_bytes"));
+    let fact = || Finding::new("worker", &worker.data);
     if worker.backing == Backing::Small.name() {
         findings.push(fact().problem(Warning, "it has no hugepages", "run `citius doctor` on its machine"));
     }
-    if exceeds(counters.memory_pinned_bytes, UNEVICTABLE_PERCENT_MAX, counters.memory_capacity_bytes) {
-        let consequence =
-            format!("{} cannot be evicted, nearly all of its memory", human_bytes(counters.memory_pinned_bytes));
+    if exceeds(pinned_bytes, UNEVICTABLE_PERCENT_MAX, worker.counter("memory_capacity_bytes")) {
+        let consequence = format!("{} cannot be evicted, nearly all of its memory", human_bytes(pinned_bytes));
         let fix = "`citius persist /`, or unpin some of `citius pin --list`";
         findings.push(fact().problem(Warning, &consequence, fix));
     }
-    if counters.evictions > 0 && counters.misses > counters.hits.saturating_add(counters.disk_hits).max(REQUESTS_MIN) {
+    if worker.counter("evictions") > 0 && totals.misses > totals.hits.max(REQUESTS_MIN) {
         let fix = "restart it with more `--memory`, or with `--tier ssd=DIR:SIZE`";
         findings.push(fact().problem(Note, "it evicts blocks, and most reads have missed", fix));
     }
     findings
 }
 
-fn mount(mount: &MountInfo) -> Vec<Finding> {
-    let (mut findings, traffic) = (Vec::new(), &mount.traffic);
+fn mount(mount: &Mount) -> Vec<Finding> {
+    let (mut findings, traffic) = (Vec::new(), &mount.under_store);
     let fact = || Finding::new("mount", &mount.path);
     let path = shell_quoted(&mount.path);
     let requests = traffic.read_requests.saturating_add(traffic.other_requests);
@@ -79,8 +83,8 @@ fn mount(mount: &MountInfo) -> Vec<Finding> {
         let consequence = format!("{} of {requests} requests were retries", traffic.retries);
         findings.push(fact().problem(Note, &consequence, format!("`citius mount check {path}`")));
     }
-    let reads = traffic.each_latency().find(|(name, latency)| *name == "read" && latency.count() >= REQUESTS_MIN);
-    if reads.is_some_and(|(_, latency)| latency.percentile_us(99).is_none_or(|us| us > READ_LATENCY_US_MAX)) {
+    let reads = traffic.latencies.get("read").filter(|latency| latency.requests >= REQUESTS_MIN);
+    if reads.is_some_and(|latency| latency.p99_us.is_none_or(|us| us > READ_LATENCY_US_MAX)) {
         let fix = format!("`citius mount set {path} --option hedge=on`, or `citius load` files before they are needed");
         findings.push(fact().problem(Note, "one read in a hundred has waited for more than a second", fix));
     }
@@ -94,4 +98,60 @@ fn exceeds(part: u64, percent: u64, whole: u64) -> bool {
 /// Quotes a path, because people paste fixes into a shell.
 fn shell_quoted(path: &str) -> String {
     format!("'{}'", path.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_api::Latency;
+    use citius_client::MountTraffic;
+    use citius_client::raw::wire::Counters;
+
+    fn fixes(findings: Vec<Finding>) -> String {
+        findings.into_iter().filter_map(|finding| finding.fix).collect()
+    }
+
+    #[test]
+    fn a_cache_is_too_small_only_if_it_evicts_and_misses() {
+        let advise = |backing: Backing, counters: Counters| {
+            fixes(worker(&Worker {
+                id: "w".to_owned(),
+                incarnation: 1,
+                data: "host:1".to_owned(),
+                live: true,
+                seen_ms_ago: 0,
+                shards: 1,
+                backing: backing.to_string(),
+                tiers: [].into(),
+                devices: Vec::new(),
+                counters: counters.each().map(|(name, value)| (name.to_owned(), value)).collect(),
+            }))
+        };
+        let cold = || Counters { misses: REQUESTS_MIN + 1, ..Counters::default() };
+        assert_eq!(advise(Backing::Thp, cold()), "");
+        assert_eq!(advise(Backing::Thp, Counters { evictions: 1, disk_hits: 1000, ..cold() }), "");
+        assert!(advise(Backing::Thp, Counters { evictions: 1, ..cold() }).contains("--memory"));
+        assert!(advise(Backing::Small, cold()).contains("on its machine"));
+    }
+
+    #[test]
+    fn mounts_are_judged_after_enough_requests_and_their_paths_are_quoted() {
+        let advise = |requests, retries, p99_us| {
+            let traffic = MountTraffic { read_requests: requests, retries, ..MountTraffic::default() };
+            let latencies = [("read".to_owned(), Latency { requests, p50_us: None, p99_us })].into();
+            fixes(mount(&Mount {
+                id: 1,
+                path: "/it's".to_owned(),
+                uri: "s3://b".to_owned(),
+                options: [].into(),
+                read_only: false,
+                sync_interval_ms: 0,
+                under_store: citius_api::Traffic { latencies, ..traffic.into() },
+            }))
+        };
+        assert_eq!(advise(REQUESTS_MIN - 1, 50, None), "");
+        assert_eq!(advise(100, RETRIED_PERCENT_MAX, Some(READ_LATENCY_US_MAX)), "");
+        assert_eq!(advise(100, RETRIED_PERCENT_MAX + 1, Some(1)), r"`citius mount check '/it'\''s'`");
+        assert!(advise(100, 0, Some(READ_LATENCY_US_MAX + 1)).contains("hedge=on"));
+    }
 }

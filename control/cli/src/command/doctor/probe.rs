@@ -83,9 +83,9 @@ pub(super) fn cluster(global: &GlobalArgs, home: Option<&Path>) -> Contact {
 
 fn contact(global: &GlobalArgs) -> Result<Contact, CliError> {
     let timeout = global.timeout.min(CONTACT_TIMEOUT);
-    let cluster = crate::connect(global, Config { timeout, ..Config::default() })?.cluster()?;
+    let cluster = citius_api::status(&crate::connect(global, Config { timeout, ..Config::default() })?)?;
     let live = cluster.workers.iter().filter(|worker| worker.live);
-    let addresses: Vec<_> = live.map(|worker| worker.data_address.as_str()).collect();
+    let addresses: Vec<_> = live.map(|worker| worker.data.as_str()).collect();
     let unreachable = addresses.chunks(PARALLEL_CONNECTS_MAX).flat_map(|some| unreachable(some, timeout)).collect();
     Ok(Contact::Reached { cluster: Box::new(cluster), unreachable })
 }
