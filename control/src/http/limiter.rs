@@ -15,6 +15,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::throttle::Throttle;
 use super::{AppState, guard};
 
 /// Limits the connections of the HTTP server, and passes their requests to the router.
@@ -23,6 +24,7 @@ pub(super) struct ConnectionLimiter {
     router: TowerToHyperService<Router>,
     unauthenticated_slots: HandshakeLimiter<oneshot::Sender<()>>,
     authenticated_slots: Arc<Semaphore>,
+    anonymous_requests: Throttle,
 }
 
 /// An HTTP connection.
@@ -42,6 +44,7 @@ impl ConnectionLimiter {
         Arc::new(Self {
             unauthenticated_slots: HandshakeLimiter::new(state.unauthenticated_max),
             authenticated_slots: Arc::new(Semaphore::new(state.connections_max)),
+            anonymous_requests: Throttle::new(),
             router: TowerToHyperService::new(router),
             state,
         })
@@ -73,7 +76,9 @@ impl Connection {
         let state = &self.limiter.state;
         let has_credential =
             guard::has_token(&head.headers, &state.token) || (state.application.is_authenticated)(&head);
-        if has_credential && !self.try_authenticate() {
+        if !has_credential {
+            self.limiter.anonymous_requests.pass().await;
+        } else if !self.try_authenticate() {
             let message = format!(
                 "this server has reached its limit of {} connections, which depends on its limit of open files: close \
                  some, or raise its `ulimit -n`",

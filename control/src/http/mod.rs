@@ -6,13 +6,15 @@
 //! own name resolve to this address.
 //!
 //! Connections are limited to a part of the process's open files once they have shown the token. Unauthenticated ones have a
-//! separate limit: beyond it the oldest is closed for each new one, as in the metadata RPC.
+//! separate limit: beyond it the oldest is closed for each new one, as in the metadata RPC. New connections, and requests
+//! without a credential, are throttled.
 
 mod application;
 mod guard;
 mod limiter;
 mod metrics;
 mod server;
+mod throttle;
 
 pub use application::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub(crate) use server::{AppState, HttpServer};

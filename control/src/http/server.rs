@@ -19,11 +19,14 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::limiter::ConnectionLimiter;
+use super::throttle::Throttle;
 use super::{HEAD_BYTES_MAX, HEADER_TIMEOUT, HttpApplication, SEND_TIMEOUT, guard, metrics};
 use crate::service::Service;
 
 /// How long the acceptor waits after an error that only time resolves, such as too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Connections that the kernel holds while the acceptor is throttled.
+const ACCEPT_QUEUE_MAX: i32 = 4096;
 
 /// The state that all routes share.
 pub(crate) struct AppState {
@@ -55,6 +58,7 @@ impl HttpServer {
         mut stop: watch::Receiver<bool>,
     ) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
+        rustix::net::listen(&listener, ACCEPT_QUEUE_MAX)?;
         // Accepted sockets inherit both options.
         set_tcp_user_timeout(&listener, SEND_TIMEOUT.as_millis() as u32)?;
         set_tcp_nodelay(&listener, true)?;
@@ -107,7 +111,9 @@ async fn metrics_text(State(state): State<Arc<AppState>>) -> Response {
 }
 
 async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimiter>) {
+    let throttle = Throttle::new();
     loop {
+        throttle.pass().await;
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {

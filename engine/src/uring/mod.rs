@@ -481,7 +481,10 @@ fn is_disabled() -> bool {
 /// Adds the cause and the next step to an error of io_uring_setup.
 fn explain_setup_error(error: io::Error) -> io::Error {
     let why = match error.raw_os_error() {
-        Some(libc::ENOSYS) => "this kernel has no io_uring; Linux 5.11 or newer is needed",
+        Some(libc::ENOSYS) => {
+            "this kernel has no io_uring, or a seccomp profile hides it, as that of Podman does; use Linux 5.19 or newer, \
+             and start a container with `--security-opt seccomp=unconfined`"
+        }
         Some(libc::EPERM | libc::EACCES) if is_disabled() => {
             "io_uring is switched off on this machine; allow it with `sysctl kernel.io_uring_disabled=0`"
         }

@@ -1,5 +1,6 @@
 //! Golden bytes: this release must encode every message to the same bytes as earlier releases, and decode theirs. If
-//! they change, the protocol has changed and needs another `PROTOCOL_VERSION`.
+//! they change, the protocol has changed and needs another `PROTOCOL_VERSION`. A new kind of message, or a variant at the end of an
+//! enum, changes no bytes of the others: it gets a sample of its own.
 //!
 //! The four most important messages are written out below; a sample of every message is a file in `tests/golden`. To
 //! write these files again, run `CITIUS_WRITE_GOLDEN=1 cargo test -p citius-wire --test golden`. The folders

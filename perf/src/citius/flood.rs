@@ -3,7 +3,7 @@
 use crate::cpu::{self, Cores};
 use anyhow::{Result, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,6 +27,10 @@ impl Flood {
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
         ensure!(limit.maximum.is_none_or(|files| files > IDLE_CLIENTS as u64 + 1000), "raise `ulimit -Hn` above 11000");
         let idle = (0..IDLE_CLIENTS).map(|_| std::net::TcpStream::connect(address)).collect::<io::Result<_>>()?;
+        // This request waits until the server has accepted all of them.
+        let mut last = std::net::TcpStream::connect(address)?;
+        last.write_all(b"GET /healthz HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
+        last.read_exact(&mut [0])?;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             builder.worker_threads(1).on_thread_start(move || drop(cpu::unpin(cores))).enable_all().build()?;

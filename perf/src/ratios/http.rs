@@ -32,7 +32,7 @@ struct Tail<'a> {
 impl Side for Tail<'_> {
     fn round(&mut self, seed: u64) -> Result<f64> {
         let _flood = self.flood.map(|(address, cores)| Flood::start(address, cores)).transpose()?;
-        // The first pass lets the server accept the waiting clients, or close those of the previous round.
+        // The first pass lets the server accept the hostile clients, or close those of the previous round.
         self.calls.latencies(seed)?;
         Ok(self.calls.latencies(seed)?.percentile(99.0) as f64)
     }

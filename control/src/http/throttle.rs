@@ -1,0 +1,61 @@
+//! A token bucket for work that anybody can cause without a credential.
+//!
+//! The bucket is refilled in steps, so a flood is served in a few bursts a second. Spread evenly, the same work would
+//! interrupt a shard or a reader on the same core a thousand times a second, and show in their tail latency.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
+const TOKENS_PER_REFILL: u64 = 100;
+/// Enough for many browsers that load the web UI at once.
+const TOKENS_MAX: u64 = 1000;
+
+/// Waiting callers are served in order.
+pub(super) struct Throttle(Mutex<Bucket>);
+
+struct Bucket {
+    tokens: u64,
+    refilled: Instant,
+}
+
+impl Throttle {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(Bucket { tokens: TOKENS_MAX, refilled: Instant::now() }))
+    }
+
+    /// Takes a token, and waits if there is none.
+    pub(super) async fn pass(&self) {
+        let mut bucket = self.0.lock().await;
+        if bucket.tokens == 0 {
+            tokio::time::sleep_until(bucket.refilled + REFILL_INTERVAL).await;
+        }
+        if let refills @ 1.. = (bucket.refilled.elapsed().as_millis() / REFILL_INTERVAL.as_millis()) as u64 {
+            *bucket = Bucket {
+                tokens: (bucket.tokens + refills * TOKENS_PER_REFILL).min(TOKENS_MAX),
+                refilled: Instant::now(),
+            };
+        }
+        bucket.tokens -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_passes_in_bursts_however_long_it_was_quiet() {
+        let throttle = Throttle::new();
+        tokio::time::sleep(1000 * REFILL_INTERVAL).await;
+        let start = Instant::now();
+        for (refills, count) in [(0, TOKENS_MAX), (1, TOKENS_PER_REFILL), (2, TOKENS_PER_REFILL)] {
+            for _ in 0..count {
+                throttle.pass().await;
+                assert_eq!(start.elapsed(), refills * REFILL_INTERVAL);
+            }
+        }
+    }
+}
