@@ -14,7 +14,8 @@ const TIME_UNITS = Object.entries({
 
 const rounded = (value) => Number(value.toFixed(value < 100 ? 1 : 0));
 
-export const count = (value) => Math.round(value).toLocaleString("en");
+// Not toLocaleString: its first call loads locale data, which delays the first page.
+export const count = (value) => String(Math.round(value)).replace(/\B(?=(\d{3})+$)/g, ",");
 export const plural = (value, one, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
 export const percent = (ratio) => (Number.isFinite(ratio) ? `${rounded(ratio * 100)}%` : NONE);
 export const rate = (value) => (Number.isFinite(value) ? `${bytes(value)}/s` : NONE);

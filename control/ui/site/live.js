@@ -3,7 +3,7 @@
 // A hidden tab closes its stream: browsers allow six connections to a server, so six tabs would block all requests.
 
 import { get, offlineError, request, session } from "./api.js";
-import { Store } from "./store.js";
+import { Store, useStore } from "./store.js";
 
 const HISTORY_MS_MAX = 5 * 60_000;
 const RECONNECT_INTERVAL_MS = 2000;
@@ -13,6 +13,9 @@ export const cluster = new Store(null);
 export const samples = new Store([]);
 /** The error that keeps the figures from being current, or null. */
 export const outage = new Store(null);
+
+/** The state of the cluster, new each second; null at first. */
+export const useCluster = () => useStore(cluster);
 
 let connection;
 let timer;

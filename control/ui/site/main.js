@@ -4,7 +4,7 @@ import { session, signIn } from "./api.js";
 import { startLiveUpdates } from "./live.js";
 import { SignIn } from "./pages/sign-in.js";
 import { fileLink, redirect } from "./router.js";
-import { Shell } from "./shell.js";
+import { Shell, prefetchPages } from "./shell.js";
 import { Store, useStore } from "./store.js";
 import { html, render } from "./vendor/preact.js";
 
@@ -29,3 +29,4 @@ addEventListener("hashchange", followSignInLink);
 await followSignInLink();
 render(html`<${App} />`, document.getElementById("app"));
 startLiveUpdates();
+prefetchPages();

@@ -4,34 +4,44 @@ import { signOut } from "./api.js";
 import { CurrentDialog, closeDialog } from "./components/dialog.js";
 import { Badge, Failure, Icon, IconButton, PageHeader, Pending } from "./components/elements.js";
 import { Toasts } from "./components/toasts.js";
-import { cluster, outage } from "./live.js";
-import { Configuration } from "./pages/configuration.js";
-import { Files } from "./pages/files/index.js";
-import { Mounts } from "./pages/mounts.js";
-import { HEALTH, Overview } from "./pages/overview.js";
-import { Workers } from "./pages/workers.js";
+import { outage, useCluster } from "./live.js";
 import { route } from "./router.js";
-import { useStore } from "./store.js";
+import { useQuery, useStore } from "./store.js";
 import { setTheme, theme } from "./theme.js";
 import { html, useErrorBoundary, useLayoutEffect } from "./vendor/preact.js";
 
-/** Renders a page with the current `cluster`, each second. */
-const live = (view) => () => (useStore(cluster) ? html`<${view} cluster=${cluster.value} />` : html`<${Pending} />`);
-
+/** Each `module` exports a component with the name of the title, which gets the `path` of the address. */
 const PAGES = [
-  { name: "overview", title: "Overview", icon: "Gauge", view: live(Overview) },
-  { name: "files", title: "Files", icon: "Folder", view: Files },
-  { name: "workers", title: "Workers", icon: "Server", view: live(Workers) },
-  { name: "mounts", title: "Mounts", icon: "Database", view: Mounts },
-  { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", view: Configuration },
+  { name: "overview", title: "Overview", icon: "Gauge", module: "./pages/overview.js" },
+  { name: "files", title: "Files", icon: "Folder", module: "./pages/files/index.js" },
+  { name: "workers", title: "Workers", icon: "Server", module: "./pages/workers.js" },
+  { name: "mounts", title: "Mounts", icon: "Database", module: "./pages/mounts.js" },
+  { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", module: "./pages/configuration.js" },
 ];
 
+const HEALTH = {
+  healthy: { tone: "good", label: "Healthy" },
+  degraded: { tone: "warning", label: "Degraded" },
+  unavailable: { tone: "danger", label: "Unavailable" },
+};
+
+const PREFETCH_DELAY_MS = 1000;
+
 const NotFound = () => html`<${PageHeader} title="No such page" subtitle="Choose one from the menu." />`;
+
+async function loadView(name) {
+  const page = PAGES.find((page) => page.name === name);
+  return page ? (await import(page.module))[page.title] : NotFound;
+}
+
+/** Browsers do not retry a failed import, so pages are fetched before an outage can hit them, but after the first one. */
+export const prefetchPages = () =>
+  setTimeout(() => Promise.allSettled(PAGES.map(({ name }) => loadView(name))), PREFETCH_DELAY_MS);
 
 const focusMain = () => document.querySelector("main").focus({ preventScroll: true });
 
 function Health() {
-  const state = useStore(cluster)?.health.state;
+  const state = useCluster()?.health.state;
   const health = useStore(outage) ? { tone: "danger", label: "Offline" } : HEALTH[state];
   return html`<span role="status">${health && html`<${Badge} tone=${health.tone}>${health.label}<//>`}</span>`;
 }
@@ -57,14 +67,15 @@ function Sidebar({ page }) {
 }
 
 function Page({ page, path }) {
-  const [error] = useErrorBoundary(console.error);
+  const [crash] = useErrorBoundary(console.error);
+  const { data: view, error = crash } = useQuery(() => loadView(page), [page]);
   useLayoutEffect(() => {
+    if (!view) return;
     scrollTo(0, 0);
     focusMain();
     return closeDialog;
-  }, []);
-  const view = PAGES.find(({ name }) => name === page)?.view ?? NotFound;
-  return error ? html`<${Failure} error=${error} />` : html`<${view} path=${path} />`;
+  }, [view]);
+  return error || !view ? html`<${Pending} error=${error} />` : html`<${view} path=${path} />`;
 }
 
 export function Shell() {

@@ -61,7 +61,10 @@ export const Usage = ({ label, used, capacity, color = seriesColor(0) }) => html
     <div class="meter"><div style=${{ width: `${(100 * used) / capacity || 0}%`, background: color }} /></div>
   </div>`;
 
-export const Time = ({ ms }) => (ms ? html`<span title=${new Date(ms).toString()}>${relativeTime(ms)}</span>` : NONE);
+const showExactTime = (ms) => (event) => (event.currentTarget.title = new Date(ms).toString());
+
+export const Time = ({ ms }) =>
+  ms ? html`<span onPointerEnter=${showExactTime(ms)}>${relativeTime(ms)}</span>` : NONE;
 
 /** Text in which commands stand between backticks, as in the server's messages. */
 export const Prose = ({ text }) =>

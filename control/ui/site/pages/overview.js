@@ -4,16 +4,10 @@ import { get } from "../api.js";
 import { Chart, binaryCeiling, decimalCeiling } from "../components/chart.js";
 import { Card, Figure, Notice, PageHeader, Pending, Usage, seriesColor } from "../components/elements.js";
 import { bytes, count, duration, percent, plural, rate, sentence, tierName } from "../format.js";
-import { outage, samples } from "../live.js";
+import { outage, samples, useCluster } from "../live.js";
 import { fileLink } from "../router.js";
 import { useLiveQuery, useStore } from "../store.js";
 import { html } from "../vendor/preact.js";
-
-export const HEALTH = {
-  healthy: { tone: "good", label: "Healthy" },
-  degraded: { tone: "warning", label: "Degraded" },
-  unavailable: { tone: "danger", label: "Unavailable" },
-};
 
 const THROUGHPUT = [
   { label: "Read", value: (sample) => sample.read_bytes_per_s },
@@ -68,13 +62,15 @@ function CacheRules() {
     )}`;
 }
 
-export function Overview({ cluster }) {
+export function Overview() {
+  const cluster = useCluster();
   const points = useStore(samples);
+  if (!cluster) return html`<${Pending} />`;
   const summary = [
     plural(cluster.workers.filter((worker) => worker.live).length, "worker"),
     plural(cluster.mounts.length, "mount"),
     `up for ${duration(cluster.uptime_ms / 1000)}`,
-    `version ${cluster.release}`,
+    `v${cluster.release}`,
   ];
   return html`
     <${PageHeader} title="Overview" subtitle=${summary.join(" · ")} />

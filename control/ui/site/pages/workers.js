@@ -1,8 +1,9 @@
 // The workers, and the devices of their disk tiers.
 
-import { Badge, Empty, PageHeader, Usage, seriesColor } from "../components/elements.js";
+import { Badge, Empty, PageHeader, Pending, Usage, seriesColor } from "../components/elements.js";
 import { Table } from "../components/table.js";
 import { bytes, count, duration, percent, plural, tierName } from "../format.js";
+import { useCluster } from "../live.js";
 import { html } from "../vendor/preact.js";
 
 const WORKER_COLUMNS = [
@@ -64,7 +65,9 @@ const DEVICE_COLUMNS = [
   { title: "Written", class: "number", value: (device) => device.written_bytes, show: bytes },
 ];
 
-export function Workers({ cluster: { workers } }) {
+export function Workers() {
+  const workers = useCluster()?.workers;
+  if (!workers) return html`<${Pending} />`;
   const devices = workers.flatMap((worker) => worker.devices.map((device) => ({ ...device, worker })));
   const noWorkers = html`<${Empty} icon="Server" title="No workers">Start one with <code>citius worker</code>.<//>`;
   const noDevices = html`

@@ -15,11 +15,13 @@ const compressors = {
   ZSTD: (input, length) => unzstd(input, new Uint8Array(length)),
 };
 
+const jsonInteger = (value) => (Number.isSafeInteger(Number(value)) ? Number(value) : String(value));
+
 function cellText(value) {
   if (value instanceof Date) return String(value.toJSON());
   if (value instanceof Uint8Array) return bytes(value.length);
   if (typeof value !== "object") return String(value ?? null);
-  return JSON.stringify(value, (_, part) => (typeof part === "bigint" ? String(part) : part));
+  return JSON.stringify(value, (_, part) => (typeof part === "bigint" ? jsonInteger(part) : part));
 }
 
 function boundedFile({ path, length }, signal) {

@@ -4,8 +4,8 @@ import { get } from "../../api.js";
 import { Badge, Button, Pending, Swatch, seriesColor } from "../../components/elements.js";
 import { Table } from "../../components/table.js";
 import { NONE, bytes, count, tierName } from "../../format.js";
-import { cluster } from "../../live.js";
-import { useLiveQuery, useStore } from "../../store.js";
+import { cluster, useCluster } from "../../live.js";
+import { useLiveQuery } from "../../store.js";
 import { html, useState } from "../../vendor/preact.js";
 
 const PAGE_BLOCKS = 64;
@@ -57,7 +57,7 @@ const Pager = ({ offset, total, onOffset }) => html`
   </div>`;
 
 export function Blocks({ file: { path } }) {
-  useStore(cluster);
+  useCluster();
   const [offset, setOffset] = useState(0);
   const { data, error } = useLiveQuery(
     (signal) => get("/blocks", { path, offset, limit: PAGE_BLOCKS }, signal),
