@@ -3,6 +3,7 @@
 //
 //   CITIUS_BIN=target/release/citius perf/ui/figures.mjs [first-page] [folder] [memory] [--files N] [--minutes N]
 
+import { execFileSync } from "node:child_process";
 import { linkSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
@@ -115,6 +116,12 @@ async function folder() {
         return (await shown(`[aria-rowindex="${Math.floor((files * round) / ROUNDS) + 1}"] .entry-link`)) - start;
     });
     report("a jump with the scroll bar", "ms", jumps);
+    const scans = await rounds(() => {
+        const start = performance.now();
+        execFileSync("ls", ["-f", server.path("data/large")], { stdio: "ignore" });
+        return performance.now() - start;
+    });
+    report("baseline: `ls -f` of that folder", "ms", scans);
 }
 
 /** Goes from page to page while a program reads. It never reloads, and forces no garbage collection. */
