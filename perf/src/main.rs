@@ -9,6 +9,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `ratios` | the ratios, one function each, with their goals |
+//! | `compare` | the master beside that of another build |
 //! | `policies` | hit ratios of the eviction policies on traces, beside the optimum |
 //! | `raw` | the baselines: memcpy, a blocking TCP server, an echo server, one GET, the log alone |
 //! | `citius` | the Citius side: the real program in a separate process, and its client |
@@ -23,6 +24,7 @@
 
 mod child;
 mod citius;
+mod compare;
 mod context;
 mod cpu;
 mod measure;
@@ -55,6 +57,8 @@ struct Cli {
 enum Command {
     /// Measure the ratios and print name, citius, baseline, ratio, unit and goal of each.
     Ratios(RatiosArgs),
+    /// Measure creates, stats, memory and restarts of the master beside those of another build.
+    Compare(compare::CompareArgs),
     /// Replay traces through the eviction policies, and print their hit ratios by cache size beside the optimum.
     Policies(policies::PoliciesArgs),
     /// Run the server of a baseline until standard input ends.
@@ -90,6 +94,7 @@ struct RatiosArgs {
 fn main() -> Result<()> {
     match Cli::parse().command {
         Command::Ratios(args) => ratios(&args),
+        Command::Compare(args) => compare::run(&args),
         Command::Policies(args) => policies::run(&args),
         Command::Serve(serve) => raw::serve(&serve),
     }

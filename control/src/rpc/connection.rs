@@ -260,7 +260,7 @@ impl<'a> Dispatcher<'a> {
     /// Answers the buffered frames, as far as the limits allow.
     fn answer(&mut self, buffer: &mut FrameBuffer, longest_frame: &mut usize) -> NextStep {
         let now_ms = self.shared.service.now_ms();
-        let mut requests = 0;
+        let mut requests = self.shared.service.answer_stats(buffer, &mut self.out, &mut self.encoder, now_ms);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
                 break NextStep::SendReplies;

@@ -35,7 +35,7 @@ struct UnfinishedWrite {
 /// Settles publications whose worker is gone or has given up.
 pub(super) async fn settle_publications(service: &Arc<Service>) {
     let publications: Vec<UnfinishedWrite> = service.state(|state| {
-        let publication = |file: &WrittenFile| match &file.phase {
+        let publication = |file: WrittenFile| match &state.write_of(file)?.phase {
             Phase::Intent(intended) if !state.is_live(intended.publisher) => {
                 Some(UnfinishedWrite { file: file.key, mount: file.mount, record: intended.record.clone() })
             }

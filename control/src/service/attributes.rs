@@ -39,8 +39,11 @@ impl Service {
 }
 
 /// Adds the attributes of a path to its metadata.
+#[inline]
 pub(super) fn add_attributes(state: &State, store_path: &str, info: &mut FileInfo) {
-    if let Some(attributes) = state.attributes(info.mount, store_path, info.modified_ms) {
+    if state.has_attributes(info.mount)
+        && let Some(attributes) = state.attributes(info.mount, store_path, info.modified_ms)
+    {
         info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
         info.attributes = Some(attributes);
     }

@@ -197,7 +197,10 @@ impl Service {
             }
             info.failing_files = failing.len() as u64;
             info.failure = failing.iter().max_by_key(|(_, failures)| failures.last_ms).map(|(file, failures)| {
-                Failure::new(failures.last.status, format!("cannot persist {}: {}", state.path_of(file), failures.last))
+                Failure::new(
+                    failures.last.status,
+                    format!("cannot persist {}: {}", state.path_of(*file), failures.last),
+                )
             });
             if info.files > 0 && state.ring().members.is_empty() {
                 let message = "cannot persist files: no worker is in the ring; start `citius worker`";

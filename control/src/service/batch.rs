@@ -120,15 +120,17 @@ impl Service {
         let serials = first.checked_add(count as u64).map(|end| first..end);
         let overflow = || Failure::new(Status::InvalidArgument, "the serial numbers of the batch overflow");
         let serials = serials.ok_or_else(overflow)?;
+        let created = self.create_many(Caller { client, serial: batch.first }, &batch.operations).await;
+        let mut results = created.unwrap_or_else(|| Vec::with_capacity(count));
         let mut items = serials
             .zip(batch.operations)
+            .skip(results.len())
             .map(|(serial, operation)| Item {
                 caller: Caller { client, serial: Serial(serial) },
                 lock_requests: lock_requests_of(&operation),
                 operation,
             })
             .peekable();
-        let mut results: Outcomes = Vec::with_capacity(count);
         while let Some(item) = items.next() {
             let class = Class::of(&item.operation, self);
             let mut paths = GroupPaths::default();

@@ -10,14 +10,19 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use citius_wire::NamespacePath;
+use hashbrown::{DefaultHashBuilder, HashSet};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
+
+/// Locks on siblings that are held at the same time. Each request is compared with all of them.
+const SIBLING_LOCKS_MAX: usize = 32;
 
 /// A path that a change needs to lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +50,22 @@ struct LockTable {
     /// Of changes that wait for a subtree, in order of arrival. Usually there are none.
     reservations: Vec<Reservation>,
     next_turn: u64,
+    siblings: Vec<Arc<SiblingLock>>,
+    hasher: DefaultHashBuilder,
+}
+
+/// One lock on many names in one directory.
+struct SiblingLock {
+    directory: NamespacePath,
+    /// Of their paths. A collision only makes another change wait.
+    hashes: HashSet<u64>,
+    released: Arc<Notify>,
+}
+
+/// Holds a lock on siblings until it is dropped.
+pub(crate) struct SiblingGuard<'a> {
+    shared: &'a Shared,
+    lock: Arc<SiblingLock>,
 }
 
 /// The subtrees that a waiting change needs.
@@ -135,6 +156,9 @@ impl PathLocks {
             }
         }
         for request in requests {
+            if let Some(lock) = table.find_conflicting_siblings(request.borrow()) {
+                return Err(Arc::clone(&lock.released).notified_owned());
+            }
             if let Some(path) = table.find_conflict(request.borrow()) {
                 return Err(table.release_signal(&path));
             }
@@ -154,7 +178,27 @@ impl PathLocks {
         Ok(LockGuard { shared: Arc::clone(&self.shared), paths })
     }
 
+    /// Locks names in one directory, much cheaper than one by one; `None` if it would have to wait.
+    pub(crate) fn try_lock_siblings(&self, directory: &NamespacePath, paths: &[&str]) -> Option<SiblingGuard<'_>> {
+        let mut table = self.shared.table.lock();
+        let hashes: HashSet<u64> = paths.iter().map(|path| table.hasher.hash_one(path)).collect();
+        let covers =
+            |subtree: &LockRequest| directory.is_under(&subtree.path) || paths.contains(&subtree.path.as_str());
+        if table.siblings.len() == SIBLING_LOCKS_MAX
+            || table.reservations.iter().flat_map(|reservation| &reservation.subtrees).any(covers)
+            || table.first_locked(ancestors(paths.first()?), LockScope::Tree).is_some()
+            || paths.iter().any(|path| table.held.contains_key(*path))
+            || table.siblings.iter().any(|other| other.directory == *directory && !other.hashes.is_disjoint(&hashes))
+        {
+            return None;
+        }
+        let lock = Arc::new(SiblingLock { directory: directory.clone(), hashes, released: Arc::default() });
+        table.siblings.push(Arc::clone(&lock));
+        Some(SiblingGuard { shared: &self.shared, lock })
+    }
+
     /// Whether a reader of this path can go ahead because no rename covers it. Costs one atomic load if no rename runs.
+    #[inline]
     pub(crate) fn is_readable(&self, path: &str) -> bool {
         self.shared.renames.load(Ordering::Acquire) == 0 || self.shared.table.lock().find_rename(path).is_none()
     }
@@ -195,6 +239,13 @@ impl LockTable {
         first.starts_with(&prefix).then(|| Arc::clone(first))
     }
 
+    fn find_conflicting_siblings(&self, request: &LockRequest) -> Option<&Arc<SiblingLock>> {
+        self.siblings.iter().find(|lock| {
+            lock.hashes.contains(&self.hasher.hash_one(request.path.as_str()))
+                || request.scope >= LockScope::Tree && lock.directory.is_under(&request.path)
+        })
+    }
+
     /// The path of the rename that covers this path.
     fn find_rename(&self, path: &str) -> Option<Arc<str>> {
         self.first_locked(std::iter::once(path).chain(ancestors(path)), LockScope::Rename)
@@ -233,6 +284,13 @@ impl Drop for ReservationGuard<'_> {
         let mut table = self.shared.table.lock();
         let at = table.reservations.iter().position(|reservation| reservation.turn == self.turn);
         table.reservations.remove(at.expect("a reservation ends once")).ended.notify_waiters();
+    }
+}
+
+impl Drop for SiblingGuard<'_> {
+    fn drop(&mut self) {
+        self.shared.table.lock().siblings.retain(|lock| !Arc::ptr_eq(lock, &self.lock));
+        self.lock.released.notify_waiters();
     }
 }
 
@@ -339,12 +397,39 @@ mod tests {
         assert!(is_free(&locks, "/a", LockScope::Rename));
     }
 
+    #[tokio::test]
+    async fn locks_on_siblings_exclude_each_other_and_let_a_rename_have_its_turn() {
+        let (locks, directory) = (PathLocks::default(), NamespacePath::parse("/a").unwrap());
+        let lock = |name: usize| locks.try_lock_siblings(&directory, &[&format!("/a/{name}")]);
+        let mut held: Vec<_> = (0..100).map_while(lock).collect();
+        assert_eq!(held.len(), SIBLING_LOCKS_MAX);
+        held.truncate(1);
+        assert!(lock(0).is_none() && lock(1).is_some());
+        let requests = [request("/a", LockScope::Rename)];
+        let mut rename = std::pin::pin!(locks.lock(&requests));
+        assert!(futures::poll!(&mut rename).is_pending() && lock(1).is_none());
+        drop(held);
+        assert!(futures::poll!(&mut rename).is_ready());
+    }
+
     fn any_request() -> impl Strategy<Value = LockRequest> {
         let scope = prop_oneof![Just(LockScope::Name), Just(LockScope::Tree), Just(LockScope::Rename)];
         ("(/[ab!]){0,4}", scope).prop_map(|(path, scope)| request(if path.is_empty() { "/" } else { &path }, scope))
     }
 
     proptest! {
+        #[test]
+        fn a_lock_on_siblings_conflicts_like_locks_on_their_names(other in any_request(), prefix in "/([ab]/){0,2}") {
+            let (locks, directory) = (PathLocks::default(), NamespacePath::parse(&prefix).unwrap());
+            let paths = [&*format!("{prefix}a"), &*format!("{prefix}!")];
+            let conflicts = paths.iter().any(|path| other.conflicts_with(&request(path, LockScope::Name)));
+            let siblings = locks.try_lock_siblings(&directory, &paths).unwrap();
+            prop_assert_eq!(locks.try_lock(&[&other], u64::MAX).is_err(), conflicts);
+            drop(siblings);
+            let _other = locks.try_lock(&[&other], u64::MAX).ok().unwrap();
+            prop_assert_eq!(locks.try_lock_siblings(&directory, &paths).is_none(), conflicts);
+        }
+
         /// The table agrees with the definition: a lock is granted if and only if it conflicts with no held lock.
         #[test]
         fn grants_locks_without_conflict(requests in prop::collection::vec(any_request(), 1..12)) {

@@ -11,6 +11,7 @@
 //! | `cache_rules` | pins and quotas |
 //! | `batch` | batches of operations, executed in groups that share one log entry |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
+//! | `create_many` | a shortcut for batches that create many files in one directory |
 //! | `join` | a bounded join of futures |
 //! | `locks` | path locks |
 //! | `writing` | files being written: create, renew, publish |
@@ -32,6 +33,7 @@ mod batch;
 mod batch_cache;
 mod cache_rules;
 mod checkup;
+mod create_many;
 mod failure;
 mod fault;
 mod intents;

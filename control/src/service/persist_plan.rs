@@ -55,10 +55,10 @@ impl PersistPlan {
         for file in running.filter_map(|(key, _)| state.file(key)) {
             *used.entry(file.mount).or_default() += slots(file);
         }
-        let is_ready = |file: &&WrittenFile| {
+        let is_ready = |file: &WrittenFile| {
             let first = ring.owner(file.place, 0).map(|owner| owner.member);
             let turn = first.map(|first| (first + self.failure_count(file.key) as usize) % ring.members.len());
-            turn.is_some_and(|member| ring.members[member].worker == worker) && state.can_persist(file)
+            turn.is_some_and(|member| ring.members[member].worker == worker) && state.can_persist(*file)
         };
         let mut due: Vec<_> = self.failures.iter().map(|(file, failures)| (failures.retry_at_ms(), *file)).collect();
         due.retain(|(at_ms, _)| *at_ms <= now_ms);
@@ -84,7 +84,7 @@ impl PersistPlan {
     }
 }
 
-fn slots(file: &WrittenFile) -> u64 {
+fn slots(file: WrittenFile) -> u64 {
     (1 + file.length / SLOT_BYTES).min(SLOTS_PER_FILE_MAX)
 }
 

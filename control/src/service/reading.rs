@@ -2,17 +2,19 @@
 //! has the answer.
 //!
 //! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
+//! Pipelined stats share the lock, and need no string.
 
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin, Outcome,
-    Persistence, Place, Right, Ring, Status, WriteType,
+    Access, Encoder, EntryKind, Epoch, Failure, FileInfo, FileKey, FrameBuffer, MacKey, MountId, NamespacePath, Opened,
+    Operation, Origin, Outcome, Persistence, Place, Right, Ring, SingleStat, Status, WriteType,
 };
 
 use super::Service;
 use super::attributes::add_attributes;
 use super::backlog::unpersisted_origin;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
+use crate::state::State;
 use crate::sync::{Found, FoundFile, SyncInterval};
 
 /// The user in every capability. Citius has no users of its own yet.
@@ -20,11 +22,42 @@ pub(super) const CAPABILITY_USER: &str = "owner";
 /// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
 /// meanwhile.
 const INLINE_OPERATIONS_MAX: usize = 64;
+/// Stats that are answered under one read lock, for which the log waits.
+const STATS_PER_LOCK_MAX: u64 = 512;
 
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 
 impl Service {
+    /// Answers the single stats at the front of `requests` into `replies`, as long as their metadata is in memory.
+    /// Returns their number.
+    pub(crate) fn answer_stats(
+        &self,
+        requests: &mut FrameBuffer,
+        replies: &mut Vec<u8>,
+        encoder: &mut Encoder,
+        now_ms: u64,
+    ) -> u64 {
+        // All of them have arrived, so one check of the lease covers them.
+        if requests.buffered() == 0 || self.check_read_lease().is_err() {
+            return 0;
+        }
+        let mut path = NamespacePath::root();
+        self.state(|state| {
+            let mut answer = |stat: SingleStat<'_>| {
+                if !path.try_assign(stat.path()) || !self.locks.is_readable(stat.path()) {
+                    return None;
+                }
+                match self.cached_info(state, &path, now_ms) {
+                    Ok((_, info)) => stat.reply(encoder, replies, info?),
+                    Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
+                }
+                Some(())
+            };
+            (0..STATS_PER_LOCK_MAX).map_while(|_| requests.take_stat(&mut answer)).count() as u64
+        })
+    }
+
     /// Answers a batch into `results` if no operation has to wait. Returns whether it did.
     pub(crate) fn try_answer(
         &self,
@@ -56,7 +89,7 @@ impl Service {
             if !self.locks.is_readable(path.as_str()) {
                 return Ok(None);
             }
-            let info = match self.cached_info(&path, now_ms)? {
+            let info = match self.state(|state| self.cached_info(state, &path, now_ms))? {
                 (_, Some(info)) => info,
                 (mount, None) => match self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
                     Some(resolved) => self.resolved_info(&resolved, &path)?,
@@ -70,25 +103,29 @@ impl Service {
 
     /// The mount of a path, and its metadata without the path itself, from the state or the metadata cache. No metadata if
     /// the under-store must be asked.
-    fn cached_info(&self, path: &NamespacePath, now_ms: u64) -> Result<(MountId, Option<FileInfo>), Failure> {
-        self.state(|state| {
-            let resolution = state.resolve(path)?;
-            let mount = resolution.mount.id;
-            let info = match state_answer(state, &resolution) {
-                StateAnswer::Entry(entry) => entry_info(mount, &entry),
-                StateAnswer::AskStore => {
-                    let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
-                    let read = |found: &Found| found_info(mount, found);
-                    match self.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
-                        Some(info) => info,
-                        None => return Ok((mount, None)),
-                    }
+    #[inline(always)]
+    fn cached_info(
+        &self,
+        state: &State,
+        path: &NamespacePath,
+        now_ms: u64,
+    ) -> Result<(MountId, Option<FileInfo>), Failure> {
+        let resolution = state.resolve(path)?;
+        let mount = resolution.mount.id;
+        let info = match state_answer(state, &resolution) {
+            StateAnswer::Entry(entry) => entry_info(mount, &entry),
+            StateAnswer::AskStore => {
+                let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+                let read = |found: &Found| found_info(mount, found);
+                match self.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
+                    Some(info) => info,
+                    None => return Ok((mount, None)),
                 }
-            };
-            let mut info = info.ok_or_else(|| not_found(path))?;
-            add_attributes(state, resolution.store_path, &mut info);
-            Ok((mount, Some(info)))
-        })
+            }
+        };
+        let mut info = info.ok_or_else(|| not_found(path))?;
+        add_attributes(state, resolution.store_path, &mut info);
+        Ok((mount, Some(info)))
     }
 
     /// The reply to `stat`.
@@ -203,9 +240,12 @@ impl Service {
 
     /// Signs a capability with the newest key.
     pub(super) fn sign(&self, right: &Right) -> Result<Vec<u8>, Failure> {
+        Ok(right.sign(&self.signing_key()?))
+    }
+
+    pub(super) fn signing_key(&self) -> Result<MacKey, Failure> {
         let key = self.state(|state| state.keys().first().cloned());
-        let key = key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))?;
-        Ok(right.sign(&key))
+        key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))
     }
 }
 

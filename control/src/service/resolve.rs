@@ -58,7 +58,7 @@ pub(super) enum StateAnswer {
 }
 
 impl MemoryFile {
-    pub(super) fn from_state(state: &State, file: &WrittenFile) -> Self {
+    pub(super) fn from_state(state: &State, file: WrittenFile) -> Self {
         Self {
             key: file.key,
             place: file.place,
@@ -106,6 +106,7 @@ pub(super) fn query_state(state: &State, path: &NamespacePath) -> Result<(MountI
 }
 
 /// Looks up a resolved path in the state.
+#[inline]
 pub(super) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateAnswer {
     match resolution.overlay {
         Overlay::None => StateAnswer::AskStore,
@@ -289,11 +290,18 @@ impl Service {
         let previous = || self.cache.last(mounted.id, store_path);
         let stat = opened.stat_local(path.name().unwrap_or_default());
         let found = convert_local_stat(stat, mounted.id, store_path, path, previous)?;
-        // The answer may be as old as the open directory, so it cannot replace a cached one that differs.
-        if mounted.interval != SyncInterval::Zero && previous().is_some_and(|cached| Some(cached) != found) {
+        self.drop_cached_unless(mounted, store_path, found.as_ref());
+        Ok(found)
+    }
+
+    /// Drops cached metadata that differs from the answer of an open directory. That answer may be as old as the open
+    /// directory, so it cannot replace the cached one.
+    pub(super) fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
+        if mounted.interval != SyncInterval::Zero
+            && self.cache.last(mounted.id, store_path).is_some_and(|cached| Some(&cached) != found)
+        {
             self.cache.changed(mounted.id, store_path, None, self.now_ms());
         }
-        Ok(found)
     }
 
     /// The parent directory of a path, from the group's cache; `None` for `/`.
@@ -310,7 +318,7 @@ impl Service {
         Some(Box::pin(batch_cache.directory(&parent, self.load_directory(&parent))).await)
     }
 
-    async fn load_directory(&self, path: &NamespacePath) -> Directory {
+    pub(super) async fn load_directory(&self, path: &NamespacePath) -> Directory {
         let load = async {
             let (id, answer) = self.state(|state| query_state(state, path))?;
             let mounted = self.mounts.find(id)?;

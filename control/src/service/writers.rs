@@ -30,14 +30,14 @@ impl Service {
         let mut writers: Vec<_> = self.state(|state| {
             let below = state
                 .being_written()
-                .map(|file| (state.path_of(file), file))
-                .filter(|(path, _)| path.relative_to(top).is_some());
-            let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file)| WriterInfo {
+                .filter_map(|file| Some((state.path_of(file), file, state.write_of(file)?.client)))
+                .filter(|(path, ..)| path.relative_to(top).is_some());
+            let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file, client)| WriterInfo {
                 path: path.to_string(),
-                client: file.client,
-                address: self.client_addresses.0.lock().get(&file.client).map(IpAddr::to_string),
+                client,
+                address: self.client_addresses.0.lock().get(&client).map(IpAddr::to_string),
                 write_type: file.write_type,
-                started_ms: file.created_ms,
+                started_ms: file.modified_ms,
                 is_publishing: file.is_unsettled(),
             });
             infos.collect()

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use citius_understore::{FileId, SmallFile, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    Access, Created, Epoch, Failure, FileKey, MountId, NamespacePath, Operation, Origin, Outcome, PUT_BYTES_MAX, Place,
-    Right, Status, WriteType,
+    Access, Created, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
+    PUT_BYTES_MAX, Place, Right, Status, WriteType,
 };
 
 use super::batch::{Prepared, PreparedFile, Published};
@@ -24,13 +24,23 @@ use crate::sync::{Found, FoundFile};
 pub(super) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// The options of a `create`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CreateOptions {
     pub(super) overwrite: bool,
     pub(super) parents: bool,
     pub(super) write_type: WriteType,
     /// 0 for the default.
     pub(super) block_bytes: u32,
+}
+
+impl CreateOptions {
+    /// The path and the options of an operation, if it is a `create`.
+    pub(super) fn of(operation: &Operation) -> Option<(&str, Self)> {
+        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes } = *operation else {
+            return None;
+        };
+        Some((path, Self { overwrite, parents, write_type, block_bytes }))
+    }
 }
 
 impl Service {
@@ -203,7 +213,7 @@ impl Service {
     /// Converts a reply of the state, new or recorded, to the outcome for the client.
     pub(super) fn outcome(&self, reply: Reply) -> Result<Outcome, Failure> {
         match reply {
-            Reply::Done | Reply::Registered(_) | Reply::Intent(_) => Ok(Outcome::Done),
+            Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
             Reply::Created { file, .. } => self.outcome_of_retried_create(file),
             Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
             Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
@@ -227,7 +237,7 @@ impl Service {
     /// The outcome of a retried create that an earlier attempt logged.
     fn outcome_of_retried_create(&self, file: FileKey) -> Result<Outcome, Failure> {
         let started = self.state(|state| {
-            let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = *state.file(file)?;
+            let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
             let path = state.path_of(state.file(file)?);
             let path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
             Some(StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path })
@@ -240,6 +250,23 @@ impl Service {
 
     /// Issues a capability to write a file.
     fn grant_write(&self, started: StartedWrite) -> Result<Outcome, Failure> {
+        Ok(self.write_grantor()?.grant(started))
+    }
+
+    pub(super) fn write_grantor(&self) -> Result<WriteGrantor, Failure> {
+        Ok(WriteGrantor { key: self.signing_key()?, now_ms: self.now_ms(), lease_ms: self.config.lease_ms })
+    }
+}
+
+/// Issues the capabilities of writes that start at the same time.
+pub(super) struct WriteGrantor {
+    key: MacKey,
+    now_ms: u64,
+    lease_ms: u32,
+}
+
+impl WriteGrantor {
+    pub(super) fn grant(&self, started: StartedWrite) -> Outcome {
         let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
         let right = Right {
             file,
@@ -251,23 +278,22 @@ impl Service {
             block_bytes,
             access: Access::Write,
             user: CAPABILITY_USER.to_owned(),
-            expires_ms: self.now_ms() + WRITE_MS_MAX,
+            expires_ms: self.now_ms + WRITE_MS_MAX,
         };
-        let capability = self.sign(&right)?;
-        let lease_ms = self.config.lease_ms;
+        let (capability, lease_ms) = (right.sign(&self.key), self.lease_ms);
         let created = Created { file, place, epoch, block_bytes, write_type, capability, lease_ms };
-        Ok(Outcome::Created(Box::new(created)))
+        Outcome::Created(Box::new(created))
     }
 }
 
 /// A file whose write has started.
-struct StartedWrite {
-    file: FileKey,
-    mount: MountId,
-    place: Place,
-    epoch: Epoch,
-    block_bytes: u32,
-    write_type: WriteType,
+pub(super) struct StartedWrite {
+    pub(super) file: FileKey,
+    pub(super) mount: MountId,
+    pub(super) place: Place,
+    pub(super) epoch: Epoch,
+    pub(super) block_bytes: u32,
+    pub(super) write_type: WriteType,
     /// Relative to the mount.
-    path: String,
+    pub(super) path: String,
 }

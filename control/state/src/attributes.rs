@@ -92,6 +92,7 @@ impl AttributeTable {
 
 impl State {
     /// Whether any path of a mount has attributes.
+    #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {
         self.attributes.0.contains_key(&mount)
     }

@@ -96,11 +96,11 @@ impl Backlog {
     }
 
     /// Adds a file, unless it is there already.
-    pub(super) fn add(&mut self, file: &WrittenFile, since_ms: u64) {
+    pub(super) fn add(&mut self, file: WrittenFile, since_ms: u64) {
         self.insert(file, BacklogEntry { since_ms, is_lost: false, attempt: None });
     }
 
-    pub(super) fn insert(&mut self, file: &WrittenFile, entry: BacklogEntry) {
+    pub(super) fn insert(&mut self, file: WrittenFile, entry: BacklogEntry) {
         if self.entries.contains_key(&file.key) {
             return;
         }
@@ -110,7 +110,7 @@ impl Backlog {
         self.entries.insert(file.key, entry);
     }
 
-    pub(super) fn remove(&mut self, file: &WrittenFile) {
+    pub(super) fn remove(&mut self, file: WrittenFile) {
         let Some(entry) = self.entries.remove(&file.key) else { return };
         assert!(entry.attempt.is_none(), "an attempt ends before its file");
         self.by_age.remove(&(file.mount, entry.since_ms, file.key));
@@ -139,25 +139,25 @@ impl State {
     }
 
     /// The complete, unpersisted files at and below a path. Allocates.
-    pub fn files_below(&self, path: &NamespacePath) -> impl Iterator<Item = &WrittenFile> + use<'_> {
+    pub fn files_below(&self, path: &NamespacePath) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let inodes = self.namespace.find(path).into_iter().flat_map(|inode| self.namespace.subtree(inode));
         inodes.filter_map(|(inode, _)| self.complete_file_at(inode))
     }
 
     /// Whether an attempt to persist a file may begin. Allocates.
-    pub fn can_persist(&self, file: &WrittenFile) -> bool {
+    pub fn can_persist(&self, file: WrittenFile) -> bool {
         self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none()) && !self.is_changing(file)
     }
 
     /// Whether another operation may be changing the path of a complete file in the under-store.
-    fn is_changing(&self, file: &WrittenFile) -> bool {
+    fn is_changing(&self, file: WrittenFile) -> bool {
         let links = self.namespace.links(file.inode);
         links.claim.is_some()
             || links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled())
             || self.find_changeable(&self.path_of(file)).is_err()
     }
 
-    pub(super) fn complete_file_at(&self, inode: Inode) -> Option<&WrittenFile> {
+    pub(super) fn complete_file_at(&self, inode: Inode) -> Option<WrittenFile> {
         self.namespace.links(inode).file.map(|slot| self.files.get(slot))
     }
 
@@ -228,13 +228,13 @@ impl State {
         };
         self.backlog.take_attempt(key);
         let file = self.files.remove(self.files.find(key).expect("the backlog holds files"));
-        let to = FileKey::of_version(file.mount, self.store_path(file.mount, &self.path_of(&file)), token);
+        let to = FileKey::of_version(file.mount, self.store_path(file.mount, &self.path_of(file)), token);
         // For a writer that overwrites the file, this version is no foreign change.
         if let Some(writer) = self.namespace.links(file.inode).writer {
-            self.files.change(writer, |writer| writer.replaces = Some(token.into()));
+            self.files.change(writer, |_, write| write.replaces = Some(token.into()));
         }
         effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
-        self.backlog.remove(&file);
+        self.backlog.remove(file);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));

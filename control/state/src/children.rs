@@ -26,16 +26,25 @@ impl Children {
         self.runs.is_empty()
     }
 
+    /// Whether `name` comes after the names of all children.
+    pub(super) fn all_precede(&self, name: &str, names: &Names) -> bool {
+        self.runs.last().is_none_or(|run| names.get(run[run.len() - 1]) < name)
+    }
+
+    /// Adds a slot whose name comes after all others.
+    pub(super) fn push(&mut self, slot: u32) {
+        match self.runs.last_mut().filter(|run| run.len() < RUN_MAX) {
+            Some(run) => run.push(slot),
+            None => self.runs.push(vec![slot]),
+        }
+    }
+
     /// Adds a slot. It must have its name already, and no other child may have that name.
     pub(super) fn insert(&mut self, slot: u32, names: &Names) {
         let name = names.get(slot);
         // Programs mostly number their files, so names arrive in order. They need no search, and fill whole runs.
-        if self.runs.last().is_none_or(|run| names.get(run[run.len() - 1]) < name) {
-            match self.runs.last_mut().filter(|run| run.len() < RUN_MAX) {
-                Some(run) => run.push(slot),
-                None => self.runs.push(vec![slot]),
-            }
-            return;
+        if self.all_precede(name, names) {
+            return self.push(slot);
         }
         let run_index = self.run_of(name, names);
         let run = &mut self.runs[run_index];

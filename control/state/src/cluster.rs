@@ -172,7 +172,7 @@ impl State {
     /// Aborts the writes whose publisher is gone. Writes with a logged intent stay; the master settles them.
     fn abort_writes_published_by(&mut self, gone: WorkerIncarnation, effects: &mut Vec<Effect>) {
         self.fail_attempts_of(gone, effects);
-        let is_its = |file: &&WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
+        let is_its = |file: &WrittenFile| self.workers.is_publisher(file.epoch, file.place, gone);
         let keys: Vec<FileKey> = self.files.leased().filter(is_its).map(|file| file.key).collect();
         for key in keys {
             let slot = self.files.find(key).expect("it was just found");

@@ -8,6 +8,7 @@
 //!
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
+use super::create_many::CreateMany;
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
 use citius_wire::{
@@ -213,6 +214,9 @@ pub enum Change {
         /// Whether no worker has a good copy of one of the file's blocks.
         is_lost: bool,
     },
+    /// Begins writes in one directory. They have consecutive serials, from the caller's on.
+    /// Returns [`Reply::CreatedMany`].
+    CreateMany(Box<CreateMany>),
 }
 
 /// The parameters of a new write.
@@ -335,6 +339,13 @@ pub enum Reply {
     Persisted(FileKey),
     /// The intent is logged. Next, make the change in the under-store and log [`Change::IntentDone`].
     Intent(IntentId),
+    /// The first writes of a [`Change::CreateMany`] were created, and nothing was done for the others.
+    CreatedMany {
+        /// Their number.
+        count: u32,
+        /// The epoch of the ring that places their blocks.
+        epoch: Epoch,
+    },
 }
 
 /// A consequence of a change for workers, writers or under-stores. Effects are not part of the state. If the leader

@@ -7,61 +7,74 @@
 use core::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
-/// Items in a full chunk. Few in tests, so that small states have several chunks.
+/// Items in a full chunk of a map. Few in tests, so that small states have several chunks.
 const CHUNK_ITEMS: usize = if cfg!(test) { 4 } else { 256 };
+/// Bytes of the items in a chunk of a slab. With its two reference counts, it fills a size class of common allocators.
+const CHUNK_BYTES: usize = (12 << 10) - 2 * size_of::<usize>();
 
-/// A vector that only grows.
+/// Items in numbered slots, which are reused. A free slot holds the default.
 #[derive(Clone, Default)]
-pub(super) struct CowVec<T> {
-    /// The last chunk is padded with defaults.
-    chunks: Vec<Arc<[T; CHUNK_ITEMS]>>,
-    len: usize,
+pub(super) struct CowSlab<T> {
+    chunks: Vec<Arc<[T]>>,
+    /// The first slot that was never used.
+    end: u32,
+    free: Vec<u32>,
 }
 
-impl<T: Clone + Default> CowVec<T> {
+impl<T> CowSlab<T> {
+    const CHUNK_SLOTS: u32 = if cfg!(test) { CHUNK_ITEMS } else { CHUNK_BYTES / size_of::<T>() } as u32;
+}
+
+impl<T: Clone + Default> CowSlab<T> {
+    /// Number of slots in use.
     pub(super) fn len(&self) -> usize {
-        self.len
+        self.end as usize - self.free.len()
     }
 
-    pub(super) fn push(&mut self, item: T) {
-        let index = self.len;
-        if index.is_multiple_of(CHUNK_ITEMS) {
-            self.chunks.push(Arc::new(std::array::from_fn(|_| T::default())));
-        }
-        self.len += 1;
-        self[index] = item;
+    /// Takes a free slot.
+    pub(super) fn allocate(&mut self) -> u32 {
+        self.free.pop().unwrap_or_else(|| {
+            if self.end.is_multiple_of(Self::CHUNK_SLOTS) {
+                self.chunks.push((0..Self::CHUNK_SLOTS).map(|_| T::default()).collect());
+            }
+            self.end += 1;
+            self.end - 1
+        })
     }
 
-    pub(super) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
-        (index < self.len).then(|| &mut self[index])
+    #[inline]
+    pub(super) fn insert(&mut self, item: T) -> u32 {
+        let slot = self.allocate();
+        self[slot] = item;
+        slot
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).take(self.len)
+    pub(super) fn remove(&mut self, slot: u32) -> T {
+        self.free.push(slot);
+        std::mem::take(&mut self[slot])
+    }
+
+    /// All slots with their items, also the free ones.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+        (0..self.end).zip(self.chunks.iter().flat_map(|chunk| chunk.iter()))
     }
 }
 
-impl<T> Index<usize> for CowVec<T> {
+impl<T> Index<u32> for CowSlab<T> {
     type Output = T;
 
-    fn index(&self, index: usize) -> &T {
-        debug_assert!(index < self.len);
-        &self.chunks[index / CHUNK_ITEMS][index % CHUNK_ITEMS]
+    #[inline]
+    fn index(&self, slot: u32) -> &T {
+        debug_assert!(slot < self.end);
+        &self.chunks[(slot / Self::CHUNK_SLOTS) as usize][(slot % Self::CHUNK_SLOTS) as usize]
     }
 }
 
-impl<T: Clone> IndexMut<usize> for CowVec<T> {
-    fn index_mut(&mut self, index: usize) -> &mut T {
-        debug_assert!(index < self.len);
-        &mut Arc::make_mut(&mut self.chunks[index / CHUNK_ITEMS])[index % CHUNK_ITEMS]
-    }
-}
-
-impl<T: Clone + Default> FromIterator<T> for CowVec<T> {
-    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
-        let mut vector = Self::default();
-        items.into_iter().for_each(|item| vector.push(item));
-        vector
+impl<T: Clone> IndexMut<u32> for CowSlab<T> {
+    #[inline]
+    fn index_mut(&mut self, slot: u32) -> &mut T {
+        debug_assert!(slot < self.end);
+        &mut Arc::make_mut(&mut self.chunks[(slot / Self::CHUNK_SLOTS) as usize])[(slot % Self::CHUNK_SLOTS) as usize]
     }
 }
 
@@ -157,13 +170,14 @@ mod tests {
 
     #[test]
     fn a_change_copies_one_chunk_and_leaves_the_clone_alone() {
-        let mut vector: CowVec<u32> = (0..101).collect();
-        let clone = vector.clone();
-        vector[50] = 0;
-        assert_eq!(vector.chunks.iter().filter(|chunk| Arc::strong_count(chunk) == 1).count(), 1);
-        vector.push(7);
-        assert_eq!((vector[50], vector[101], vector.len()), (0, 7, 102));
-        assert!(clone.iter().copied().eq(0..101));
+        let mut slab = CowSlab::default();
+        assert!((0..101).all(|item| slab.insert(item) == item));
+        let clone = slab.clone();
+        assert_eq!(slab.remove(50), 50);
+        assert_eq!(slab.chunks.iter().filter(|chunk| Arc::strong_count(chunk) == 1).count(), 1);
+        assert_eq!((slab.insert(7), slab.insert(8)), (50, 101));
+        assert_eq!((slab[50], slab[101], slab.len()), (7, 8, 102));
+        assert!(clone.iter().map(|(_, item)| *item).eq(0..101));
     }
 
     proptest! {

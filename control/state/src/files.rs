@@ -14,13 +14,11 @@
 //! intent, the publisher may be changing the under-store, so other operations on the name wait until the intent is
 //! settled.
 
-use super::cow::CowVec;
 use super::namespace::Inode;
 use citius_wire::{ClientId, Epoch, FileKey, Incarnation, MountId, Place, Ring, WorkerId, WriteType, units};
-use core::num::NonZeroU32;
-use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
+use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Size limit of an under-store's record of a staged write.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
@@ -53,6 +51,24 @@ pub enum Phase {
     Complete,
 }
 
+/// A summary of a [`Phase`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Leased,
+    Unsettled,
+    Complete,
+}
+
+impl Phase {
+    pub(super) fn progress(&self) -> Progress {
+        match self {
+            Self::Writing | Self::Staging(_) => Progress::Leased,
+            Self::Intent(_) => Progress::Unsettled,
+            Self::Complete => Progress::Complete,
+        }
+    }
+}
+
 /// A staged write: data in the under-store that is not visible yet.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct StagedWrite {
@@ -72,7 +88,7 @@ pub struct PublishIntent {
 }
 
 /// A file that is being or was written through Citius and is not persisted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrittenFile {
     /// Its key.
     pub key: FileKey,
@@ -88,16 +104,20 @@ pub struct WrittenFile {
     pub block_bytes: u32,
     /// Length in bytes; 0 until it is known.
     pub length: u64,
+    /// The epoch of the ring that places its blocks.
+    pub epoch: Epoch,
+    /// When it was completed; until then, when it was created.
+    pub modified_ms: u64,
+    pub(super) progress: Progress,
+}
+
+/// The part of a file that is kept only while it is being written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
     /// The client that writes it.
     pub client: ClientId,
     /// When the writer's lease expires.
     pub lease_until_ms: u64,
-    /// The epoch of the ring that places its blocks.
-    pub epoch: Epoch,
-    /// When it was created.
-    pub created_ms: u64,
-    /// When it was completed.
-    pub modified_ms: u64,
     /// Whether it may replace an existing file.
     pub overwrite: bool,
     /// The version token that the under-store had at its path when it was created; `None` if there was no file.
@@ -109,17 +129,17 @@ pub struct WrittenFile {
 impl WrittenFile {
     /// Whether it is complete and visible to everyone.
     pub fn is_complete(&self) -> bool {
-        self.phase == Phase::Complete
+        self.progress == Progress::Complete
     }
 
     /// Whether its writer holds a lease. The lease ends when the file is complete or its intent is logged.
     pub fn is_leased(&self) -> bool {
-        matches!(self.phase, Phase::Writing | Phase::Staging(_))
+        self.progress == Progress::Leased
     }
 
     /// Whether its publisher may be changing the under-store.
     pub fn is_unsettled(&self) -> bool {
-        matches!(self.phase, Phase::Intent(_))
+        self.progress == Progress::Unsettled
     }
 
     /// The number of blocks of a file of `length` bytes; `None` if it does not fit into a `u32`.
@@ -179,171 +199,6 @@ pub enum WriteOutcome {
     Persisted(FileKey),
     /// The write was aborted.
     Aborted(AbortReason),
-}
-
-/// The slot of a file in the table. Never 0, so that an `Option` of it takes four bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FileSlot(NonZeroU32);
-
-impl FileSlot {
-    pub(super) fn of_index(index: usize) -> Self {
-        let number = u32::try_from(index + 1).ok().and_then(NonZeroU32::new);
-        Self(number.expect("INODES_MAX limits the number of files"))
-    }
-
-    fn index(self) -> usize {
-        self.0.get() as usize - 1
-    }
-}
-
-/// All written files, with indices by key, by lease and by intent.
-#[derive(Default)]
-pub(super) struct Files {
-    slots: CowVec<Option<WrittenFile>>,
-    free: Vec<FileSlot>,
-    by_key: HashTable<FileSlot>,
-    hasher: DefaultHashBuilder,
-    /// Files with a lease, ordered by its expiry.
-    leases: BTreeSet<(u64, FileKey)>,
-    /// Files with a logged intent.
-    unsettled: BTreeSet<FileKey>,
-}
-
-impl Files {
-    pub(super) fn get(&self, slot: FileSlot) -> &WrittenFile {
-        self.slots[slot.index()].as_ref().expect("a linked slot holds a file")
-    }
-
-    /// The files as they are now, for a snapshot.
-    pub(super) fn freeze(&self) -> FrozenFiles {
-        FrozenFiles(self.slots.clone())
-    }
-
-    pub(super) fn find(&self, key: FileKey) -> Option<FileSlot> {
-        let hash = core::hash::BuildHasher::hash_one(&self.hasher, key);
-        self.by_key.find(hash, |slot| self.get(*slot).key == key).copied()
-    }
-
-    pub(super) fn by_key(&self, key: FileKey) -> Option<&WrittenFile> {
-        self.find(key).map(|slot| self.get(slot))
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.slots.len() - self.free.len()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &WrittenFile> {
-        self.slots.iter().flatten()
-    }
-
-    /// Number of files that are not complete.
-    pub(super) fn writes_count(&self) -> usize {
-        self.leases.len() + self.unsettled.len()
-    }
-
-    /// Files with a lease, ordered by its expiry.
-    pub(super) fn leased(&self) -> impl Iterator<Item = &WrittenFile> {
-        self.leases.iter().map(|(_, key)| self.by_key(*key).expect("a lease belongs to a file"))
-    }
-
-    /// Files with a logged intent, by key.
-    pub(super) fn unsettled(&self) -> impl Iterator<Item = &WrittenFile> {
-        self.unsettled.iter().map(|key| self.by_key(*key).expect("an intent belongs to a file"))
-    }
-
-    /// Adds a file. Its key must be new.
-    pub(super) fn insert(&mut self, file: WrittenFile) -> FileSlot {
-        assert!(self.find(file.key).is_none(), "keys are never reused");
-        self.index(&file);
-        let hash = core::hash::BuildHasher::hash_one(&self.hasher, file.key);
-        let slot = match self.free.pop() {
-            Some(slot) => {
-                self.slots[slot.index()] = Some(file);
-                slot
-            }
-            None => {
-                self.slots.push(Some(file));
-                FileSlot::of_index(self.slots.len() - 1)
-            }
-        };
-        let (slots, hasher) = (&self.slots, &self.hasher);
-        self.by_key.insert_unique(hash, slot, |slot| {
-            let file = slots[slot.index()].as_ref().expect("the table holds files");
-            core::hash::BuildHasher::hash_one(hasher, file.key)
-        });
-        slot
-    }
-
-    /// Changes a file, except its key and slot.
-    pub(super) fn change(&mut self, slot: FileSlot, change: impl FnOnce(&mut WrittenFile)) {
-        let mut file = self.slots[slot.index()].take().expect("a linked slot holds a file");
-        self.unindex(&file);
-        let key = file.key;
-        change(&mut file);
-        assert_eq!(file.key, key);
-        self.index(&file);
-        self.slots[slot.index()] = Some(file);
-    }
-
-    /// Removes a file and returns it.
-    pub(super) fn remove(&mut self, slot: FileSlot) -> WrittenFile {
-        let key = self.get(slot).key;
-        let hash = core::hash::BuildHasher::hash_one(&self.hasher, key);
-        self.by_key.find_entry(hash, |other| *other == slot).expect("every file is in the table").remove();
-        let file = self.slots[slot.index()].take().expect("a linked slot holds a file");
-        self.unindex(&file);
-        self.free.push(slot);
-        file
-    }
-
-    fn index(&mut self, file: &WrittenFile) {
-        if file.is_leased() {
-            self.leases.insert((file.lease_until_ms, file.key));
-        } else if file.is_unsettled() {
-            self.unsettled.insert(file.key);
-        }
-    }
-
-    fn unindex(&mut self, file: &WrittenFile) {
-        if file.is_leased() {
-            self.leases.remove(&(file.lease_until_ms, file.key));
-        } else if file.is_unsettled() {
-            self.unsettled.remove(&file.key);
-        }
-    }
-
-    /// Checks that the indices match the files.
-    pub(super) fn validate(&self) {
-        assert_eq!(self.by_key.len(), self.len());
-        let (mut leased, mut unsettled) = (0, 0);
-        for (i, file) in self.slots.iter().enumerate() {
-            let Some(file) = file else {
-                assert!(self.free.contains(&FileSlot::of_index(i)), "an empty slot is in the free list");
-                continue;
-            };
-            assert_eq!(self.find(file.key), Some(FileSlot::of_index(i)));
-            assert_eq!(file.is_leased(), self.leases.contains(&(file.lease_until_ms, file.key)));
-            assert_eq!(file.is_unsettled(), self.unsettled.contains(&file.key));
-            leased += usize::from(file.is_leased());
-            unsettled += usize::from(file.is_unsettled());
-            let is_published = file.write_type.is_persisted_at_close();
-            assert!(!is_published || !file.is_complete(), "a complete file in the state is in no under-store");
-            assert!(
-                is_published || file.is_complete() || file.phase == Phase::Writing,
-                "only the backlog publishes other files"
-            );
-        }
-        assert_eq!((leased, unsettled), (self.leases.len(), self.unsettled.len()));
-    }
-}
-
-/// The files at one moment, without their indices.
-pub(super) struct FrozenFiles(CowVec<Option<WrittenFile>>);
-
-impl FrozenFiles {
-    pub(super) fn get(&self, slot: FileSlot) -> &WrittenFile {
-        self.0[slot.index()].as_ref().expect("a linked slot holds a file")
-    }
 }
 
 /// The outcomes of the last [`WRITE_OUTCOMES_MAX`] writes, for callers that missed the reply and ask again.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `command` | the commands, their replies and their effects |
 //! | `cluster` | commands for the cluster, mounts and workers |
-//! | `write` | commands for writes, from create to the end |
+//! | `write`, `create_many` | commands for writes, from create to the end |
 //! | `backlog` | complete files that are persisted in the background |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode and times that users set |
@@ -13,8 +13,9 @@
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
+//! | `file_table`, `slot_index` | how millions of files are stored and found |
 //! | `workers`, `mounts`, `intents`, `sessions` | one table each |
-//! | `snapshot` | the binary form of the state |
+//! | `snapshot`, `tree_snapshot` | the binary form of the state |
 //! | `frozen`, `cow` | snapshots that are written while commands go on |
 //!
 //! The state holds what must be known before an under-store is asked: files being written, complete files that exist
@@ -36,6 +37,8 @@ mod children;
 mod cluster;
 mod command;
 mod cow;
+mod create_many;
+mod file_table;
 mod files;
 mod frozen;
 mod intents;
@@ -45,7 +48,9 @@ mod names;
 mod namespace;
 mod read;
 mod sessions;
+mod slot_index;
 mod snapshot;
+mod tree_snapshot;
 mod workers;
 mod write;
 
@@ -56,9 +61,10 @@ pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
+pub use create_many::{CreateMany, NewFile};
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
-    WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, WriteOutcome, WrittenFile,
+    WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
@@ -71,7 +77,8 @@ pub use workers::Worker;
 use attributes::AttributeTable;
 use cache_rules::RuleTable;
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
-use files::{Files, WriteOutcomes};
+use file_table::Files;
+use files::WriteOutcomes;
 use intents::Intents;
 use mounts::Mounts;
 use name_changes::Begun;
@@ -134,7 +141,9 @@ impl State {
     /// # Errors
     /// The refusal, for the caller. Then nothing has changed, and there are no effects.
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
-        let Some(caller) = command.caller else { return self.change(command, now_ms) };
+        // `CreateMany` stands for several operations, and records the answer to each of them itself.
+        let caller = command.caller.filter(|_| !matches!(command.change, Change::CreateMany(_)));
+        let Some(caller) = caller else { return self.change(command, now_ms) };
         if let Some(answer) = self.sessions.answer(caller)? {
             return answer.clone().map(|reply| Applied { reply, effects: Vec::new() });
         }
@@ -172,6 +181,7 @@ impl State {
                 self.worker_gone(WorkerIncarnation { worker: *worker, incarnation: *incarnation }, now_ms, out)
             }
             Change::Create(create) => self.create(create, command.caller, now_ms, out)?,
+            Change::CreateMany(create) => self.create_many(create, command.caller, now_ms)?,
             Change::Renew { file, lease_ms } => self.renew(*file, command.caller, now_ms + u64::from(*lease_ms))?,
             Change::Complete { file, length } => self.complete(*file, *length, command.caller, now_ms, out)?,
             Change::Abort { file, reason } => self.abort(*file, *reason, command.caller, now_ms, out)?,
@@ -239,7 +249,7 @@ impl State {
     fn validate_links(&self) {
         let (mut files, mut mounts, mut claims) = (0, 0, 0);
         for (inode, _) in self.namespace.subtree(Inode::ROOT) {
-            let Links { file, writer, mount, claim } = *self.namespace.links(inode);
+            let Links { file, writer, mount, claim } = self.namespace.links(inode);
             let path = self.namespace.path(inode);
             for slot in [file, writer].into_iter().flatten() {
                 let written = self.files.get(slot);

@@ -17,7 +17,8 @@
 
 use super::State;
 use super::command::{Action, Caller, Effect, PriorVersions, Reply};
-use super::files::{AbortReason, FileSlot};
+use super::file_table::FileSlot;
+use super::files::AbortReason;
 use super::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
 use super::namespace::Inode;
 use super::write::{check_record, claimed_failure, exists_failure, publishing_failure};
@@ -147,7 +148,7 @@ impl State {
             return Err(claimed_failure(path));
         }
         if let Some(slot) = links.writer {
-            return Err(self.busy_failure(self.files.get(slot), path, begun.now_ms));
+            return Err(self.busy_failure(slot, path, begun.now_ms));
         }
         if links.mount.is_some() || self.namespace.has_children(inode) {
             let text = format!("{path} is a directory: write to a name inside it");

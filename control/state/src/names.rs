@@ -4,7 +4,7 @@
 //! spans[slot] = offset << 8 | length        text = "…alphabetagamma…"
 //! ```
 //!
-//! A name has at most 255 bytes, so a span fits into a `u64`. Cleared names leave dead bytes in the string. When these
+//! A name has at most 255 bytes, so a span fits into a `u32`. Cleared names leave dead bytes in the string. When these
 //! outweigh the live bytes, the string is rebuilt. So clearing takes amortised constant time, and at most half of the
 //! string is wasted.
 
@@ -12,12 +12,13 @@ use citius_wire::NAME_BYTES_MAX;
 use std::sync::Arc;
 
 /// Slots in a chunk.
-const CHUNK_SLOTS: u32 = 4096;
+const CHUNK_SLOTS: u32 = 1024;
 /// A string is not rebuilt while it has fewer dead bytes than this.
-const COMPACT_BYTES_MIN: usize = 16 << 10;
+const COMPACT_BYTES_MIN: usize = 4 << 10;
 
 const LENGTH_BITS: u32 = 8;
 const _: () = assert!(NAME_BYTES_MAX < 1 << LENGTH_BITS);
+const _: () = assert!(4 * CHUNK_SLOTS as usize * NAME_BYTES_MAX < 1 << (u32::BITS - LENGTH_BITS), "offsets fit");
 
 /// Names by slot.
 #[derive(Clone, Default)]
@@ -25,6 +26,7 @@ pub(super) struct Names(Vec<Arc<Chunk>>);
 
 impl Names {
     /// The name of `slot`; empty if it has none.
+    #[inline]
     pub(super) fn get(&self, slot: u32) -> &str {
         self.0[(slot / CHUNK_SLOTS) as usize].get(slot % CHUNK_SLOTS)
     }
@@ -56,11 +58,12 @@ impl Names {
 #[derive(Clone, Default)]
 struct Chunk {
     text: String,
-    spans: Vec<u64>,
+    spans: Vec<u32>,
     dead_bytes: usize,
 }
 
 impl Chunk {
+    #[inline]
     fn get(&self, slot: u32) -> &str {
         let span = self.spans[slot as usize];
         let start = (span >> LENGTH_BITS) as usize;
@@ -70,12 +73,17 @@ impl Chunk {
     fn set(&mut self, slot: u32, name: &str) {
         assert!(name.len() <= NAME_BYTES_MAX, "valid paths have no longer names");
         let slot = slot as usize;
-        if slot >= self.spans.len() {
+        let is_new = slot >= self.spans.len();
+        if is_new {
             self.spans.resize(slot + 1, 0);
         }
         assert!(length(self.spans[slot]) == 0, "slot {slot} has a name");
-        self.spans[slot] = (self.text.len() as u64) << LENGTH_BITS | name.len() as u64;
+        self.spans[slot] = (self.text.len() as u32) << LENGTH_BITS | name.len() as u32;
         self.text.push_str(name);
+        if is_new && self.spans.len() == CHUNK_SLOTS as usize {
+            // The string has grown by doubling, and will seldom grow again.
+            self.text = self.text.as_str().to_owned();
+        }
     }
 
     fn clear(&mut self, slot: u32) {
@@ -89,7 +97,7 @@ impl Chunk {
         let mut text = String::with_capacity(self.text.len() - self.dead_bytes);
         for span in &mut self.spans {
             let (start, length) = ((*span >> LENGTH_BITS) as usize, length(*span));
-            *span = (text.len() as u64) << LENGTH_BITS | length as u64;
+            *span = (text.len() as u32) << LENGTH_BITS | length as u32;
             text.push_str(&self.text[start..start + length]);
         }
         self.text = text;
@@ -102,7 +110,7 @@ impl Chunk {
     }
 }
 
-fn length(span: u64) -> usize {
+fn length(span: u32) -> usize {
     (span & ((1 << LENGTH_BITS) - 1)) as usize
 }
 

@@ -2,7 +2,7 @@
 
 use super::State;
 use super::command::Caller;
-use super::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
+use super::files::{OrphanedUpload, WorkerIncarnation, Write, WriteOutcome, WrittenFile};
 use super::intents::Intent;
 use super::mounts::Mount;
 use super::namespace::Inode;
@@ -21,7 +21,7 @@ pub enum Overlay<'a> {
     /// The path does not exist, even if the under-store has it: it is being deleted, or a file is above it.
     Hidden,
     /// A file that exists only in memory. It hides what the under-store has at the path.
-    File(&'a WrittenFile),
+    File(WrittenFile),
     /// A directory, because something visible is below it. It hides what the under-store has at the path.
     Implied,
     /// A directory that is the root of a mount.
@@ -38,7 +38,7 @@ pub struct Resolution<'a> {
     /// The state's information about the path.
     pub overlay: Overlay<'a>,
     /// The file being written at the path. Only its writer sees it.
-    pub writer: Option<&'a WrittenFile>,
+    pub writer: Option<WrittenFile>,
 }
 
 impl State {
@@ -46,6 +46,7 @@ impl State {
     ///
     /// # Errors
     /// `Unavailable` before the cluster is initialized.
+    #[inline]
     pub fn resolve<'a>(&'a self, path: &'a NamespacePath) -> Result<Resolution<'a>, Failure> {
         let (mut mount, mut mount_end) = (None, 0);
         let (mut overlay, mut writer) = (Overlay::None, None);
@@ -64,7 +65,7 @@ impl State {
             }
         }
         let mount = mount.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
-        let store_path = path.as_str()[mount_end..].trim_start_matches('/');
+        let store_path = path.as_str().get(mount_end + 1..).unwrap_or_default();
         Ok(Resolution { mount, store_path, overlay: if is_hidden { Overlay::Hidden } else { overlay }, writer })
     }
 
@@ -91,8 +92,14 @@ impl State {
     }
 
     /// A written file that is not persisted.
-    pub fn file(&self, key: FileKey) -> Option<&WrittenFile> {
+    pub fn file(&self, key: FileKey) -> Option<WrittenFile> {
         self.files.by_key(key)
+    }
+
+    /// Writer, lease and phase of a file; `None` if it is complete.
+    pub fn write_of(&self, file: WrittenFile) -> Option<&Write> {
+        let writer = self.namespace.links(file.inode).writer.filter(|_| !file.is_complete());
+        writer.map(|slot| self.files.write(slot))
     }
 
     /// The outcome of a write, if it ended recently.
@@ -101,12 +108,12 @@ impl State {
     }
 
     /// The path of a written file. Allocates.
-    pub fn path_of(&self, file: &WrittenFile) -> NamespacePath {
+    pub fn path_of(&self, file: WrittenFile) -> NamespacePath {
         self.namespace.path(file.inode)
     }
 
     /// Whether a complete file has lost a block, because a worker that held it is gone.
-    pub fn is_lost(&self, file: &WrittenFile) -> bool {
+    pub fn is_lost(&self, file: WrittenFile) -> bool {
         if file.write_type == WriteType::AsyncThrough {
             // A worker that is gone may return with its journal, so only a failed search for the block proves a loss.
             return self.backlog.get(file.key).is_some_and(|entry| entry.is_lost);
@@ -168,9 +175,9 @@ impl State {
         self.sessions.answer(caller)
     }
 
-    /// Files whose writer's lease has expired, the oldest expiry first.
-    pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = &WrittenFile> {
-        self.files.leased().take_while(move |file| file.lease_until_ms <= now_ms)
+    /// Files whose writer's lease has expired, the oldest expiry first. Allocates if there are any.
+    pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = WrittenFile> {
+        self.files.leased_until(now_ms)
     }
 
     /// Intents in progress, in the order in which they were logged.
@@ -184,12 +191,12 @@ impl State {
     }
 
     /// Files whose publisher may be changing the under-store, or stopped while it did.
-    pub fn unsettled(&self) -> impl Iterator<Item = &WrittenFile> {
+    pub fn unsettled(&self) -> impl Iterator<Item = WrittenFile> {
         self.files.unsettled()
     }
 
-    /// Files that are not complete yet.
-    pub fn being_written(&self) -> impl Iterator<Item = &WrittenFile> {
+    /// Files that are not complete yet. Allocates.
+    pub fn being_written(&self) -> impl Iterator<Item = WrittenFile> {
         self.files.leased().chain(self.files.unsettled())
     }
 

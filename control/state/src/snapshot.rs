@@ -7,10 +7,9 @@
 //!
 //! Little endian. Sections keep each archive far below the limit of rkyv's 32-bit offsets, and the memory of writer and
 //! reader close to that of the state itself. The same state always gives the same bytes: maps are written in order of
-//! their keys, sessions and outcomes of writes from old to new, inodes by slot, and free slots in the order of their
-//! reuse.
+//! their keys, sessions and outcomes of writes from old to new, and names as `tree_snapshot` describes.
 //!
-//! Versions 2 to 5 only add kinds of sections. An older snapshot is read as a state without them.
+//! Versions 2 to 6 only add kinds of sections. An older snapshot is read as a state without them.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
@@ -18,33 +17,31 @@ use super::attributes::AttributeEntry;
 use super::backlog::BacklogEntry;
 use super::cache_rules::Rule;
 use super::command::{MountOptions, PriorVersions, Reply};
-use super::files::{FileSlot, FrozenFiles, OrphanedUpload, Phase, WriteOutcome, WrittenFile};
+use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
-use super::intents::{Claim, Intent, IntentId, Intents};
+use super::intents::{Intent, IntentId, Intents};
 use super::mounts::{Mount, Mounts};
-use super::namespace::{Inode, Links, Namespace, StoredNode};
 use super::sessions::{Answer, Session};
+use super::tree_snapshot::{self, SlotNode, TreeLoader, TreeSection};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
-use citius_wire::{
-    ClientId, ClusterId, Epoch, FileKey, MacKey, MountId, NamespacePath, Place, Ring, Serial, WriteType,
-};
+use citius_wire::{ClientId, ClusterId, FileKey, MacKey, MountId, NamespacePath, Ring, Serial};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
 /// The oldest version that this release reads.
 const VERSION_MIN: u32 = 1;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
-const SECTION_BYTES: usize = 1 << 20;
+pub(super) const SECTION_BYTES: usize = 1 << 20;
 /// Size limit for reading a section: a full one and one more item, whose size is limited too.
 const SECTION_BYTES_MAX: u32 = 64 << 20;
 /// Upper estimate for an item's size in an archive, without its strings.
-const ITEM_BYTES: usize = 256;
+pub(super) const ITEM_BYTES: usize = 256;
 /// Limit for the answers of one client in one section.
 const SECTION_ANSWERS_MAX: usize = 256;
 
@@ -54,8 +51,9 @@ enum Section {
     Mounts(Vec<MountRecord>),
     Workers(Vec<Worker>),
     Rings(Vec<Ring>),
-    Nodes(Vec<NodeRecord>),
-    /// Free slots and their generations; the last one is reused next.
+    /// Until version 5.
+    Nodes(Vec<SlotNode>),
+    /// Free slots, which are ignored; until version 5.
     Free(Vec<(u32, u32)>),
     OrphanedUploads(Vec<(FileKey, OrphanedUpload)>),
     WriteOutcomes(Vec<(FileKey, WriteOutcome)>),
@@ -72,6 +70,8 @@ enum Section {
     Rules(Vec<(MountId, String, Rule)>),
     /// Since version 5.
     Backlog(Vec<(FileKey, BacklogEntry)>),
+    /// Since version 6.
+    Tree(TreeSection),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -90,36 +90,6 @@ struct MountRecord {
     options: MountOptions,
     read_only: bool,
     sync_interval_ms: i64,
-}
-
-#[derive(Archive, Serialize, Deserialize)]
-struct NodeRecord {
-    slot: u32,
-    generation: u32,
-    parent: u32,
-    name: String,
-    file: Option<Box<FileRecord>>,
-    writer: Option<Box<FileRecord>>,
-    mount: Option<MountId>,
-    claim: Option<Claim>,
-}
-
-#[derive(Archive, Serialize, Deserialize)]
-struct FileRecord {
-    key: FileKey,
-    mount: MountId,
-    place: Place,
-    write_type: WriteType,
-    block_bytes: u32,
-    length: u64,
-    client: ClientId,
-    lease_until_ms: u64,
-    epoch: Epoch,
-    created_ms: u64,
-    modified_ms: u64,
-    overwrite: bool,
-    replaces: Option<Box<[u8]>>,
-    phase: Phase,
 }
 
 /// Some answers of one client. A client with many answers has several records in a row.
@@ -170,9 +140,7 @@ impl State {
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
         let (namespace, files) = (self.namespace.freeze(), self.files.freeze());
         to.defer(move |to| {
-            let nodes = namespace.stored_nodes().map(|node| node_record(&files, &node));
-            write_all(to, nodes, NodeRecord::bytes, Section::Nodes)?;
-            write_all(to, namespace.free_slots(), |_| 0, Section::Free)
+            tree_snapshot::sections(&namespace, &files).try_for_each(|nodes| write_section(to, &Section::Tree(nodes)))
         });
         let uploads = self.orphaned_uploads().map(|(key, upload)| (key, upload.clone()));
         write_all(to, uploads, |(_, upload)| upload.store_path.len() + upload.record.len(), Section::OrphanedUploads)?;
@@ -234,20 +202,6 @@ impl State {
     }
 }
 
-fn node_record(files: &FrozenFiles, node: &StoredNode<'_>) -> NodeRecord {
-    let file = |slot: Option<FileSlot>| slot.map(|slot| Box::new(FileRecord::of(files.get(slot))));
-    NodeRecord {
-        slot: node.slot,
-        generation: node.generation,
-        parent: node.parent,
-        name: node.name.to_owned(),
-        file: file(node.links.file),
-        writer: file(node.links.writer),
-        mount: node.links.mount,
-        claim: node.links.claim,
-    }
-}
-
 fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item = SessionRecord> {
     sessions.iter().flat_map(|(client, session)| {
         let count = session.answers.len().div_ceil(SECTION_ANSWERS_MAX).max(1);
@@ -267,8 +221,8 @@ struct Contents {
     generations: Vec<(MountId, u64)>,
     workers: Vec<Worker>,
     rings: Vec<Ring>,
-    nodes: Vec<NodeRecord>,
-    free: Vec<(u32, u32)>,
+    nodes: Vec<SlotNode>,
+    tree: TreeLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
@@ -293,7 +247,8 @@ impl Contents {
             Section::Workers(items) => self.workers.extend(items),
             Section::Rings(items) => self.rings.extend(items),
             Section::Nodes(items) => self.nodes.extend(items),
-            Section::Free(items) => self.free.extend(items),
+            Section::Free(_) => {}
+            Section::Tree(nodes) => self.tree.load(nodes)?,
             Section::Backlog(items) => self.backlog.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
@@ -307,7 +262,7 @@ impl Contents {
         Ok(true)
     }
 
-    fn build(self) -> io::Result<State> {
+    fn build(mut self) -> io::Result<State> {
         let mut state = State::new();
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
@@ -348,7 +303,8 @@ impl Contents {
             state.mount(mount).ok_or_else(|| invalid("a pin or quota belongs to no mount"))?;
             state.rules.set(mount, path, rule);
         }
-        restore_names(&mut state, self.nodes, &self.free)?;
+        self.tree.load_by_slot(self.nodes)?;
+        self.tree.finish(&mut state)?;
         for (key, entry) in self.backlog {
             let file = state.files.by_key(key).filter(|file| file.is_complete());
             state.backlog.insert(file.ok_or_else(|| invalid("the backlog holds an unknown file"))?, entry);
@@ -356,41 +312,6 @@ impl Contents {
         restore_sessions(&mut state, self.sessions)?;
         Ok(state)
     }
-}
-
-fn restore_names(state: &mut State, nodes: Vec<NodeRecord>, free: &[(u32, u32)]) -> io::Result<()> {
-    let mut links = Vec::with_capacity(nodes.len());
-    let mut names = Vec::with_capacity(nodes.len());
-    for node in nodes {
-        let inode = Inode::of_slot(node.slot, node.generation);
-        let mut file = |record: Option<Box<FileRecord>>| -> io::Result<Option<FileSlot>> {
-            let Some(record) = record else { return Ok(None) };
-            let file = record.into_file(inode);
-            if !state.workers.pin_ring(file.epoch) || state.files.find(file.key).is_some() {
-                return Err(invalid("a file has no ring, or appears twice"));
-            }
-            Ok(Some(state.files.insert(file)))
-        };
-        let (file, writer) = (file(node.file)?, file(node.writer)?);
-        let has_mount = node.mount.is_none_or(|id| state.mounts.by_id.contains_key(&id));
-        if !has_mount || node.claim.is_some_and(|claim| !state.intents.by_id.contains_key(&claim.intent)) {
-            return Err(invalid("a name belongs to a mount or an intent that does not exist"));
-        }
-        links.push((
-            node.slot,
-            node.generation,
-            node.parent,
-            Links { file, writer, mount: node.mount, claim: node.claim },
-        ));
-        names.push(node.name);
-    }
-    let stored: Vec<StoredNode<'_>> = links
-        .into_iter()
-        .zip(&names)
-        .map(|((slot, generation, parent, links), name)| StoredNode { slot, generation, parent, name, links })
-        .collect();
-    state.namespace = Namespace::restore(&stored, free).ok_or_else(|| invalid("its names do not form a tree"))?;
-    Ok(())
 }
 
 fn restore_sessions(state: &mut State, records: Vec<SessionRecord>) -> io::Result<()> {
@@ -436,62 +357,6 @@ impl MountRecord {
     fn bytes(&self) -> usize {
         let options: usize = self.options.0.iter().map(|(name, value)| name.len() + value.expose().len()).sum();
         self.path.len() + self.uri.len() + options
-    }
-}
-
-impl NodeRecord {
-    fn bytes(&self) -> usize {
-        let file = |file: &Option<Box<FileRecord>>| file.as_ref().map_or(0, |file| ITEM_BYTES + file.record_bytes());
-        self.name.len() + file(&self.file) + file(&self.writer)
-    }
-}
-
-impl FileRecord {
-    fn of(file: &WrittenFile) -> Self {
-        Self {
-            key: file.key,
-            mount: file.mount,
-            place: file.place,
-            write_type: file.write_type,
-            block_bytes: file.block_bytes,
-            length: file.length,
-            client: file.client,
-            lease_until_ms: file.lease_until_ms,
-            epoch: file.epoch,
-            created_ms: file.created_ms,
-            modified_ms: file.modified_ms,
-            overwrite: file.overwrite,
-            replaces: file.replaces.clone(),
-            phase: file.phase.clone(),
-        }
-    }
-
-    fn into_file(self, inode: Inode) -> WrittenFile {
-        WrittenFile {
-            key: self.key,
-            inode,
-            mount: self.mount,
-            place: self.place,
-            write_type: self.write_type,
-            block_bytes: self.block_bytes,
-            length: self.length,
-            client: self.client,
-            lease_until_ms: self.lease_until_ms,
-            epoch: self.epoch,
-            created_ms: self.created_ms,
-            modified_ms: self.modified_ms,
-            overwrite: self.overwrite,
-            replaces: self.replaces,
-            phase: self.phase,
-        }
-    }
-
-    fn record_bytes(&self) -> usize {
-        match &self.phase {
-            Phase::Staging(staged) => staged.record.len(),
-            Phase::Intent(intent) => intent.record.len(),
-            Phase::Writing | Phase::Complete => 0,
-        }
     }
 }
 
@@ -549,6 +414,6 @@ fn read_section(from: &mut dyn Read) -> io::Result<Section> {
     rkyv::from_bytes::<Section, rancor::Error>(&archive).map_err(|_| invalid("a section cannot be decoded"))
 }
 
-fn invalid(why: &str) -> io::Error {
+pub(super) fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot of the state is damaged: {why}"))
 }

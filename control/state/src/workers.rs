@@ -199,11 +199,11 @@ impl Workers {
         Some(restored)
     }
 
-    /// Counts a restored file on its ring. Returns whether the ring exists.
-    pub(super) fn pin_ring(&mut self, epoch: Epoch) -> bool {
+    /// Counts files on their ring. Returns whether the ring exists.
+    pub(super) fn pin_ring(&mut self, epoch: Epoch, files: u64) -> bool {
         match self.rings.get_mut(&epoch) {
             Some(retained) => {
-                retained.files += 1;
+                retained.files += files;
                 true
             }
             None => false,

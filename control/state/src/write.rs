@@ -5,9 +5,10 @@
 
 use super::State;
 use super::command::{Caller, Create, Effect, Reply};
+use super::file_table::FileSlot;
 use super::files::{
-    AbortReason, FileSlot, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
-    WRITES_MAX, WorkerIncarnation, WriteOutcome, WrittenFile,
+    AbortReason, OrphanedUpload, Phase, Progress, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
+    WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 use super::namespace::INODES_MAX;
 use citius_wire::{Failure, FileKey, NamespacePath, Status, WriteType, units};
@@ -25,11 +26,12 @@ impl State {
         let Some(caller) = caller else {
             return refuse(Status::InvalidArgument, format!("only a client can write {path}: send the command as one"));
         };
-        self.check_create(create, &path)?;
+        check_token(create.replaces.as_deref().unwrap_or_default())?;
+        self.check_create(create.block_bytes, &path)?;
         let inode = self.find_writable(&path, create.mount)?;
         let mut expired = None;
         if let Some(inode) = inode {
-            let links = *self.namespace.links(inode);
+            let links = self.namespace.links(inode);
             if links.mount.is_some() || self.namespace.has_children(inode) {
                 return refuse(Status::IsADirectory, format!("{path} is a directory: write to a name inside it"));
             }
@@ -37,12 +39,12 @@ impl State {
                 return Err(claimed_failure(&path));
             }
             if let Some(slot) = links.writer {
-                let writer = self.files.get(slot);
-                if writer.key == create.file && writer.client == caller.client {
+                let (writer, write) = (self.files.get(slot), self.files.write(slot));
+                if writer.key == create.file && write.client == caller.client {
                     return Ok(Reply::Created { file: writer.key, epoch: writer.epoch });
                 }
-                if !writer.is_leased() || now_ms < writer.lease_until_ms {
-                    return Err(self.busy_failure(writer, &path, now_ms));
+                if !writer.is_leased() || now_ms < write.lease_until_ms {
+                    return Err(self.busy_failure(slot, &path, now_ms));
                 }
                 expired = Some(slot);
             }
@@ -60,7 +62,7 @@ impl State {
         }
         let epoch = self.workers.pin_current_ring();
         let inode = self.namespace.ensure(&path);
-        let slot = self.files.insert(WrittenFile {
+        let file = WrittenFile {
             key: create.file,
             inode,
             mount: create.mount,
@@ -68,32 +70,33 @@ impl State {
             write_type: create.write_type,
             block_bytes: create.block_bytes,
             length: 0,
+            epoch,
+            modified_ms: now_ms,
+            progress: Progress::Leased,
+        };
+        let write = Write {
             client: caller.client,
             lease_until_ms: now_ms + u64::from(create.lease_ms),
-            epoch,
-            created_ms: now_ms,
-            modified_ms: now_ms,
             overwrite: create.overwrite,
             replaces: create.replaces.as_deref().map(Box::from),
             phase: Phase::Writing,
-        });
+        };
+        let slot = self.files.insert(file, write);
         self.namespace.relink(inode, |links| links.writer = Some(slot));
         Ok(Reply::Created { file: create.file, epoch })
     }
 
-    /// Checks the command by itself, and that there is a worker to write to.
-    fn check_create(&self, create: &Create, path: &NamespacePath) -> Result<(), Failure> {
-        if !units::is_block_bytes(create.block_bytes) {
+    /// Checks the block size, and that there is a worker to write to.
+    pub(super) fn check_create(&self, block_bytes: u32, path: &NamespacePath) -> Result<(), Failure> {
+        if !units::is_block_bytes(block_bytes) {
             let text = format!(
-                "blocks cannot have {} bytes: the size must be a multiple of {} bytes, from {} to {} bytes",
-                create.block_bytes,
+                "blocks cannot have {block_bytes} bytes: the size must be a multiple of {} bytes, from {} to {} bytes",
                 units::PAGE_BYTES,
                 units::BLOCK_BYTES_MIN,
                 units::BLOCK_BYTES_MAX
             );
             return Err(Failure::new(Status::InvalidArgument, text));
         }
-        check_token(create.replaces.as_deref().unwrap_or_default())?;
         if self.workers.ring().members.is_empty() {
             let text = format!("cannot write {path}: no worker is registered; start one with `citius worker`");
             return Err(Failure::new(Status::Unavailable, text));
@@ -134,7 +137,7 @@ impl State {
         let slot = self.find_write(key)?;
         self.check_writer(slot, caller)?;
         if self.files.get(slot).is_leased() {
-            self.files.change(slot, |file| file.lease_until_ms = lease_until_ms.max(file.lease_until_ms));
+            self.files.change(slot, |_, write| write.lease_until_ms = lease_until_ms.max(write.lease_until_ms));
         }
         Ok(Reply::Done)
     }
@@ -181,11 +184,7 @@ impl State {
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
-        self.files.change(slot, |file| {
-            file.length = length;
-            file.modified_ms = now_ms;
-            file.phase = Phase::Complete;
-        });
+        let slot = self.files.complete(slot, WrittenFile { length, modified_ms: now_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         if is_async {
             self.backlog.add(self.files.get(slot), since_ms);
@@ -213,7 +212,7 @@ impl State {
         if file.is_unsettled() {
             return Err(publishing_failure(&path()));
         }
-        if reason == AbortReason::LeaseExpired && now_ms < file.lease_until_ms {
+        if reason == AbortReason::LeaseExpired && now_ms < self.files.write(slot).lease_until_ms {
             let text = format!("the writer of {} has renewed its lease", path());
             return Err(Failure::new(Status::FileBusy, text));
         }
@@ -234,10 +233,10 @@ impl State {
         let slot = self.find_write(key)?;
         let file = self.files.get(slot);
         self.check_published(file)?;
-        match &file.phase {
+        match &self.files.write(slot).phase {
             Phase::Writing => {
                 let staged = Box::new(StagedWrite { record: record.to_vec(), publisher });
-                self.files.change(slot, |file| file.phase = Phase::Staging(staged));
+                self.files.change(slot, |_, write| write.phase = Phase::Staging(staged));
                 Ok(Reply::Done)
             }
             Phase::Staging(staged) if staged.record == record => Ok(Reply::Done),
@@ -269,8 +268,8 @@ impl State {
         self.check_length(file, length)?;
         self.check_not_persisting(file.inode)?;
         let replaced = self.complete_file_at(file.inode).map(|old| old.key);
-        let condition = Reply::Condition { replaces: file.replaces.as_deref().map(Vec::from) };
-        match &file.phase {
+        let condition = Reply::Condition { replaces: self.files.write(slot).replaces.as_deref().map(Vec::from) };
+        match &self.files.write(slot).phase {
             Phase::Intent(intent)
                 if intent.publisher == publisher && intent.record == record && file.length == length => {}
             Phase::Intent(_) => return Err(publishing_failure(&self.namespace.path(file.inode))),
@@ -282,9 +281,9 @@ impl State {
                 );
                 return Err(Failure::new(Status::Aborted, text));
             }
-            _ => self.files.change(slot, |file| {
-                file.length = length;
-                file.phase = Phase::Intent(Box::new(PublishIntent { record: record.to_vec(), publisher }));
+            _ => self.files.change(slot, |file_length, write| {
+                *file_length = length;
+                write.phase = Phase::Intent(Box::new(PublishIntent { record: record.to_vec(), publisher }));
             }),
         }
         if let Some(replaced) = replaced {
@@ -341,7 +340,7 @@ impl State {
         let Some(slot) = self.files.find(key) else { return Ok(Reply::Done) };
         self.check_published(self.files.get(slot))?;
         // The publisher has checked that nothing is left in the under-store.
-        self.files.change(slot, |file| file.phase = Phase::Writing);
+        self.files.change(slot, |_, write| write.phase = Phase::Writing);
         self.abort_write(slot, AbortReason::PublishFailed, effects);
         Ok(Reply::Done)
     }
@@ -351,14 +350,17 @@ impl State {
         let file = self.files.get(slot);
         assert!(file.is_leased(), "only a write with a lease can be aborted");
         let (key, inode, epoch, mount) = (file.key, file.inode, file.epoch, file.mount);
-        if let Phase::Staging(staged) = &file.phase {
+        if let Phase::Staging(staged) = &self.files.write(slot).phase {
             let (staged, path) = (staged.clone(), self.namespace.path(inode));
             let store_path = self.store_path(mount, &path).to_owned();
             let upload = OrphanedUpload { mount, store_path, record: staged.record, publisher: staged.publisher };
             self.orphaned_uploads.insert(key, upload);
             effects.push(Effect::OrphanedUpload(key));
         }
-        if self.has_attributes(mount) && file.replaces.is_none() && self.namespace.links(inode).file.is_none() {
+        if self.has_attributes(mount)
+            && self.files.write(slot).replaces.is_none()
+            && self.namespace.links(inode).file.is_none()
+        {
             self.attributes.remove(mount, self.store_path(mount, &self.namespace.path(inode)));
         }
         self.files.remove(slot);
@@ -374,7 +376,7 @@ impl State {
         self.cancel_attempt(self.files.get(slot).key, effects);
         let file = self.files.remove(slot);
         assert!(file.is_complete());
-        self.backlog.remove(&file);
+        self.backlog.remove(file);
         effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
@@ -396,17 +398,17 @@ impl State {
         })
     }
 
-    /// Checks that a client changes only its own writes. The master may change any.
+    /// Checks that a client changes only its own writes. The master may change any, and nobody a complete file.
     fn check_writer(&self, slot: FileSlot, caller: Option<Caller>) -> Result<(), Failure> {
         let file = self.files.get(slot);
-        if caller.is_none_or(|caller| caller.client == file.client) {
+        if file.is_complete() || caller.is_none_or(|caller| caller.client == self.files.write(slot).client) {
             return Ok(());
         }
         let text = format!("another client is writing {}", self.namespace.path(file.inode));
         Err(Failure::new(Status::PermissionDenied, text))
     }
 
-    fn check_published(&self, file: &WrittenFile) -> Result<(), Failure> {
+    fn check_published(&self, file: WrittenFile) -> Result<(), Failure> {
         if file.write_type.is_persisted_at_close() {
             return Ok(());
         }
@@ -419,7 +421,7 @@ impl State {
     }
 
     /// The number of blocks of a file with this length.
-    fn check_length(&self, file: &WrittenFile, length: u64) -> Result<u32, Failure> {
+    fn check_length(&self, file: WrittenFile, length: u64) -> Result<u32, Failure> {
         file.block_count(length).ok_or_else(|| {
             let text = format!(
                 "{} would have more than {} blocks with {length} bytes: write it with larger blocks",
@@ -430,17 +432,18 @@ impl State {
         })
     }
 
-    pub(super) fn busy_failure(&self, writer: &WrittenFile, path: &NamespacePath, now_ms: u64) -> Failure {
-        if writer.is_unsettled() {
+    pub(super) fn busy_failure(&self, writer: FileSlot, path: &NamespacePath, now_ms: u64) -> Failure {
+        let write = self.files.write(writer);
+        if self.files.get(writer).is_unsettled() {
             return Failure::new(
                 Status::FileBusy,
                 format!("another write of {path} is being published: try again when it is done"),
             );
         }
-        let left_s = writer.lease_until_ms.saturating_sub(now_ms).div_ceil(1000);
+        let left_s = write.lease_until_ms.saturating_sub(now_ms).div_ceil(1000);
         let text = format!(
             "client {} is writing {path}: wait until it closes the file, or {left_s} s if the client is gone",
-            writer.client
+            write.client
         );
         Failure::new(Status::FileBusy, text)
     }

@@ -3,7 +3,7 @@
 use crate::client::{Client, status};
 use crate::http::page;
 use crate::rig::{Rig, eventually, register};
-use citius_wire::{Failure, FileKey, Operation, Outcome, Status, WriteType};
+use citius_wire::{Failure, FileKey, Operation, Outcome, Place, Right, Status, WriteType};
 use std::collections::HashSet;
 use std::fs;
 
@@ -199,4 +199,60 @@ fn puts_of_a_batch_share_log_entries() {
     assert_eq!(std::fs::read(rig.root().join("old")).unwrap(), b"/old");
     assert_eq!(std::fs::read(rig.root().join("made/below/f")).unwrap(), b"/made/below/f");
     eventually("no temporary file is left", || rig.temporary_files().is_empty());
+}
+
+/// Creates in one directory share one command, up to the first that is not ordinary. Nobody can tell.
+#[test]
+fn creates_in_one_directory_have_the_results_of_single_ones() {
+    let (mut rig, mut client) = rig();
+    let keys = register(&mut client, 1, 1).view.keys;
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir_all(folder.path().join("d/below")).unwrap();
+    fs::write(folder.path().join("d/file"), "here").unwrap();
+    client.mount("/m", folder.path().to_str().unwrap(), Some(-1)).unwrap();
+    client.memory_file("/m/d/memory", 1);
+    let mut batches = Vec::new();
+    for (i, (middle, status)) in [
+        ("first-0", Some(Status::FileBusy)),
+        ("ordinary", None),
+        ("ordinary", Some(Status::FileBusy)),
+        ("file", Some(Status::AlreadyExists)),
+        ("memory", Some(Status::AlreadyExists)),
+        ("below", Some(Status::IsADirectory)),
+        (".citius-staging", Some(Status::InvalidName)),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let paths = [format!("d/first-{i}"), format!("d/{middle}"), format!("d/last-{i}")];
+        let operations: Vec<_> = paths.iter().map(|path| new(format!("/m/{path}"))).collect();
+        let serial = 1000 + 3 * i as u64;
+        let results = client.batch_at(serial, operations.clone());
+        assert_eq!(statuses(&results), [None, status, None], "{middle}");
+        for (result, path) in results.iter().zip(paths) {
+            let Ok(Outcome::Created(created)) = result else { continue };
+            let right = Right::check(&created.capability, &keys, 0).unwrap();
+            assert_eq!((right.file, right.place, right.path), (created.file, Place::of_path(right.mount, &path), path));
+        }
+        batches.push((serial, operations, results));
+    }
+    rig.restart();
+    let file = |result| if let Ok(Outcome::Created(created)) = result { Some(created.file) } else { None };
+    for (serial, operations, results) in batches {
+        assert!(rig.client().batch_at(serial, operations).into_iter().map(file).eq(results.into_iter().map(file)));
+    }
+}
+
+#[test]
+fn creates_in_one_directory_take_little_of_the_log() {
+    let (rig, mut client) = rig();
+    let log_bytes = || -> u64 {
+        page(&rig, "/metrics")
+            .lines()
+            .find_map(|line| line.strip_prefix("citius_master_log_bytes ")?.parse().ok())
+            .unwrap()
+    };
+    let before = log_bytes();
+    assert_eq!(statuses(&client.batch((0..100).map(|i| new(format!("/part-{i:02}"))).collect())), [None; 100]);
+    assert!((3200..4000).contains(&(log_bytes() - before)));
 }

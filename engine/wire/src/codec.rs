@@ -6,8 +6,9 @@
 
 use crate::frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
-    Prelude, write_checksum,
+    Prelude, has_valid_checksum, write_checksum,
 };
+use crate::stat::SingleStat;
 use crate::status::{Failure, Status};
 use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -318,6 +319,22 @@ impl FrameBuffer {
         Ok(Some((Head { prelude, header }, &frame[head_bytes..])))
     }
 
+    /// Takes the next frame if it is a single `stat`, and `answer` returns something for it. Any other frame, also a
+    /// damaged one, is left for [`FrameBuffer::next_frame`].
+    #[inline]
+    pub fn take_stat<T>(&mut self, answer: impl FnOnce(SingleStat<'_>) -> Option<T>) -> Option<T> {
+        /// A longer frame is hardly a `stat`, and not worth verifying twice.
+        const STAT_FRAME_BYTES_MAX: usize = 1 << 10;
+        let prelude = self.peek_prelude().ok()??;
+        let frame = self.bytes[self.start..self.end].get_mut(..prelude.frame_bytes())?;
+        if frame.len() > STAT_FRAME_BYTES_MAX || !has_valid_checksum(frame, &prelude) {
+            return None;
+        }
+        let answered = answer(SingleStat::recognise(&Head { prelude, header: &frame[PRELUDE_BYTES..] })?)?;
+        self.start += frame.len();
+        Some(answered)
+    }
+
     /// Takes up to `count` bytes of payload, as many as have arrived.
     pub fn take_payload(&mut self, count: usize) -> &[u8] {
         let count = count.min(self.buffered());
@@ -325,6 +342,7 @@ impl FrameBuffer {
         &self.bytes[self.start - count..self.start]
     }
 
+    #[inline]
     fn peek_prelude(&self) -> Result<Option<Prelude>, FrameError> {
         match self.bytes[self.start..self.end].first_chunk::<PRELUDE_BYTES>() {
             Some(bytes) => {
@@ -530,6 +548,27 @@ mod tests {
             receive(&mut buffer, &bad);
             assert!(matches!(buffer.next_head().unwrap_err(), FrameError::Checksum { .. }), "byte {at}");
         }
+    }
+
+    #[test]
+    fn takes_only_whole_undamaged_stats_that_are_answered() {
+        let operations = vec![Operation::Stat { path: "/data/table".to_owned() }];
+        let good = frame(1, &Batch { first: Serial(1), operations }, &[]);
+        let buffer_of = |bytes: &[u8]| {
+            let mut buffer = FrameBuffer::new(64);
+            receive(&mut buffer, bytes);
+            buffer
+        };
+        for at in 0..good.len() {
+            let mut bad = good.clone();
+            bad[at] ^= 0x10;
+            assert_eq!(buffer_of(&bad).take_stat(|_| Some(at)), None);
+            assert_eq!(buffer_of(&good[..at]).take_stat(|_| Some(at)), None);
+        }
+        let mut buffer = buffer_of(&good.repeat(2));
+        assert_eq!(buffer.take_stat(|stat| Some(stat.path() == "/data/table")), Some(true));
+        assert_eq!(buffer.take_stat(|_| None::<()>), None);
+        assert!(buffer.next_frame().unwrap().is_some() && buffer.buffered() == 0);
     }
 
     #[test]

@@ -119,6 +119,7 @@ impl Kind {
         Self::Commit,
     ];
 
+    #[inline]
     const fn from_byte(byte: u8) -> Option<Self> {
         let mut i = 0;
         while i < Self::ALL.len() {
@@ -255,6 +256,7 @@ impl Prelude {
     ///
     /// # Errors
     /// Any [`FrameError`] except `FrameLength`, `Checksum` and `Archive`.
+    #[inline]
     pub fn parse(bytes: &[u8; PRELUDE_BYTES]) -> Result<Self, FrameError> {
         let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
@@ -323,6 +325,16 @@ impl Prelude {
 pub(crate) fn write_checksum(head: &mut [u8]) {
     let checksum = crc32c::crc32c(head);
     head[12..16].copy_from_slice(&checksum.to_le_bytes());
+}
+
+/// Whether the checksum of an encoded prelude and header is right, in one pass. It leaves them as they were.
+#[inline]
+pub(crate) fn has_valid_checksum(head: &mut [u8], prelude: &Prelude) -> bool {
+    // Clears the checksum by writing its whole word: a load that spans a recent store and older bytes stalls.
+    head[8..16].copy_from_slice(&u64::from(prelude.header_len).to_le_bytes());
+    let checksum = crc32c::crc32c(head);
+    head[12..16].copy_from_slice(&prelude.header_crc.to_le_bytes());
+    checksum == prelude.header_crc
 }
 
 #[cfg(test)]

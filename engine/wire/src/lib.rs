@@ -17,6 +17,7 @@
 //! | `ring` | live workers, and the owner of each block by weighted rendezvous hashing |
 //! | `data` | messages between a client and a shard |
 //! | `meta` | messages between a client and a master |
+//! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `cache` | read types, pins and quotas, and the use of disk tiers |
 //! | `traffic` | requests, latencies and failures of the under-store of each mount |
@@ -42,6 +43,7 @@ mod meta;
 mod path;
 mod ring;
 mod secret;
+mod stat;
 mod status;
 mod token;
 mod traffic;
@@ -77,6 +79,7 @@ pub use meta::{
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use secret::Secret;
+pub use stat::SingleStat;
 pub use status::{ExitCode, Failure, Status};
 pub use token::{Role, Token};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};

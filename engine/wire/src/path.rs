@@ -45,6 +45,18 @@ impl NamespacePath {
         Ok(Self(path))
     }
 
+    /// Becomes `text`, in the memory that it has, if a quick check shows that `text` is valid and normalized. Returns
+    /// whether it did; otherwise use [`NamespacePath::parse`].
+    #[inline]
+    pub fn try_assign(&mut self, text: &str) -> bool {
+        let is_plain = text.starts_with('/') && is_plain(text);
+        if is_plain {
+            self.0.clear();
+            self.0.push_str(text);
+        }
+        is_plain
+    }
+
     /// The path as text.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -84,6 +96,15 @@ impl NamespacePath {
             return Err(Failure::new(Status::InvalidName, format!("{} is not a valid file name", Quoted(name))));
         }
         Self::parse(&format!("{}/{name}", self.prefix()))
+    }
+
+    /// Whether [`NamespacePath::join`] would succeed. Does not allocate.
+    #[inline]
+    pub fn can_join(&self, name: &str) -> bool {
+        !matches!(name, "" | "." | "..")
+            && name.len() <= NAME_BYTES_MAX
+            && self.prefix().len() + name.len() < PATH_BYTES_MAX
+            && !name.bytes().any(|byte| matches!(byte, b'/' | 0))
     }
 
     /// Its names, from the root down.
@@ -129,13 +150,27 @@ impl fmt::Display for Quoted<'_> {
 }
 
 /// Whether an absolute path is short and has no NUL, no empty name and no name that starts with a dot. [`normalize`] would
-/// return it unchanged. This is true of nearly all paths, and the loop has no branch, so the compiler vectorises it.
+/// return it unchanged. This is true of nearly all paths, and is checked for 16 bytes at a time.
 fn is_plain(text: &str) -> bool {
+    const STEP: usize = 16;
     let bytes = text.as_bytes();
+    if bytes.len() > NAME_BYTES_MAX || text.ends_with('/') {
+        return false;
+    }
+    match bytes.last_chunk::<{ STEP + 1 }>() {
+        Some(last) => {
+            !has_unusual_pair(last)
+                && !(0..(bytes.len() - 1) / STEP).any(|i| has_unusual_pair(&bytes[i * STEP..][..=STEP]))
+        }
+        None => !has_unusual_pair(bytes),
+    }
+}
+
+/// The loop has no branch, so the compiler vectorises it.
+#[inline(always)]
+fn has_unusual_pair(bytes: &[u8]) -> bool {
     let is_unusual = |(before, byte): (&u8, &u8)| (*byte == 0) | (*before == b'/') & matches!(byte, b'/' | b'.');
-    bytes.len() <= NAME_BYTES_MAX
-        && !text.ends_with('/')
-        && bytes.iter().zip(&bytes[1..]).fold(0, |found, pair| found | u8::from(is_unusual(pair))) == 0
+    bytes.iter().zip(&bytes[1..]).fold(false, |found, pair| found | is_unusual(pair))
 }
 
 /// Removes empty names, `.` and `..` from an absolute path, and checks the remaining names.
@@ -262,9 +297,14 @@ mod tests {
             }
         }
 
+        #[test]
+        fn can_join_predicts_join(directory in "/|(/d{255}){15}(/e)?", name in "(/|\\.|a|\0|b{253}){0,4}") {
+            prop_assert_eq!(path(&directory).can_join(&name), path(&directory).join(&name).is_ok());
+        }
+
         /// The quick check accepts no path that `normalize` would change or refuse.
         #[test]
-        fn normalize_keeps_normalized_paths(text in "(/|\\.|[a-c]|ü|\0|[d]{255}){0,12}") {
+        fn normalize_keeps_normalized_paths(text in "(/|\\.|[a-c]|ü|\0|e{1,40}|[d]{255}){0,12}") {
             let text = format!("/{text}");
             if is_plain(&text) {
                 prop_assert_eq!(normalize(&text).ok(), Some(text));

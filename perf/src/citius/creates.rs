@@ -2,7 +2,6 @@
 
 use super::Citius;
 use super::server::CALL_TIMEOUT;
-use crate::context::Context;
 use crate::measure::Side;
 use anyhow::{Context as _, Result, ensure};
 use citius_client::raw::{Connection, Deadline};
@@ -57,15 +56,16 @@ pub(crate) struct Creates {
     workload: Workload,
     group: SyncGroup,
     serial_next: u64,
+    /// Of the master that replies, in the last round.
+    cpu_seconds: f64,
     citius: Citius,
 }
 
 impl Creates {
-    /// Each round updates `group`. Returns `None` if only baselines are measured.
-    pub(crate) fn new(context: &Context, workload: Workload, group: SyncGroup) -> Result<Option<Self>> {
-        let Some(citius) = Citius::start(context)? else { return Ok(None) };
+    /// Each round updates `group`.
+    pub(crate) fn on(citius: Citius, workload: Workload, group: SyncGroup) -> Result<Self> {
         let (client, connection) = (citius.client(Config::default())?, citius.master()?);
-        Ok(Some(Self { client, connection, workload, group, serial_next: 1, citius }))
+        Ok(Self { client, connection, workload, group, serial_next: 1, cpu_seconds: 0.0, citius })
     }
 
     fn queue(&mut self, directory: &str, batch: usize) {
@@ -98,8 +98,8 @@ impl Side for Creates {
         let (workload, deadline) = (self.workload, Deadline::after(CALL_TIMEOUT));
         let directory = directory_of(seed);
         self.client.mkdir(&directory, false)?;
-        let syncs = self.citius.log_syncs()?;
-        let start = Instant::now();
+        let syncs = self.citius.metric("log_syncs_total")?;
+        let (cpu_time, start) = (self.citius.cpu_time()?, Instant::now());
         let (mut sent, mut replied) = (0, 0);
         while replied < workload.batches {
             while sent < workload.batches && sent - replied < workload.depth {
@@ -114,10 +114,15 @@ impl Side for Creates {
             replied += 1;
         }
         let seconds = start.elapsed().as_secs_f64();
+        self.cpu_seconds = (self.citius.cpu_time()? - cpu_time).as_secs_f64();
         let creates = workload.batches * workload.batch;
-        self.group.update(creates, self.citius.log_syncs()? - syncs);
+        self.group.update(creates, self.citius.metric("log_syncs_total")? - syncs);
         self.client.delete(&directory, true)?;
         Ok(creates as f64 / seconds)
+    }
+
+    fn cpu_seconds(&self) -> Option<f64> {
+        Some(self.cpu_seconds)
     }
 }
 

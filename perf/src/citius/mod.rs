@@ -8,6 +8,7 @@
 //! | `cold` | reads of data that is only in the under-store |
 //! | `many` | loading a directory of small objects, and writing a long stream |
 //! | `creates` | creating files in batches |
+//! | `namespace` | a master with millions of files |
 //! | `small_files` | copying a directory of small files |
 //!
 //! There is no file for stats: the client of the echo baseline sends real frames, so it measures Citius as well (see
@@ -19,6 +20,7 @@ pub(crate) mod disk;
 pub(crate) mod flood;
 pub(crate) mod many;
 pub(crate) mod mapped;
+pub(crate) mod namespace;
 pub(crate) mod reads;
 mod server;
 pub(crate) mod small_files;

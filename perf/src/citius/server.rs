@@ -1,4 +1,4 @@
-//! `citius local` in a separate process.
+//! `citius local` in a separate process, or masters and a worker in one each.
 
 use crate::context::Context;
 use crate::cpu;
@@ -10,12 +10,12 @@ use citius_wire::{Access, ClientId, Handle, Hello};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Time limit for starting.
-const START_TIMEOUT: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for stopping, after which the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit of a call.
@@ -33,6 +33,9 @@ const CLIENT: ClientId = ClientId([7; 16]);
 #[derive(Debug)]
 pub(crate) struct Citius {
     child: Child,
+    command: Command,
+    /// The other processes of a cluster.
+    others: Vec<Self>,
     /// Contains the home, and the log beside it.
     folder: tempfile::TempDir,
 }
@@ -66,16 +69,60 @@ impl Citius {
         flags: &[&str],
     ) -> Result<Option<Self>> {
         let Some(program) = &context.citius else { return Ok(None) };
+        let memory = memory_bytes.to_string();
+        let local = ["local", "--ephemeral", "--shards", "1", "--memory", &memory];
+        let mut started = Self::spawn(program, cores, &[&local, flags].concat())?;
+        started.wait_until(Self::has_endpoint)?;
+        Ok(Some(started))
+    }
+
+    /// Starts masters and one worker on all cores. Returns the first master, which leads.
+    pub(crate) fn start_cluster(context: &Context, masters: usize) -> Result<Self> {
+        let program = context.citius.as_ref().context("no citius program is given")?;
+        let spawn = |arguments: &[&str]| Self::spawn(program, &[context.cores.server, context.cores.client], arguments);
+        let mut leader = spawn(&["master"])?;
+        leader.wait_until(Self::has_endpoint)?;
+        let (address, token) = (leader.endpoint()?.master, leader.home().join("token").display().to_string());
+        let memory = EXTRA_BYTES.to_string();
+        let mut worker =
+            spawn(&["worker", "--master", &address, "--token-file", &token, "--shards", "1", "--memory", &memory])?;
+        let client = leader.client(Config::default())?;
+        worker.wait_until(|_| client.cluster().is_ok_and(|cluster| !cluster.workers.is_empty()))?;
+        leader.others.push(worker);
+        for _ in 1..masters {
+            let mut follower = spawn(&["master", "--join", &address, "--token-file", &token])?;
+            follower.wait_until(Self::has_endpoint)?;
+            leader.others.push(follower);
+        }
+        Ok(leader)
+    }
+
+    fn spawn(program: &Path, cores: &[usize], arguments: &[&str]) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("citius-perf-").tempdir().context("making a folder")?;
         let mut command = Command::new(program);
-        command.arg("--home").arg(folder.path().join("home")).args(["local", "--ephemeral", "--listen", "127.0.0.1:0"]);
-        command.args(["--shards", "1", "--memory", &memory_bytes.to_string()]).args(flags);
+        command.arg("--home").arg(folder.path().join("home")).args(arguments).args(["--listen", "127.0.0.1:0"]);
+        if arguments[0] == "worker" {
+            command.env("CITIUS_KEEP_MEMORY", "0");
+        }
         cpu::pin_command(&mut command, cores);
         let log = std::fs::File::create(folder.path().join("stderr")).context("making a log")?;
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-        let mut started = Self { child: child.with_context(|| format!("starting {}", program.display()))?, folder };
-        started.wait_ready()?;
-        Ok(Some(started))
+        let child = child.with_context(|| format!("starting {}", program.display()))?;
+        Ok(Self { child, command, others: Vec::new(), folder })
+    }
+
+    /// Ends the process with SIGKILL, and the others of its cluster too.
+    pub(crate) fn kill(&mut self) -> Result<()> {
+        self.child.kill()?;
+        self.child.wait()?;
+        self.others.drain(..).try_for_each(|mut other| other.kill())
+    }
+
+    /// Starts a process that was killed, with the same home.
+    pub(crate) fn start_again(&mut self) -> Result<()> {
+        std::fs::remove_file(self.home().join("endpoint"))?;
+        self.child = self.command.spawn().context("starting citius again")?;
+        self.wait_until(Self::has_endpoint)
     }
 
     /// Memory that Citius takes from the hugepage pool, in bytes.
@@ -83,9 +130,13 @@ impl Citius {
         working_set_bytes + EXTRA_BYTES
     }
 
-    fn wait_ready(&mut self) -> Result<()> {
+    fn has_endpoint(&self) -> bool {
+        self.home().join("endpoint").exists()
+    }
+
+    fn wait_until(&mut self, is_ready: impl Fn(&Self) -> bool) -> Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
-        while !self.home().join("endpoint").exists() {
+        while !is_ready(self) {
             let ended = self.child.try_wait().context("checking the process of citius")?;
             if ended.is_some() || Instant::now() > deadline {
                 let words = std::fs::read_to_string(self.folder.path().join("stderr")).unwrap_or_default();
@@ -130,8 +181,15 @@ impl Citius {
         cpu::process_time(self.child.id())
     }
 
-    /// Number of times that the master has synced its log.
-    pub(crate) fn log_syncs(&self) -> Result<u64> {
+    /// Resident memory of the process.
+    pub(crate) fn resident_bytes(&self) -> Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process()))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("the process has ended")?;
+        Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
+    }
+
+    /// The value of the metric `citius_master_NAME`.
+    pub(crate) fn metric(&self, name: &str) -> Result<u64> {
         let address = self.client(Config::default())?.cluster()?.http_address;
         let mut stream = TcpStream::connect(&address).context("asking the master for its metrics")?;
         let token = self.endpoint()?.token.to_hex();
@@ -141,11 +199,8 @@ impl Citius {
         )?;
         let mut page = String::new();
         stream.read_to_string(&mut page).context("reading the master's metrics")?;
-        let syncs = page.lines().find_map(|line| line.strip_prefix("citius_master_log_syncs_total "));
-        syncs
-            .context("the master's metrics lack the number of log syncs")?
-            .parse()
-            .context("parsing the number of log syncs")
+        let value = page.lines().find_map(|line| line.strip_prefix(&format!("citius_master_{name} "))?.parse().ok());
+        value.with_context(|| format!("the master's metrics lack {name}"))
     }
 
     /// Writes a working set into the memory of Citius, with the same content as that of the baselines.
@@ -189,7 +244,10 @@ impl Citius {
 impl Drop for Citius {
     /// Terminates the process so that it can clean up, and kills it if it takes too long.
     fn drop(&mut self) {
-        if let Some(pid) = Pid::from_raw(self.child.id() as i32) {
+        self.others.clear();
+        if let Ok(None) = self.child.try_wait()
+            && let Some(pid) = Pid::from_raw(self.child.id() as i32)
+        {
             let _ = kill_process(pid, Signal::TERM);
         }
         let deadline = Instant::now() + STOP_TIMEOUT;

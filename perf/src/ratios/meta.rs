@@ -29,11 +29,11 @@ const PATH: &str = "/data/warehouse/table/part-00001.parquet";
 const STAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// 32 stats in flight on each connection, each in its own frame.
-const PIPELINED: Workload = Workload { connections: CONNECTIONS, requests: 16_000, depth: 32 };
+pub(crate) const PIPELINED: Workload = Workload { connections: CONNECTIONS, requests: 16_000, depth: 32 };
 /// One stat at a time on each connection.
 const UNPIPELINED: Workload = Workload { connections: CONNECTIONS, requests: 2_000, depth: 1 };
 /// Four batches of 64 creates in flight.
-const CREATES: creates::Workload = creates::Workload { batches: 200, batch: 64, depth: 4 };
+pub(crate) const CREATES: creates::Workload = creates::Workload { batches: 200, batch: 64, depth: 4 };
 
 const PER_SECOND: &str = "requests/s";
 const PER_SERVER_SECOND: &str = "requests per server CPU-second";
@@ -73,14 +73,14 @@ pub(super) fn stat_unpipelined_cpu(context: &Context) -> Result<Row> {
 pub(super) fn create(context: &Context) -> Result<Row> {
     cpu::pin(context.cores.client)?;
     let group = SyncGroup::of_all_in_flight(CREATES);
-    let mut citius = Creates::new(context, CREATES, group.clone())?;
+    let mut citius = Citius::start(context)?.map(|citius| Creates::on(citius, CREATES, group.clone())).transpose()?;
     CREATE.measure(context, side(&mut citius), &mut Log::open(context.cores.server, CREATES, group)?)
 }
 
 fn stat(spec: Spec, context: &Context, workload: Workload, metric: Metric) -> Result<Row> {
     cpu::pin(context.cores.client)?;
     let exchange = exchange(workload.depth);
-    let mut citius = citius(context, exchange.clone(), workload, metric)?;
+    let mut citius = stats(context, workload, metric)?;
     let Sizes { request_bytes, reply_bytes } = exchange.sizes;
     let service = Service::Echo { request_bytes, reply_bytes };
     let server = Server::start(&Serve { core: context.cores.server, service })?;
@@ -90,8 +90,9 @@ fn stat(spec: Spec, context: &Context, workload: Workload, metric: Metric) -> Re
 }
 
 /// Citius with the file to stat.
-fn citius(context: &Context, exchange: Exchange, workload: Workload, metric: Metric) -> Result<Option<EchoClient>> {
+pub(crate) fn stats(context: &Context, workload: Workload, metric: Metric) -> Result<Option<EchoClient>> {
     let Some(citius) = Citius::start(context)? else { return Ok(None) };
+    let exchange = exchange(workload.depth);
     let folder = tempfile::Builder::new().prefix("citius-perf-data-").tempdir().context("making a folder")?;
     let file = folder.path().join(PATH.trim_start_matches(MOUNT).trim_start_matches('/'));
     std::fs::create_dir_all(file.parent().context("a file is in a folder")?)?;

@@ -5,7 +5,7 @@
 mod cold;
 mod disk;
 mod http;
-mod meta;
+pub(crate) mod meta;
 mod shm;
 mod small;
 mod tcp;

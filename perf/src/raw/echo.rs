@@ -172,6 +172,8 @@ pub(crate) struct EchoClient {
     metric: Metric,
     /// Also keeps the server alive.
     server_time: CpuTime,
+    /// Of the server, in the last round.
+    cpu_time: Duration,
 }
 
 impl EchoClient {
@@ -194,7 +196,15 @@ impl EchoClient {
             }
             Result::<_>::Ok(streams)
         });
-        Ok(Self { runtime, streams: streams.context("connecting")?, exchange, workload, metric, server_time })
+        Ok(Self {
+            runtime,
+            streams: streams.context("connecting")?,
+            exchange,
+            workload,
+            metric,
+            server_time,
+            cpu_time: Duration::ZERO,
+        })
     }
 }
 
@@ -207,11 +217,16 @@ impl Side for EchoClient {
         let streams = &mut self.streams;
         self.runtime
             .block_on(try_join_all(streams.iter_mut().map(|stream| run_requests(stream, exchange, &tags, requests))))?;
+        self.cpu_time = (self.server_time)()? - before;
         let seconds = match self.metric {
             Metric::PerSecond => start.elapsed(),
-            Metric::PerServerSecond => (self.server_time)()? - before,
+            Metric::PerServerSecond => self.cpu_time,
         };
         Ok((self.workload.connections * requests) as f64 / seconds.as_secs_f64())
+    }
+
+    fn cpu_seconds(&self) -> Option<f64> {
+        Some(self.cpu_time.as_secs_f64())
     }
 }
 

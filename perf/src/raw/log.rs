@@ -5,8 +5,9 @@ use crate::cpu;
 use crate::measure::Side;
 use anyhow::{Context as _, Result};
 use citius_control::raft::{Config, bench::RawLog};
-use citius_control::state::{Caller, Change, Command, Create};
+use citius_control::state::{Caller, Change, Command, CreateMany, NewFile};
 use citius_wire::{ClientId, FileKey, MountId, Place, Serial, WriteType};
+use std::ops::Range;
 use std::time::Instant;
 use tempfile::TempDir;
 
@@ -29,35 +30,38 @@ impl Log {
     }
 }
 
-fn command(directory: &str, number: usize) -> Vec<u8> {
-    let path = path_of(directory, number);
-    let caller = Caller { client: ClientId([7; 16]), serial: Serial(number as u64) };
-    let create = Create {
+/// The command for one batch of creates.
+fn command(directory: &str, numbers: Range<usize>) -> Vec<u8> {
+    let caller = Caller { client: ClientId([7; 16]), serial: Serial(numbers.start as u64) };
+    let names: Vec<_> = numbers.map(|number| path_of("", number).split_off(1)).collect();
+    let file = |name: &String| NewFile { key: FileKey([1; 16]), place: Place(1), name_bytes: name.len() as u8 };
+    let create = CreateMany {
+        directory: directory.to_owned(),
         mount: MountId(1),
-        place: Place::of_path(MountId(1), &path),
-        path,
-        file: FileKey([number as u8; 16]),
         write_type: WriteType::MustCache,
         block_bytes: 64 << 20,
         overwrite: false,
-        replaces: None,
         lease_ms: 60_000,
+        names: names.concat(),
+        files: names.iter().map(file).collect(),
     };
-    Command { caller: Some(caller), change: Change::Create(create) }.encode()
+    Command { caller: Some(caller), change: Change::CreateMany(Box::new(create)) }.encode()
 }
 
 impl Side for Log {
-    /// Returns commands per second of elapsed time.
+    /// Returns creates per second of elapsed time.
     fn round(&mut self, seed: u64) -> Result<f64> {
         let (workload, directory, group) = (self.workload, directory_of(seed), self.group.creates());
-        let commands: Vec<_> = (0..workload.batches * workload.batch).map(|i| command(&directory, i)).collect();
+        let Workload { batches, batch, .. } = workload;
+        let commands: Vec<_> =
+            (0..batches).map(|i| (i * batch / group, command(&directory, i * batch..(i + 1) * batch))).collect();
         let log = &mut self.log;
         on_core(self.core, || {
             let start = Instant::now();
-            for batch in commands.chunks(group) {
-                log.append(batch.iter().map(Vec::as_slice))?;
+            for entry in commands.chunk_by(|(one, _), (other, _)| one == other) {
+                log.append(entry.iter().map(|(_, command)| command.as_slice()))?;
             }
-            Ok(commands.len() as f64 / start.elapsed().as_secs_f64())
+            Ok((batches * batch) as f64 / start.elapsed().as_secs_f64())
         })
     }
 }
@@ -83,7 +87,7 @@ mod tests {
         let workload = Workload { batches: 3, batch: 4, depth: 1 };
         let mut log = Log::open(core, workload, SyncGroup::of_all_in_flight(workload)).unwrap();
         assert!(log.round(1).unwrap() > 0.0);
-        let command = Command::decode(&command("/d", 5)).unwrap();
-        assert!(matches!(command.change, Change::Create(create) if create.path == "/d/part-000005"));
+        let command = Command::decode(&command("/d", 5..6)).unwrap();
+        assert!(matches!(command.change, Change::CreateMany(create) if create.names == "part-000005"));
     }
 }

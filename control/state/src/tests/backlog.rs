@@ -58,7 +58,12 @@ fn change_after_the_intent_waits_for_its_outcome() {
         assert_eq!(fixture.refused(change.clone()), Status::Unavailable, "{change:?}");
         fixture.done(Change::PublishDone { file: ATTEMPT, token: b"v1".to_vec() });
         assert_eq!((fixture.seen(PATH), fixture.state.backlog().files()), (Seen::None, 0));
-        assert!(fixture.state.file(OTHER).is_none_or(|writer| writer.replaces.as_deref() == Some(b"v1")));
+        assert!(
+            fixture
+                .state
+                .file(OTHER)
+                .is_none_or(|file| fixture.state.write_of(file).unwrap().replaces.as_deref() == Some(b"v1"))
+        );
         fixture.done(change);
     }
 }

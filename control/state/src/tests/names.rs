@@ -148,7 +148,7 @@ fn a_renamed_file_keeps_its_blocks() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/data/a");
     fixture.done(register(2, 1));
-    let before = fixture.state.file(key(1)).unwrap().clone();
+    let before = fixture.state.file(key(1)).unwrap();
     let (intent, effects) = fixture.begun(rename("/data/a", "/data/deep/b", false));
     assert_eq!(effects, []);
     let logged = fixture.state.intent(intent).unwrap();
@@ -159,7 +159,7 @@ fn a_renamed_file_keeps_its_blocks() {
     assert_eq!((fixture.seen("/data/a"), fixture.seen("/data/deep/b")), (Seen::None, Seen::File(key(1))));
     assert_eq!(fixture.seen("/data/deep"), Seen::Implied);
     let after = fixture.state.file(key(1)).unwrap();
-    assert_eq!(*after, before, "placement, epoch and inode stay the same");
+    assert_eq!(after, before, "placement, epoch and inode stay the same");
     assert_eq!(fixture.state.path_of(after), path("/data/deep/b"));
 }
 

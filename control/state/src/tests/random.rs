@@ -19,6 +19,8 @@ enum Step {
         replaces: bool,
         old_key: Option<u8>,
     },
+    /// Creates files in a directory, with names of one letter.
+    CreateMany(usize, String),
     Renew(u8),
     Complete(u8, u64),
     Abort(u8, bool),
@@ -73,6 +75,7 @@ fn any_step() -> impl Strategy<Value = Step> {
             .prop_map(|(client, path, write_type, overwrite, replaces, old_key)| Step::Create {
                 client, path, write_type, overwrite, replaces, old_key
             }),
+        3 => (path(), "[dfg.]{0,3}").prop_map(|(path, names)| Step::CreateMany(path, names)),
         2 => any::<u8>().prop_map(Step::Renew),
         10 => (any::<u8>(), 0_u64..4).prop_map(|(file, blocks)| Step::Complete(file, blocks)),
         2 => (any::<u8>(), any::<bool>()).prop_map(|(file, expired)| Step::Abort(file, expired)),
@@ -135,9 +138,9 @@ impl Cluster {
 
     /// An existing file, or a key that does not exist.
     fn pick(&self, number: u8) -> (FileKey, Option<ClientId>) {
-        let files: Vec<&WrittenFile> = self.one.files.iter().collect();
+        let files: Vec<WrittenFile> = self.one.files.iter().collect();
         let file = (!files.is_empty()).then(|| files[usize::from(number) % files.len()]);
-        file.map_or((key(0xff), None), |file| (file.key, Some(file.client)))
+        file.map_or((key(0xff), None), |file| (file.key, self.one.write_of(file).map(|write| write.client)))
     }
 
     fn mount_at(&self, at: &str) -> MountId {
@@ -162,6 +165,7 @@ impl Cluster {
                     ..create(file, PATHS[path], WriteType::ALL[write_type])
                 })
             }
+            Step::CreateMany(at, ref names) => return Some(self.create_many(PATHS[at], names)),
             Step::Renew(file) => Change::Renew { file: of(self.pick(file)), lease_ms: LEASE_MS },
             Step::Complete(file, blocks) => {
                 Change::Complete { file: of(self.pick(file)), length: blocks * u64::from(BLOCK_BYTES_MIN) }
@@ -220,6 +224,35 @@ impl Cluster {
         let serial = Serial(self.past.len() as u64 + 1);
         let caller = client.map(|client| Caller { client, serial });
         Some(Command { caller, change })
+    }
+
+    /// Returns the command, after checking on copies of the state that single creates have the same result.
+    fn create_many(&mut self, directory: &str, names: &str) -> Command {
+        let (mount, write_type) = (self.mount_at(directory), WriteType::CacheThrough);
+        // Their serials overlap with those of the next command, if it is of this kind too.
+        let first = self.past.len() as u64;
+        let caller = |i: usize| Some(Caller { client: ClientId([0xcc; 16]), serial: Serial(first + i as u64) });
+        let single = |name| Create { mount, ..create(self.new_key(), &format!("{directory}/{name}"), write_type) };
+        let singles: Vec<Create> = names.chars().map(single).collect();
+        let many = CreateMany {
+            directory: directory.to_owned(),
+            mount,
+            write_type,
+            block_bytes: BLOCK_BYTES_MIN,
+            overwrite: false,
+            lease_ms: LEASE_MS,
+            names: names.to_owned(),
+            files: singles.iter().map(|one| NewFile { key: one.file, place: one.place, name_bytes: 1 }).collect(),
+        };
+        let command = Command { caller: caller(0), change: Change::CreateMany(Box::new(many)) };
+        let [mut together, mut apart] = [(); 2].map(|()| State::restore(&mut &*snapshot_of(&self.one)).unwrap());
+        if let Ok(Applied { reply: Reply::CreatedMany { count, .. }, .. }) = together.apply(&command, self.now_ms) {
+            for (i, single) in singles.into_iter().take(count as usize).enumerate() {
+                apart.apply(&Command { caller: caller(i), change: Change::Create(single) }, self.now_ms).unwrap();
+            }
+        }
+        assert!(snapshot_of(&together) == snapshot_of(&apart), "{command:?}");
+        command
     }
 
     fn new_key(&mut self) -> FileKey {
@@ -406,6 +439,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::Register { .. } => "Register",
         Change::WorkerGone { .. } => "WorkerGone",
         Change::Create(_) => "Create",
+        Change::CreateMany(_) => "CreateMany",
         Change::Renew { .. } => "Renew",
         Change::Complete { .. } => "Complete",
         Change::Abort { .. } => "Abort",
@@ -462,6 +496,7 @@ fn random_commands_reach_every_change() {
         "SetPinned",
         "SetQuota",
         "Create",
+        "CreateMany",
         "Renew",
         "Complete",
         "Abort",

@@ -1,7 +1,7 @@
 //! Compares the namespace with a simple reference model: a map of whole paths.
 
-use super::super::files::FileSlot;
-use super::super::namespace::{Inode, Links, Namespace, StoredNode};
+use super::super::file_table::FileSlot;
+use super::super::namespace::{Links, Namespace, NamespaceBuilder};
 use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 fn toggle(links: &mut Links, what: u8) {
-    let slot = Some(FileSlot::of_index(3));
+    let slot = Some(FileSlot::of_complete(3));
     match what {
         0 => links.file = if links.file.is_some() { None } else { slot },
         1 => links.writer = if links.writer.is_some() { None } else { slot },
@@ -73,10 +73,12 @@ fn apply(tree: &mut Namespace, model: &mut PathMap, step: &Step) {
             }
         }
         Step::Restore => {
-            let frozen = tree.freeze();
-            let stored: Vec<StoredNode<'_>> = frozen.stored_nodes().collect();
-            let free: Vec<_> = frozen.free_slots().collect();
-            let restored = Namespace::restore(&stored, &free).unwrap();
+            let mut builder = NamespaceBuilder::default();
+            for (depth, name, links) in tree.freeze().in_order() {
+                builder.push(depth, name, |_| links).unwrap();
+            }
+            let restored = builder.finish().unwrap();
+            assert!(restored.freeze().in_order().eq(tree.freeze().in_order()));
             *tree = restored;
         }
     }
@@ -96,7 +98,7 @@ fn compare(tree: &Namespace, model: &PathMap) {
     for text in &known {
         let inode = tree.find(&path(text)).unwrap();
         assert_eq!(tree.path(inode).as_str(), text);
-        assert_eq!(*tree.links(inode), model.get(text).copied().unwrap_or_default());
+        assert_eq!(tree.links(inode), model.get(text).copied().unwrap_or_default());
         let mut here = below(model, text).map(|(_, links)| links).chain(model.get(text));
         assert_eq!(tree.is_visible(inode), here.any(|links| links.file.is_some() || links.mount.is_some()));
         assert_eq!(tree.has_children(inode), below(model, text).next().is_some());
@@ -136,7 +138,7 @@ proptest! {
         // Removing all links leaves an empty tree.
         for (text, links) in std::mem::take(&mut model) {
             let inode = tree.find(&path(&text)).unwrap();
-            prop_assert_eq!(*tree.links(inode), links);
+            prop_assert_eq!(tree.links(inode), links);
             tree.relink(inode, |links| *links = Links::default());
         }
         compare(&tree, &model);
@@ -145,34 +147,24 @@ proptest! {
 }
 
 #[test]
-fn a_reused_slot_is_another_inode() {
-    let mut tree = Namespace::new();
-    let first = tree.link(&path("/a"), |links| links.mount = Some(MountId(1)));
-    tree.relink(first, |links| links.mount = None);
-    let second = tree.link(&path("/b"), |links| links.mount = Some(MountId(1)));
-    assert_ne!(first, second);
-    assert_ne!(first.number(), second.number());
-    assert_eq!(first.number() as u32, second.number() as u32, "the slot is the same");
-    assert!(tree.find(&path("/a")).is_none() && tree.find(&NamespacePath::root()) == Some(Inode::ROOT));
-}
-
-#[test]
 fn invalid_trees_are_not_restored() {
-    let node = |slot, parent, name| StoredNode { slot, generation: 0, parent, name, links: Links::default() };
-    let restores = |nodes: &[StoredNode<'_>], free: &[(u32, u32)]| Namespace::restore(nodes, free).is_some();
-    assert!(restores(&[node(0, 0, ""), node(1, 0, "a"), node(2, 1, "b")], &[(3, 1)]));
-    for (nodes, free) in [
-        (vec![], vec![]),
-        (vec![node(0, 0, "name")], vec![]),
-        (vec![node(0, 0, ""), node(1, 0, "")], vec![]),
-        (vec![node(0, 0, ""), node(2, 0, "a")], vec![]),
-        (vec![node(0, 0, ""), node(1, 7, "a")], vec![]),
-        (vec![node(0, 0, ""), node(1, 2, "a"), node(2, 1, "b")], vec![]),
-        (vec![node(0, 0, ""), node(1, 0, "a"), node(2, 0, "a")], vec![]),
-        (vec![node(0, 0, ""), node(1, 0, "a")], vec![(1, 0)]),
-        (vec![node(0, 0, ""), node(1, 2, "a")], vec![(2, 0)]),
-        (vec![node(0, 0, "")], vec![(9, 0)]),
+    let restores = |nodes: &[(usize, &str)]| {
+        let mut builder = NamespaceBuilder::default();
+        let pushed = nodes.iter().try_for_each(|(depth, name)| builder.push(*depth, name, |_| Links::default()));
+        pushed.and_then(|()| builder.finish()).is_some()
+    };
+    assert!(restores(&[(0, ""), (1, "a"), (2, "c"), (1, "b")]));
+    for nodes in [
+        &[][..],
+        &[(0, "name")],
+        &[(1, "a")],
+        &[(0, ""), (0, "")],
+        &[(0, ""), (1, "")],
+        &[(0, ""), (2, "a")],
+        &[(0, ""), (1, "a"), (1, "a")],
+        &[(0, ""), (1, "b"), (1, "a")],
+        &[(0, ""), (1, &"n".repeat(256))],
     ] {
-        assert!(!restores(&nodes, &free));
+        assert!(!restores(nodes), "{nodes:?}");
     }
 }

@@ -136,7 +136,7 @@ fn a_restored_state_behaves_like_the_original() {
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-5.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-6.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
@@ -150,6 +150,7 @@ fn snapshots_of_earlier_versions_are_readable() {
         ("snapshot-2.bin", fixture_of_version_2()),
         ("snapshot-3.bin", fixture_of_version_3()),
         ("snapshot-4.bin", fixture_of_version_4()),
+        ("snapshot-5.bin", fixture_with_everything()),
     ] {
         let mut restored = State::restore(&mut golden(name, &[]).as_slice()).unwrap();
         restored.validate();
@@ -234,7 +235,7 @@ fn many_files_fill_several_sections() {
         }
     }
     let bytes = snapshot_of(&state);
-    assert!(bytes.len() > 2 << 20, "{} bytes are several sections", bytes.len());
+    assert!(bytes.len() > 1 << 20, "{} bytes are several sections", bytes.len());
     let restored = State::restore(&mut bytes.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&restored) == bytes);
@@ -258,8 +259,19 @@ const GOLDEN_COMMAND: &str = "0101a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a107000000000000
 #[test]
 fn golden_commands_of_mounts_are_read_and_written() {
     let alice = Some(Caller { client: ALICE, serial: Serial(7) });
+    let many = CreateMany {
+        directory: "/data/table".to_owned(),
+        mount: DATA,
+        write_type: WriteType::MustCache,
+        block_bytes: BLOCK_BYTES_MIN,
+        overwrite: true,
+        lease_ms: LEASE_MS,
+        names: "abb".to_owned(),
+        files: [1, 2].map(|number| NewFile { key: key(number), place: Place(7), name_bytes: number }).into(),
+    };
     for (name, caller, change) in [
         ("init.command", None, init()),
+        ("create-many.command", alice, Change::CreateMany(Box::new(many))),
         ("mount-add.command", alice, mount_add("/data")),
         ("mount-set.command", alice, mount_set("/data", "x")),
         ("set-attributes.command", alice, chmod("/data", 0o750)),

@@ -1,0 +1,134 @@
+//! Batches that create many files in one directory of a local under-store, as the tasks of a job do.
+//!
+//! The files share one lock, one lookup of their directory and one command of the log. This is only a shortcut: from the
+//! first file on that needs anything else (it exists, is locked, is retried, or would be refused), the batch is executed
+//! operation by operation, which also finds the reason.
+
+use citius_understore::LocalStat;
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{Epoch, Failure, NAME_BYTES_MAX, NamespacePath, Operation, Outcome, Place, WriteType};
+
+use super::batch_cache::BatchCache;
+use super::mounts::Mounted;
+use super::resolve::relative_to_mount;
+use super::writing::{CreateOptions, StartedWrite};
+use super::{Service, failure};
+use crate::state::{Applied, Caller, Change, Command, CreateMany, NewFile, Reply};
+use crate::sync::Found;
+
+const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize, "the command holds the length of a name in a byte");
+
+/// Creates that differ only in the last name of their paths.
+struct Siblings<'a> {
+    first_path: NamespacePath,
+    directory: NamespacePath,
+    options: CreateOptions,
+    paths: Vec<&'a str>,
+    names: Vec<&'a str>,
+}
+
+impl<'a> Siblings<'a> {
+    /// `None` unless there are several operations, all are such creates, and their paths are normalized.
+    fn of(operations: &'a [Operation]) -> Option<Self> {
+        let [first, _, ..] = operations else { return None };
+        let (path, options) = CreateOptions::of(first)?;
+        let first_path = NamespacePath::parse(path).ok()?;
+        let directory = first_path.parent()?;
+        let prefix = first_path.as_str().strip_suffix(first_path.name()?)?;
+        let (mut paths, mut names) = (Vec::with_capacity(operations.len()), Vec::with_capacity(operations.len()));
+        for operation in operations {
+            let (path, _) = CreateOptions::of(operation).filter(|(_, other)| *other == options)?;
+            names.push(path.strip_prefix(prefix).filter(|name| directory.can_join(name))?);
+            paths.push(path);
+        }
+        Some(Self { first_path, directory, options, paths, names })
+    }
+
+    /// The paths relative to their mount.
+    fn store_paths(&self, mounted: &Mounted) -> impl Iterator<Item = &'a str> {
+        let start = self.first_path.as_str().len() - relative_to_mount(mounted, &self.first_path).len();
+        self.paths.iter().map(move |path| &path[start..])
+    }
+}
+
+impl Service {
+    /// Executes the first operations of a batch, as far as the shortcut applies, and returns their results.
+    pub(super) async fn create_many(
+        &self,
+        first: Caller,
+        operations: &[Operation],
+    ) -> Option<Vec<Result<Outcome, Failure>>> {
+        let siblings = Siblings::of(operations)?;
+        let mounted = self.mounts.get(self.state(|state| Some(state.mount_of(&siblings.directory)?.id))?)?;
+        mounted.open()?.local()?;
+        let _guard = self.locks.try_lock_siblings(&siblings.directory, &siblings.paths)?;
+        let create = self.prepare_many(&siblings, &mounted).await?;
+        let command = Command { caller: Some(first), change: Change::CreateMany(Box::new(create.clone())) };
+        let all_fail = |failure| vec![Err(failure); operations.len()];
+        match self.raft.propose(command.encode()).await {
+            Ok(Ok(Applied { reply: Reply::CreatedMany { count, epoch }, .. })) => {
+                let store_paths = siblings.store_paths(&mounted).take(count as usize);
+                Some(self.grant_writes(&create, epoch, store_paths).unwrap_or_else(all_fail))
+            }
+            Ok(_) => None,
+            Err(error) => Some(all_fail(failure::of_log(&error))),
+        }
+    }
+
+    /// The command for the first files, as far as neither the state nor the under-store has their names.
+    async fn prepare_many(&self, siblings: &Siblings<'_>, mounted: &Mounted) -> Option<CreateMany> {
+        let Siblings { first_path, directory, names, .. } = siblings;
+        let CreateOptions { overwrite, write_type, block_bytes, parents: _ } = siblings.options;
+        mounted.check_writable(first_path).ok()?;
+        if write_type == WriteType::AsyncThrough {
+            self.check_backlog_room(first_path).ok()?;
+        }
+        // The state before the under-store, as `resolve` explains.
+        let names = &names[..self.state(|state| state.count_unused(directory, names))];
+        let batch_cache = BatchCache::new(names.len(), self.key_prefix());
+        let parent = self.load_directory(directory).await;
+        let (mount, opened) = parent.opened.filter(|(mount, _)| *mount == mounted.id)?;
+        let mut files = Vec::with_capacity(names.len());
+        for (name, store_path) in names.iter().zip(siblings.store_paths(mounted)) {
+            if !matches!(opened.stat_local(name), Ok(LocalStat::Missing)) {
+                break;
+            }
+            self.drop_cached_unless(mounted, store_path, Some(&Found::Nothing));
+            let (key, place) = (batch_cache.new_file_key().ok()?, Place::of_path(mount, store_path));
+            files.push(NewFile { key, place, name_bytes: name.len() as u8 });
+        }
+        (!files.is_empty()).then(|| CreateMany {
+            directory: directory.as_str().to_owned(),
+            mount,
+            write_type,
+            block_bytes: if block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { block_bytes },
+            overwrite,
+            lease_ms: self.config.lease_ms,
+            names: names[..files.len()].concat(),
+            files,
+        })
+    }
+
+    /// Issues the capabilities for the first files of a command, one for each of `store_paths`.
+    fn grant_writes<'a>(
+        &self,
+        create: &CreateMany,
+        epoch: Epoch,
+        store_paths: impl Iterator<Item = &'a str>,
+    ) -> Result<Vec<Result<Outcome, Failure>>, Failure> {
+        let CreateMany { mount, write_type, block_bytes, .. } = *create;
+        let grantor = self.write_grantor()?;
+        let outcomes = create.files.iter().zip(store_paths).map(|(&NewFile { key: file, place, .. }, path)| {
+            Ok(grantor.grant(StartedWrite {
+                file,
+                mount,
+                place,
+                epoch,
+                block_bytes,
+                write_type,
+                path: path.to_owned(),
+            }))
+        });
+        Ok(outcomes.collect())
+    }
+}
