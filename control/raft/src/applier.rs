@@ -1,9 +1,9 @@
-//! openraft's state machine over any [`Machine`]: applies entries, sends replies, takes snapshots.
+//! openraft's state machine over any [`Machine`](crate::Machine): applies entries, sends replies, takes snapshots.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -13,21 +13,31 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::batch::Batch;
 use super::first_error::FirstError;
-use super::log::EntryId;
-use super::machine::{Machine, Position};
+use super::log::{EntryId, index_after};
+use super::machine::{AnyMachine, Position};
+use super::runtime::unblock;
 use super::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
 use super::snapshot_scheduler::LogGrowth;
 use super::types::{Entry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 
+/// Bytes of commands after which the applier lets other tasks run, so that heartbeats go out while a long log is applied.
+const YIELD_INTERVAL_BYTES: usize = 64 << 10;
+
+/// The state, for code that does not know the type of the machine.
+pub(crate) type SharedState = Arc<RwLock<AppliedState<dyn AnyMachine>>>;
+
 /// A machine, and how far it has applied the log; both change together.
-pub(crate) struct AppliedState<M> {
-    pub(crate) machine: M,
+pub(crate) struct AppliedState<M: ?Sized> {
     pub(crate) header: SnapshotHeader,
+    pub(crate) machine: M,
 }
 
 /// The state and the directory of its snapshots, shared by the applier, the snapshot scheduler and readers.
-pub(crate) struct Snapshots<M> {
-    pub(crate) applied: Arc<RwLock<AppliedState<M>>>,
+pub(crate) struct Snapshots {
+    applied: SharedState,
+    /// Copies from the header of `applied`, which is locked for long while a snapshot is restored.
+    pub(crate) applied_next_index: AtomicU64,
+    pub(crate) applied_time_ms: AtomicU64,
     pub(crate) dir: SnapshotDir,
     pub(crate) growth: LogGrowth,
     first_error: Arc<FirstError>,
@@ -38,19 +48,18 @@ pub(crate) struct Snapshots<M> {
 }
 
 /// Applies committed entries, in order, on the raft thread.
-pub(crate) struct Applier<M> {
-    snapshots: Arc<Snapshots<M>>,
+pub(crate) struct Applier {
+    snapshots: Arc<Snapshots>,
+    bytes_since_yield: usize,
 }
 
-impl<M: Machine> Snapshots<M> {
-    pub(crate) fn new(
-        applied: Arc<RwLock<AppliedState<M>>>,
-        dir: SnapshotDir,
-        growth: LogGrowth,
-        first_error: Arc<FirstError>,
-    ) -> Self {
+impl Snapshots {
+    pub(crate) fn new(applied: SharedState, dir: SnapshotDir, growth: LogGrowth, first_error: Arc<FirstError>) -> Self {
+        let SnapshotHeader { last, time_ms, .. } = applied.read().header;
         Snapshots {
             applied,
+            applied_next_index: AtomicU64::new(index_after(last)),
+            applied_time_ms: AtomicU64::new(time_ms),
             dir,
             growth,
             first_error,
@@ -61,8 +70,8 @@ impl<M: Machine> Snapshots<M> {
 
     /// Locks the applied state for reading. While it is frozen, readers pass the entries that wait to be applied: otherwise
     /// they would wait for the snapshot too.
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, AppliedState<M>> {
-        if self.is_freezing.load(Ordering::Acquire) { self.applied.read_recursive() } else { self.applied.read() }
+    pub(crate) fn read<'a, M>(&self, applied: &'a RwLock<AppliedState<M>>) -> RwLockReadGuard<'a, AppliedState<M>> {
+        if self.is_freezing.load(Ordering::Acquire) { applied.read_recursive() } else { applied.read() }
     }
 
     /// Writes a snapshot of the present state. Entries wait only while the machine is frozen, and readers do not wait.
@@ -71,7 +80,7 @@ impl<M: Machine> Snapshots<M> {
             let applied = self.applied.read();
             self.is_freezing.store(true, Ordering::Release);
             // An entry that failed may have been applied in part, which its header does not show.
-            let frozen = self.first_error.check().map(|()| (applied.header.clone(), applied.machine.snapshot()));
+            let frozen = self.first_error.check().map(|()| (applied.header.clone(), applied.machine.freeze()));
             // Before the lock is released: from then on, entries must not starve.
             self.is_freezing.store(false, Ordering::Release);
             frozen
@@ -82,63 +91,73 @@ impl<M: Machine> Snapshots<M> {
         Ok(())
     }
 
+    /// Replaces the state with the snapshot of another member.
+    fn install(&self, snapshot: SnapshotFile) -> io::Result<()> {
+        let mut applied = self.applied.write();
+        let installed = self.dir.install(snapshot, &mut applied.machine);
+        applied.header = installed.map_err(|error| self.first_error.record("install the leader's snapshot", error))?;
+        self.publish(&applied.header);
+        Ok(())
+    }
+
+    fn publish(&self, header: &SnapshotHeader) {
+        self.applied_time_ms.store(header.time_ms, Ordering::Release);
+        self.applied_next_index.store(index_after(header.last), Ordering::Release);
+    }
+
     fn current(&self) -> io::Result<Option<SnapshotOf<Types, SnapshotFile>>> {
         let current = self.dir.current()?;
         Ok(current.map(|(header, snapshot)| Snapshot { meta: header.meta(), snapshot }))
     }
 }
 
-impl<M: Machine> AppliedState<M> {
+impl<M: AnyMachine + ?Sized> AppliedState<M> {
     /// Applies one entry and returns the replies to its commands.
-    fn apply(&mut self, entry: &Entry) -> io::Result<Vec<M::Reply>> {
+    fn apply(&mut self, entry: &Entry) -> io::Result<Replies> {
         let id = EntryId::from(&entry.log_id);
         let replies = match &entry.payload {
-            EntryPayload::Blank => Vec::new(),
+            EntryPayload::Blank => Replies::new::<()>(Vec::new()),
             EntryPayload::Normal(batch) => self.apply_batch(id, batch)?,
             EntryPayload::Membership(members) => {
                 self.header.members = StoredMembership::new(Some(entry.log_id), members.clone());
-                Vec::new()
+                Replies::new::<()>(Vec::new())
             }
         };
         self.header.last = Some(id);
         Ok(replies)
     }
 
-    fn apply_batch(&mut self, id: EntryId, batch: &Batch) -> io::Result<Vec<M::Reply>> {
-        let Ok(commands) = batch.commands() else {
+    fn apply_batch(&mut self, id: EntryId, batch: &Batch) -> io::Result<Replies> {
+        let Ok(mut commands) = batch.commands() else {
             let what = format!("entry {id} is not a batch of commands");
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         };
         // A proposer's clock may go back, and a new leader's clock may be behind. The log's time never goes back.
         self.header.time_ms = self.header.time_ms.max(batch.time_ms());
-        let time_ms = self.header.time_ms;
-        let machine = &mut self.machine;
-        let replies = commands.enumerate().map(|(slot, command)| {
-            let at = Position { index: id.index, slot: slot as u32, term: id.term, time_ms };
-            machine.apply(at, command)
-        });
-        replies.collect()
+        let first = Position { index: id.index, slot: 0, term: id.term, time_ms: self.header.time_ms };
+        self.machine.apply_all(first, &mut commands)
     }
 }
 
-impl<M: Machine> Applier<M> {
-    pub(crate) fn new(snapshots: Arc<Snapshots<M>>) -> Self {
-        Applier { snapshots }
+impl Applier {
+    pub(crate) fn new(snapshots: Arc<Snapshots>) -> Self {
+        Applier { snapshots, bytes_since_yield: 0 }
     }
 
-    fn apply_entry(&self, entry: &Entry) -> io::Result<Vec<M::Reply>> {
+    fn apply_entry(&self, entry: &Entry) -> io::Result<Replies> {
         let mut applied = self.snapshots.applied.write();
         // A panic leaves the machine in the middle of a command, so it must not be read or changed any more.
         let outcome = catch_unwind(AssertUnwindSafe(|| applied.apply(entry)))
             .unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")));
+        self.snapshots.publish(&applied.header);
         outcome
             .map_err(|error| self.snapshots.first_error.record(&format!("apply entry {}", entry.log_id.index), error))
     }
 }
 
-impl<M: Machine> RaftStateMachine<Types> for Applier<M> {
+impl RaftStateMachine<Types> for Applier {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = SnapshotBuilder<M>;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.snapshots.applied.read();
@@ -152,23 +171,27 @@ impl<M: Machine> RaftStateMachine<Types> for Applier<M> {
         while let Some((entry, responder)) = entries.try_next().await? {
             let replies = self.apply_entry(&entry)?;
             if let Some(responder) = responder {
-                responder.send(Replies::new(replies));
+                responder.send(replies);
             }
             if let EntryPayload::Normal(batch) = &entry.payload {
                 self.snapshots.growth.add(batch.payload().len() as u64);
+                self.bytes_since_yield += batch.payload().len();
+            }
+            if self.bytes_since_yield >= YIELD_INTERVAL_BYTES {
+                self.bytes_since_yield = 0;
+                tokio::task::yield_now().await;
             }
         }
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<M> {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder(self.snapshots.clone())
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
-        let mut applied = self.snapshots.applied.write();
-        applied.header = self.snapshots.dir.install(snapshot, &mut applied.machine)?;
-        Ok(())
+        let snapshots = self.snapshots.clone();
+        unblock(move || snapshots.install(snapshot)).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotFile>>> {
@@ -177,15 +200,15 @@ impl<M: Machine> RaftStateMachine<Types> for Applier<M> {
 }
 
 /// Gives openraft the snapshot that the snapshot scheduler took, or takes one if there is none.
-pub(crate) struct SnapshotBuilder<M>(Arc<Snapshots<M>>);
+pub(crate) struct SnapshotBuilder(Arc<Snapshots>);
 
-impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotBuilder<M> {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotFile>> {
         if self.0.unreported.lock().take().is_none() {
             let snapshots = self.0.clone();
-            tokio::task::spawn_blocking(move || snapshots.take()).await??;
+            unblock(move || snapshots.take()).await?;
             self.0.unreported.lock().take();
         }
         self.0.current()?.ok_or_else(|| io::Error::other("the snapshot that was just written is missing"))
@@ -196,7 +219,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotBuilder<M> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::batch::BatchBuilder;
-    use super::super::machine::SnapshotWriter;
+    use super::super::machine::{Machine, SnapshotWriter};
     use super::*;
     use std::sync::mpsc;
 
@@ -223,7 +246,8 @@ mod tests {
     #[test]
     fn a_stopped_log_takes_no_snapshot() {
         let dir = tempfile::tempdir().unwrap();
-        let (snapshot_dir, header) = SnapshotDir::open(dir.path(), &mut PositionEcho).unwrap();
+        let (snapshot_dir, header) =
+            SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut PositionEcho).unwrap();
         let applied = Arc::new(RwLock::new(AppliedState { machine: PositionEcho, header }));
         let first_error = Arc::new(FirstError::default());
         let snapshots = Snapshots::new(applied, snapshot_dir, LogGrowth::new(1), first_error.clone());
@@ -260,7 +284,8 @@ mod tests {
         let (freezing, is_freezing) = mpsc::channel();
         let (freeze, frozen) = mpsc::channel();
         let mut machine = Slow(Mutex::new(freezing), Mutex::new(frozen));
-        let (snapshot_dir, header) = SnapshotDir::open(dir.path(), &mut machine).unwrap();
+        let (snapshot_dir, header) =
+            SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut machine).unwrap();
         let applied = Arc::new(RwLock::new(AppliedState { machine, header }));
         let snapshots = Snapshots::new(applied.clone(), snapshot_dir, LogGrowth::new(1), Arc::default());
         std::thread::scope(|scope| {
@@ -270,7 +295,7 @@ mod tests {
             while applied.try_read().is_some() {
                 std::thread::yield_now();
             }
-            drop(snapshots.read());
+            drop(snapshots.read(&applied));
             assert!(!entry.is_finished());
             freeze.send(()).unwrap();
             taken.join().unwrap().unwrap();
@@ -290,7 +315,7 @@ mod tests {
             batch.push(b"a");
             batch.push(b"b");
             let payload = EntryPayload::Normal(batch.finish(time_ms));
-            applied.apply(&Entry { log_id: EntryId { term: 3, index }.into(), payload }).unwrap()
+            applied.apply(&Entry { log_id: EntryId { term: 3, index }.into(), payload }).unwrap().take::<Position>()
         };
         for (index, stamped, seen) in [(1, 90, 100), (2, 110, 110), (3, 20, 110)] {
             let at = |slot| Position { index, slot, term: 3, time_ms: seen };

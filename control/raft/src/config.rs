@@ -1,6 +1,9 @@
 //! Configuration and limits of the log.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use super::network::Transport;
 
 /// Commands queued for the next entry. Beyond it, callers wait.
 pub(crate) const PROPOSALS_QUEUED_MAX: usize = 4096;
@@ -16,34 +19,54 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
 pub(crate) const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 /// Opening fails if no entry is applied for this long.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The id of the only member.
-pub(crate) const MEMBER_ID: u64 = 1;
+/// The id of the member that founded the cluster.
+pub const FOUNDER_ID: u64 = 1;
+/// Entries in one message.
+pub(crate) const ENTRIES_PER_MESSAGE_MAX: u64 = 1024;
+/// The payload of a message is larger than this only if it is a single entry.
+pub(crate) const MESSAGE_BYTES_TARGET: usize = 1 << 20;
+/// The largest message between members: the largest entry, and room for headers.
+pub const MESSAGE_BYTES_MAX: usize = ENTRY_BYTES_MAX + 4096;
+/// Entries and pieces of snapshots are sent again after this time. The receiver goes on with the first copy, so a slower
+/// disk still makes progress.
+pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a candidate waits for a vote, which includes an fsync.
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Configuration of the log. The defaults suit a master; tests use small values.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The address at which other members reach this one; recorded in the membership at the first start.
+    /// The address at which other members reach this one. The only voter records it in the membership when it starts.
     pub address: String,
+    /// The way to other members. A cluster of one member needs none.
+    pub transport: Option<Arc<dyn Transport>>,
+    /// Whether an empty log waits to be added to a cluster, instead of founding one.
+    pub is_joining: bool,
     /// Size of a log file (16 to 64 MiB in production). Purging frees whole files.
     pub chunk_bytes: usize,
-    /// Entries kept in memory beyond those of the open file (64 to 256 MiB in production).
+    /// Entries kept in memory beyond those of the open file (16 to 256 MiB in production).
     pub cache_bytes: usize,
     /// How long the flusher waits for further entries before an fsync. Commands are already grouped into entries by
     /// then, so this only merges the syncs of entries in flight.
     pub flush_wait: Duration,
-    /// Bytes of log after which the next snapshot is taken. If the last snapshot is larger than this, its size counts
-    /// instead, so that snapshots never write more than the log does.
+    /// Bytes of log after which the next snapshot is taken. If a quarter of the last snapshot is more, that counts
+    /// instead.
     pub snapshot_log_bytes: u64,
+    /// Size of the pieces in which a snapshot is sent, up to 1 MiB.
+    pub snapshot_piece_bytes: usize,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Config {
             address: String::new(),
+            transport: None,
+            is_joining: false,
             chunk_bytes: 16 << 20,
-            cache_bytes: 64 << 20,
+            cache_bytes: 16 << 20,
             flush_wait: Duration::from_micros(10),
-            snapshot_log_bytes: 64 << 20,
+            snapshot_log_bytes: 32 << 20,
+            snapshot_piece_bytes: MESSAGE_BYTES_TARGET,
         }
     }
 }

@@ -72,6 +72,20 @@ pub enum Error {
         /// The largest size allowed.
         bytes_max: usize,
     },
+    /// A change of the membership was refused.
+    #[error("{why}")]
+    Membership {
+        /// The reason, and what to do.
+        why: String,
+        /// Whether the same call may succeed later.
+        is_temporary: bool,
+    },
+    /// A message of another member was not carried out.
+    #[error("a message from another master is invalid: {why}")]
+    InvalidMessage {
+        /// The reason.
+        why: String,
+    },
     /// The log was not ready in time.
     #[error("the log in {} did not get ready: nothing happened for {waited_ms} ms", path.display())]
     NotReady {

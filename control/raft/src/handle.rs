@@ -1,61 +1,48 @@
 //! The handle through which the rest of the control plane uses the log.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::impls::BasicNode;
-use openraft::{RaftMetrics, SnapshotPolicy};
-use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use parking_lot::RwLock;
+use tokio::sync::{mpsc, oneshot, watch};
 
-use super::Result;
-use super::applier::{AppliedState, Applier, Snapshots};
+use super::applier::AppliedState;
 use super::batch::framed_bytes;
-use super::clock::Clock;
-use super::config::{Config, ENTRY_BYTES_MAX, MEMBER_ID, PROPOSALS_QUEUED_MAX, READY_TIMEOUT};
+use super::config::{Config, ENTRY_BYTES_MAX, PROPOSALS_QUEUED_MAX};
 use super::error::Error;
-use super::first_error::FirstError;
-use super::log::{LogStore, index_after};
+use super::log::index_after;
 use super::machine::Machine;
-use super::private;
-use super::proposer::{ErrorMapper, Proposal, Proposer};
-use super::single_node_network::SingleNodeNetwork;
-use super::snapshot::SnapshotDir;
-use super::snapshot_scheduler::{self, LogGrowth};
-use super::storage::LogStorage;
-use super::types::Types;
-use super::wal::WalLog;
-
-type Core<M> = openraft::Raft<Types, Applier<M>>;
+use super::members::{self, Member};
+use super::node::Node;
+use super::proposer::{Proposal, Proposer, Queued};
+use super::snapshot::SnapshotHeader;
+use super::stores::Stores;
+use super::{Result, receiver, runtime, startup, ticker};
 
 /// A handle to the replicated log and its state. Clones share one log. When the last one is dropped, the log closes in
 /// the background.
 pub struct Raft<M: Machine> {
-    shared: Arc<Shared<M>>,
-    queue: mpsc::Sender<Proposal<M::Reply>>,
+    node: Arc<Node>,
+    applied: Arc<RwLock<AppliedState<M>>>,
+    queue: mpsc::Sender<Queued<M::Reply>>,
+    /// The only term in which this handle serves, if it is fenced.
+    term: Option<u64>,
+    /// Its sender is dropped when the log is closed.
+    running: watch::Receiver<()>,
 }
 
 impl<M: Machine> Clone for Raft<M> {
     fn clone(&self) -> Self {
-        Raft { shared: self.shared.clone(), queue: self.queue.clone() }
+        Raft {
+            node: self.node.clone(),
+            applied: self.applied.clone(),
+            queue: self.queue.clone(),
+            term: self.term,
+            running: self.running.clone(),
+        }
     }
-}
-
-/// State shared by the handles and the raft thread.
-struct Shared<M> {
-    snapshots: Arc<Snapshots<M>>,
-    /// Whether this member is the leader and has applied an entry of its own term.
-    serving: AtomicBool,
-    errors: ErrorMapper,
-    /// Weak, so that the raft thread can close the log while handles still exist.
-    log: Weak<Mutex<WalLog>>,
-    stop: Arc<Notify>,
-    stopped: watch::Receiver<bool>,
-    clock: Clock,
 }
 
 /// Figures of the log. Each `next_index` is one more than the last index it covers, so 0 means none.
@@ -64,6 +51,8 @@ struct Shared<M> {
 pub struct Metrics {
     /// Whether this member is the leader.
     pub leads: bool,
+    /// The latest term that this member knows.
+    pub term: u64,
     /// The index of the next entry, which is also the number of entries ever written.
     pub next_index: u64,
     /// The index of the next entry to apply.
@@ -79,18 +68,20 @@ pub struct Metrics {
 }
 
 impl<M: Machine> Raft<M> {
-    /// Opens the log in `dir`, or creates one, and replays it into `machine`, which must be empty. Returns once this
-    /// member is the leader and everything acknowledged is applied.
+    /// Opens the log in `dir`, or creates one, for `machine`, which must be empty.
+    ///
+    /// The only voter returns as the leader, with everything applied. Any other member returns once its snapshot is
+    /// restored, and applies entries when it learns that they are committed.
     pub async fn open(dir: impl Into<PathBuf>, config: Config, machine: M) -> Result<Raft<M>> {
         let dir = dir.into();
         let (sender, receiver) = oneshot::channel();
-        let (stopped_sender, stopped) = watch::channel(false);
+        let (running_sender, running) = watch::channel(());
         let path = dir.clone();
         std::thread::Builder::new()
             .name("citius-raft".to_string())
             .spawn(move || {
-                run(&path, &config, machine, stopped, sender);
-                stopped_sender.send_replace(true);
+                run(&path, config, machine, running, sender);
+                drop(running_sender);
             })
             .map_err(Error::io("start a thread for the log in", &dir))?;
         receiver.await.unwrap_or_else(|_| {
@@ -99,7 +90,84 @@ impl<M: Machine> Raft<M> {
         })
     }
 
-    /// Proposes a command. Returns the reply once the command is durable and applied.
+    /// As [`Raft::open`], but over any stores, and with tasks on the caller's runtime instead of a thread.
+    pub async fn start(stores: Stores, config: Config, machine: M) -> Result<Raft<M>> {
+        let applied = Arc::new(RwLock::new(AppliedState { header: SnapshotHeader::default(), machine }));
+        let node = startup::start(stores, config, applied.clone()).await?;
+        let (queue, queued) = mpsc::channel(PROPOSALS_QUEUED_MAX);
+        let (running_sender, running) = watch::channel(());
+        let raft = Raft { node: node.clone(), applied, queue, term: None, running };
+        runtime::spawn(async move {
+            Proposer::<M> { node: node.clone(), queue: queued }.run().await;
+            ticker::close(&node).await;
+            // An error means that openraft's task panicked; the panic hook has reported it.
+            drop(node.core.shutdown().await);
+            drop(running_sender);
+        });
+        Ok(raft)
+    }
+
+    /// The id of this member: 1 for the founder of the cluster, random for the others. It is kept with the log.
+    pub fn id(&self) -> u64 {
+        self.node.id
+    }
+
+    /// Answers a request that another member passed to its [`Transport`](crate::Transport). The future may be dropped.
+    pub async fn receive(&self, request: Bytes) -> Result<Bytes> {
+        Box::pin(receiver::receive(&self.node, request)).await
+    }
+
+    /// The term while this member leads and has applied everything that earlier leaders committed. A leader that has no
+    /// quorum for 3 s gives up. A proposal that fails also ends its term, and a term never comes back.
+    pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
+        self.node.leadership.subscribe()
+    }
+
+    /// A handle whose leases, proposals and membership changes fail with [`Error::NotLeader`] in any other term.
+    pub fn for_term(&self, term: u64) -> Raft<M> {
+        Raft { term: Some(term), ..self.clone() }
+    }
+
+    /// The address of the leader, if it was heard recently.
+    pub fn leader(&self) -> Option<String> {
+        self.node.network.address_of(self.node.leader()?)
+    }
+
+    /// The members in this member's log, by id. Empty until a new member has been added.
+    pub fn members(&self) -> Vec<Member> {
+        members::list(&self.node)
+    }
+
+    /// Adds a member as a learner, waits for it to catch up, and makes it a voter. Steps that are already done are skipped.
+    /// For a known id it also changes the address.
+    ///
+    /// # Errors
+    /// [`Error::Membership`], and those of [`Raft::propose`].
+    pub async fn add_member(&self, id: u64, address: String) -> Result<()> {
+        self.change_members(Box::pin(members::add(&self.node, id, address))).await
+    }
+
+    /// Removes a member, which is not told. A leader that removes itself hands over shortly afterwards.
+    ///
+    /// # Errors
+    /// As [`Raft::add_member`].
+    pub async fn remove_member(&self, id: u64) -> Result<()> {
+        self.change_members(Box::pin(members::remove(&self.node, id))).await
+    }
+
+    async fn change_members(&self, change: impl Future<Output = Result<()>>) -> Result<()> {
+        self.node.check_running()?;
+        // A call that changes nothing answers from the local state, so it is a read.
+        self.read_lease()?;
+        self.node.during_term(self.serving_term()?, change).await.unwrap_or(Err(Error::Uncertain))
+    }
+
+    fn serving_term(&self) -> Result<u64> {
+        let term = self.node.serving_term().filter(|term| self.term.is_none_or(|fence| fence == *term));
+        term.ok_or_else(|| self.node.not_leader())
+    }
+
+    /// Proposes a command. Returns the reply once the command is durable on a majority and applied here.
     ///
     /// Commands of concurrent callers share entries, in any order. Dropping the future does not cancel the command.
     ///
@@ -129,11 +197,10 @@ impl<M: Machine> Raft<M> {
     }
 
     async fn enqueue<T>(&self, proposal: Proposal<M::Reply>, replied: oneshot::Receiver<Result<T>>) -> Result<T> {
-        let stopped = || self.shared.errors.stopped_error();
-        if self.stopped_by().is_some() {
-            return Err(stopped());
-        }
-        self.queue.send(proposal).await.map_err(|_| stopped())?;
+        let stopped = || self.node.errors.stopped_error();
+        self.node.check_running()?;
+        let term = self.serving_term()?;
+        self.queue.send((term, proposal)).await.map_err(|_| stopped())?;
         replied.await.unwrap_or_else(|_| Err(stopped()))
     }
 
@@ -141,41 +208,41 @@ impl<M: Machine> Raft<M> {
     ///
     /// The read is linearizable if [`Raft::read_lease`] succeeded at any time after the request arrived.
     pub fn with_state<T>(&self, read: impl FnOnce(&M) -> T) -> T {
-        read(&self.shared.snapshots.read().machine)
+        read(&self.node.snapshots.read(&self.applied).machine)
     }
 
-    /// Checks whether local reads are linearizable now. Costs two atomic loads.
+    /// Checks whether local reads are linearizable now. Costs three atomic loads and, with several voters, a look at the
+    /// monotonic clock.
     ///
-    /// The only member holds the lease for as long as it is the leader: no other member can acknowledge a write, and it
-    /// replies only after applying. With several members, this is the place to count a quorum's answers within the
-    /// lease time; until then a member of such a cluster never serves reads.
+    /// While the leader has its lease no other member can acknowledge a write (election.rs), and it replies only after
+    /// applying. A lease can lapse and come back within a term.
     ///
     /// # Errors
     /// [`Error::NotLeader`], or [`Error::Failed`] if the log stopped.
     pub fn read_lease(&self) -> Result<()> {
-        if self.shared.errors.first_error.message().is_some() {
-            return Err(self.shared.errors.stopped_error());
+        if self.node.errors.first_error.message().is_some() {
+            return Err(self.node.errors.stopped_error());
         }
-        if !self.shared.serving.load(Ordering::Acquire) {
-            return Err(Error::NotLeader { leader: None });
+        if !self.node.has_lease() {
+            return Err(self.node.not_leader());
         }
-        Ok(())
+        self.serving_term().map(drop)
     }
 
     /// The error that stopped the log, if one did.
     pub fn stopped_by(&self) -> Option<&str> {
-        self.shared.errors.first_error.message()
+        self.node.errors.first_error.message()
     }
 
-    /// The time of the log, in milliseconds since 1970. It never jumps, so durations can be measured with it.
+    /// The time of the log, in milliseconds since 1970. It jumps only when a term begins, and only forward.
     pub fn now_ms(&self) -> u64 {
-        self.shared.clock.now_ms()
+        self.node.clock.now_ms()
     }
 
     /// Figures of the log. Those that come from its files are zero once the log is closed.
     pub fn metrics(&self) -> Metrics {
-        let (snapshot, snapshot_bytes) = self.shared.snapshots.dir.figures();
-        let (bounds, stats) = match self.shared.log.upgrade() {
+        let (snapshot, snapshot_bytes) = self.node.snapshots.dir.figures();
+        let (bounds, stats) = match self.node.log.upgrade() {
             Some(log) => {
                 let log = log.lock();
                 (Some(log.bounds()), log.stats())
@@ -183,9 +250,10 @@ impl<M: Machine> Raft<M> {
             None => Default::default(),
         };
         Metrics {
-            leads: self.shared.serving.load(Ordering::Acquire),
+            leads: self.node.serving_term().is_some(),
+            term: self.node.with_metrics(|metrics| metrics.current_term),
             next_index: index_after(bounds.and_then(|bounds| bounds.last)),
-            applied_next_index: index_after(self.shared.snapshots.applied.read().header.last),
+            applied_next_index: self.node.snapshots.applied_next_index.load(Ordering::Acquire),
             snapshot_next_index: index_after(snapshot),
             snapshot_bytes,
             log_bytes: stats.bytes_on_disk,
@@ -193,14 +261,16 @@ impl<M: Machine> Raft<M> {
         }
     }
 
-    /// Closes the log. Earlier proposals are still committed, later ones are refused. Returns when the files are
-    /// closed, so that another process may open them.
+    /// Closes the log. Earlier proposals are still committed, later ones are refused, and a leader hands over.
+    /// Returns when the files are closed, so that another process may open them.
     pub async fn shutdown(&self) {
-        self.shared.stop.notify_one();
-        let mut stopped = self.shared.stopped.clone();
-        // An error means that the thread panicked, so it has stopped too.
-        drop(stopped.wait_for(|stopped| *stopped).await);
+        self.node.stop.notify_one();
+        wait_until_closed(self.running.clone()).await;
     }
+}
+
+async fn wait_until_closed(mut running: watch::Receiver<()>) {
+    while running.changed().await.is_ok() {}
 }
 
 fn check_size(commands: impl Iterator<Item = usize>) -> Result<()> {
@@ -215,166 +285,26 @@ fn check_size(commands: impl Iterator<Item = usize>) -> Result<()> {
 /// thread each is a queue operation; across threads each would be a wake-up.
 fn run<M: Machine>(
     dir: &Path,
-    config: &Config,
+    config: Config,
     machine: M,
-    stopped: watch::Receiver<bool>,
+    thread_running: watch::Receiver<()>,
     sender: oneshot::Sender<Result<Raft<M>>>,
 ) {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_time().build() {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return drop(sender.send(Err(Error::io("start a runtime for the log in", dir)(error)))),
     };
-    runtime.block_on(async {
-        match start(dir, config, machine, stopped).await {
-            Err(error) => drop(sender.send(Err(error))),
-            Ok((core, raft, proposer)) => {
-                let shared = raft.shared.clone();
-                drop(sender.send(Ok(raft)));
-                proposer.run().await;
-                shared.serving.store(false, Ordering::Release);
-                // An error means that openraft's task panicked; the panic hook has reported it.
-                drop(core.shutdown().await);
-            }
-        }
-    });
+    let started = Stores::open(dir, &config).and_then(|stores| runtime.block_on(Raft::start(stores, config, machine)));
     // Dropping the runtime ends the tasks, which drops the log; that syncs and unlocks it.
-}
-
-type Started<M> = (Core<M>, Raft<M>, Proposer<M>);
-
-async fn start<M: Machine>(
-    dir: &Path,
-    config: &Config,
-    mut machine: M,
-    stopped: watch::Receiver<bool>,
-) -> Result<Started<M>> {
-    private::create_dir(dir).map_err(Error::io("create the directory", dir))?;
-    let first_error = Arc::new(FirstError::default());
-    let errors = ErrorMapper { dir: dir.into(), first_error: first_error.clone() };
-    // The log is opened first, because it holds the lock.
-    let log = WalLog::open(dir, config, first_error.clone())?;
-    let (snapshot_dir, header) = SnapshotDir::open(&dir.join("snapshots"), &mut machine)?;
-    let purged = log.bounds().purged;
-    if index_after(purged) > index_after(header.last) {
-        let what = format!("its log starts after {purged:?}, but the snapshot ends at {:?}", header.last);
-        return Err(Error::corrupt(dir, what));
-    }
-
-    let log = Arc::new(Mutex::new(log));
-    let applied = Arc::new(RwLock::new(AppliedState { machine, header }));
-    let growth = LogGrowth::new(config.snapshot_log_bytes.max(snapshot_dir.figures().1));
-    let snapshots = Arc::new(Snapshots::new(applied, snapshot_dir, growth, first_error));
-    let core = Core::new(
-        MEMBER_ID,
-        Arc::new(openraft_config()),
-        SingleNodeNetwork,
-        LogStorage::new(log.clone()),
-        Applier::new(snapshots.clone()),
-    )
-    .await
-    .map_err(|fatal| errors.fatal_error(&fatal))?;
-    become_leader(&core, config, &errors, &snapshots.applied).await?;
-    tokio::spawn(snapshot_scheduler::run(core.clone(), snapshots.clone(), config.snapshot_log_bytes));
-
-    let clock = Clock::start(snapshots.applied.read().header.time_ms);
-    let (queue, queued) = mpsc::channel(PROPOSALS_QUEUED_MAX);
-    let stop = Arc::new(Notify::new());
-    let shared = Arc::new(Shared {
-        snapshots,
-        serving: AtomicBool::new(true),
-        errors: errors.clone(),
-        log: Arc::downgrade(&log),
-        stop: stop.clone(),
-        stopped,
-        clock,
-    });
-    tokio::spawn(watch_leadership(core.clone(), Arc::downgrade(&shared)));
-    let proposer = Proposer { raft: core.clone(), queue: queued, stop, errors, clock };
-    Ok((core, Raft { shared, queue }, proposer))
-}
-
-/// Initializes the cluster, or calls an election at once: the only member need not wait for a leader's heartbeat.
-/// Returns when everything in the log is applied.
-async fn become_leader<M: Machine>(
-    core: &Core<M>,
-    config: &Config,
-    errors: &ErrorMapper,
-    applied: &RwLock<AppliedState<M>>,
-) -> Result<()> {
-    let fatal = |fatal| errors.fatal_error(&fatal);
-    if !core.is_initialized().await.map_err(fatal)? {
-        let members = BTreeMap::from([(MEMBER_ID, BasicNode::new(&config.address))]);
-        if let Err(error) = core.initialize(members).await {
-            let why = format!("cannot initialize the cluster: {error}");
-            return Err(Error::Failed { path: errors.dir.to_path_buf(), why });
+    match started {
+        Err(error) => {
+            drop(runtime);
+            drop(sender.send(Err(error)));
         }
-    } else {
-        let is_sole = core
-            .with_raft_state(|state| state.membership_state.effective().voter_ids().eq([MEMBER_ID]))
-            .await
-            .map_err(fatal)?;
-        if !is_sole {
-            return Err(Error::corrupt(
-                &errors.dir,
-                "it belongs to a cluster of several members, which this version cannot join",
-            ));
+        Ok(mut raft) => {
+            let tasks_running = std::mem::replace(&mut raft.running, thread_running);
+            drop(sender.send(Ok(raft)));
+            runtime.block_on(wait_until_closed(tasks_running));
         }
-        core.trigger().elect(false).await.map_err(fatal)?;
-    }
-    let mut applied_before = None;
-    while core.wait(Some(READY_TIMEOUT)).metrics(has_applied_own_term, "leading").await.is_err() {
-        let applied_now = applied.read().header.last;
-        match errors.stopped_error() {
-            Error::Closed if applied_now > applied_before => applied_before = applied_now,
-            Error::Closed => {
-                let waited_ms = READY_TIMEOUT.as_millis() as u64;
-                return Err(Error::NotReady { path: errors.dir.to_path_buf(), waited_ms });
-            }
-            failed => return Err(failed),
-        }
-    }
-    Ok(())
-}
-
-/// Raft's condition for reads: an entry of the leader's own term is committed, and with it all earlier ones.
-fn has_applied_own_term(metrics: &RaftMetrics<Types>) -> bool {
-    let applied = metrics.last_applied.as_ref();
-    metrics.state.is_leader() && applied.is_some_and(|id| id.leader_id.term == metrics.current_term)
-}
-
-/// Ends the lease when this member is no longer the leader. The only member stops leading only when it fails.
-async fn watch_leadership<M: Machine>(core: Core<M>, shared: Weak<Shared<M>>) {
-    let mut metrics = core.server_metrics();
-    loop {
-        let leads = {
-            let now = metrics.borrow_watched();
-            now.state.is_leader() && now.membership_config.voter_ids().eq([MEMBER_ID])
-        };
-        let closed = leads && metrics.changed().await.is_err();
-        if !leads || closed {
-            if let Some(shared) = shared.upgrade() {
-                shared.serving.store(false, Ordering::Release);
-            }
-            return;
-        }
-    }
-}
-
-fn openraft_config() -> openraft::Config {
-    openraft::Config {
-        cluster_name: "citius".to_string(),
-        // The only member gets no heartbeats and calls elections itself, so these values only set how often the idle
-        // ticker wakes up (every fifth of the heartbeat interval).
-        heartbeat_interval: 500,
-        election_timeout_min: 1500,
-        election_timeout_max: 3000,
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: 0,
-        api_channel_size: Some(1024),
-        notification_channel_size: Some(1024),
-        // After a restart the leader is elected again. The first entry of its new term covers everything committed
-        // before, which is not recorded separately (storage.rs).
-        enable_leader_restore: Some(false),
-        ..openraft::Config::default()
     }
 }

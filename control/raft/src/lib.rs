@@ -15,8 +15,8 @@
 //! ```
 //!
 //! Invariants:
-//! - A reply is sent only after the command's entry is on disk and applied, so a caller that has its reply reads its
-//!   own write through [`Raft::with_state`].
+//! - A reply is sent only after the command's entry is on the disks of a majority and applied, so a caller that has its
+//!   reply reads its own write through [`Raft::with_state`].
 //! - The [`Machine`] gets time and position only from the log ([`Position`]); applying the same log twice gives the
 //!   same state.
 //! - The first I/O error stops the log: nothing is acknowledged after it, and every later call returns
@@ -28,13 +28,15 @@
 //! - A snapshot is written to a temporary file, synced and renamed. The log is purged up to a snapshot only once that
 //!   snapshot is durable.
 //!
-//! No other module uses openraft or raft-log. Only a cluster of one member is supported. More members need a real
-//! transport instead of `single_node_network`, and a read lease that counts a quorum's answers ([`Raft::read_lease`]).
+//! Between members: network.rs sends the requests of message.rs, and receiver.rs answers them. election.rs decides on
+//! heartbeats, campaigns and the read lease, and ticker.rs carries that out. members.rs adds and removes members, and
+//! snapshot_transfer.rs brings them up to date. No other crate uses openraft or raft-log.
 //!
 //! The directory:
 //! ```text
 //! log/r-*.wal    raft-log's chunks, and its LOCK
 //! mark           how far the log was acknowledged (high_water_mark.rs)
+//! member         the id of a member that joined (stores.rs)
 //! snapshots/     at most one snapshot, and a temporary file while one is written (snapshot.rs)
 //! ```
 
@@ -42,29 +44,52 @@ mod applier;
 mod batch;
 mod clock;
 mod config;
+mod directory;
+mod election;
 mod error;
 mod first_error;
 mod handle;
 mod high_water_mark;
+mod instant;
 mod log;
 mod machine;
+mod members;
 mod membership;
+mod message;
+mod network;
+mod node;
 pub mod private;
 mod proposer;
-mod single_node_network;
+mod receiver;
+mod runtime;
 mod snapshot;
 mod snapshot_scheduler;
+mod snapshot_transfer;
+mod startup;
 mod storage;
+mod stores;
+mod ticker;
 mod types;
 mod wal;
 
 #[doc(hidden)]
 pub mod bench;
 
-pub use config::Config;
+/// The scheduler and the stores under a member. A simulator provides its own, and calls [`Raft::start`].
+pub mod host {
+    pub use crate::config::FOUNDER_ID;
+    pub use crate::directory::{Directory, File};
+    pub use crate::log::{Bounds, DoneCallback, EntryId, LogStats, LogStore, Record, StoredVote, index_after};
+    pub use crate::runtime::{Scheduler, Timeout, set_scheduler, sleep, timeout};
+    pub use crate::stores::Stores;
+}
+
+pub use config::{Config, MESSAGE_BYTES_MAX};
 pub use error::Error;
 pub use handle::{Metrics, Raft};
 pub use machine::{Machine, Position, SnapshotWriter};
+pub use members::Member;
+pub use network::Transport;
 
 /// The result of every fallible call of this module.
 pub type Result<T> = std::result::Result<T, Error>;

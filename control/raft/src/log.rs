@@ -8,9 +8,11 @@ use bytes::Bytes;
 
 /// The identity of an entry: the term of the leader that proposed it, and its index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct EntryId {
-    pub(crate) term: u64,
-    pub(crate) index: u64,
+pub struct EntryId {
+    /// The term of its leader.
+    pub term: u64,
+    /// Its place in the log, from 0.
+    pub index: u64,
 }
 
 impl fmt::Display for EntryId {
@@ -20,13 +22,13 @@ impl fmt::Display for EntryId {
 }
 
 /// The index after `id`; 0 without an `id`.
-pub(crate) fn index_after(id: Option<EntryId>) -> u64 {
+pub fn index_after(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
 /// A vote of this member. Ordered as Raft orders votes: by term, and within a term the elected leader last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct StoredVote {
+pub struct StoredVote {
     pub(crate) term: u64,
     pub(crate) elected: bool,
     pub(crate) member: u64,
@@ -34,34 +36,37 @@ pub(crate) struct StoredVote {
 
 /// An entry as it is stored. storage.rs defines the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) id: EntryId,
+pub struct Record {
+    /// Its term and index.
+    pub id: EntryId,
     pub(crate) payload: Bytes,
 }
 
 /// The range of the log: the entries after `purged`, up to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Bounds {
-    pub(crate) purged: Option<EntryId>,
-    pub(crate) last: Option<EntryId>,
+pub struct Bounds {
+    /// The last entry that was purged.
+    pub purged: Option<EntryId>,
+    /// The last entry; `purged` if none is left.
+    pub last: Option<EntryId>,
 }
 
 /// Figures for the metrics.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LogStats {
+pub struct LogStats {
     pub(crate) bytes_on_disk: u64,
     pub(crate) syncs: u64,
 }
 
 /// Called once: with `Ok` when the write before it is on disk, with an error if it never will be.
-pub(crate) type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A durable log.
 ///
 /// Writes are ordered: when a write is acknowledged, all earlier ones are on disk. A call returns when its change is
 /// visible to [`LogStore::read`]; `done` is called when the change is durable. After the first error every call fails,
 /// and no `done` gets an `Ok`.
-pub(crate) trait LogStore: Send + 'static {
+pub trait LogStore: Send + 'static {
     /// The range of entries in the log.
     fn bounds(&self) -> Bounds;
     /// The vote that was saved last.

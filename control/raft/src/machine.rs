@@ -2,6 +2,8 @@
 
 use std::io;
 
+use super::types::Replies;
+
 /// A command's position in the log and the time of its proposal: everything that a [`Machine`] may know besides the
 /// command itself.
 ///
@@ -45,4 +47,27 @@ pub trait Machine: Send + Sync + 'static {
     /// Replaces the state with one that [`Machine::snapshot`] wrote. The checksum of the bytes was verified before. The
     /// machine must read them to the end.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
+}
+
+/// A [`Machine`] without its types, so that openraft is compiled once for all machines.
+pub(crate) trait AnyMachine: Send + Sync {
+    /// Applies the commands of one entry, the first of them at `first`.
+    fn apply_all(&mut self, first: Position, commands: &mut dyn Iterator<Item = &[u8]>) -> io::Result<Replies>;
+    fn freeze(&self) -> SnapshotWriter;
+    fn restore_from(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
+}
+
+impl<M: Machine> AnyMachine for M {
+    fn apply_all(&mut self, first: Position, commands: &mut dyn Iterator<Item = &[u8]>) -> io::Result<Replies> {
+        let replies = commands.zip(0..).map(|(command, slot)| self.apply(Position { slot, ..first }, command));
+        replies.collect::<io::Result<_>>().map(Replies::new)
+    }
+
+    fn freeze(&self) -> SnapshotWriter {
+        self.snapshot()
+    }
+
+    fn restore_from(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.restore(from)
+    }
 }

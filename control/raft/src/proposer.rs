@@ -6,22 +6,23 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use tokio::sync::{Notify, mpsc, oneshot};
+use openraft::errors::{ClientWriteError, Fatal};
+use openraft::impls::ProgressResponder;
+use tokio::sync::{mpsc, oneshot};
 
 use super::Result;
-use super::applier::Applier;
 use super::batch::{Batch, BatchBuilder, framed_bytes};
-use super::clock::Clock;
 use super::config::{ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_TARGET, PROPOSALS_PER_ENTRY_MAX};
 use super::error::Error;
 use super::first_error::FirstError;
 use super::machine::Machine;
-use super::types::Types;
+use super::node::Node;
+use super::types::{Replies, Types};
 
 /// Commands of one caller, and the channel for the reply.
 pub(crate) enum Proposal<R> {
@@ -29,13 +30,13 @@ pub(crate) enum Proposal<R> {
     Many { commands: Vec<Bytes>, reply: oneshot::Sender<Result<Vec<R>>> },
 }
 
+/// A proposal, and the only term in which it may be logged.
+pub(crate) type Queued<R> = (u64, Proposal<R>);
+
 /// The task that groups proposals into entries.
 pub(crate) struct Proposer<M: Machine> {
-    pub(crate) raft: openraft::Raft<Types, Applier<M>>,
-    pub(crate) queue: mpsc::Receiver<Proposal<M::Reply>>,
-    pub(crate) stop: Arc<Notify>,
-    pub(crate) errors: ErrorMapper,
-    pub(crate) clock: Clock,
+    pub(crate) node: Arc<Node>,
+    pub(crate) queue: mpsc::Receiver<Queued<M::Reply>>,
 }
 
 /// Converts openraft's errors into those of this module.
@@ -46,11 +47,10 @@ pub(crate) struct ErrorMapper {
 }
 
 /// The reason why an entry was not committed. Every caller with a command in it gets it.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 enum Rejection {
-    NotLeader(Option<String>),
+    NotLeader,
     Uncertain,
-    Stopped,
 }
 
 impl<R> Proposal<R> {
@@ -99,9 +99,12 @@ impl<M: Machine> Proposer<M> {
         let mut waiting = VecDeque::new();
         let mut open = true;
         while open || !waiting.is_empty() || !in_flight.is_empty() {
-            while in_flight.len() < ENTRIES_IN_FLIGHT_MAX && !waiting.is_empty() {
-                in_flight.push(self.propose(entry_from(&mut waiting, self.clock.now_ms())));
+            while in_flight.len() < ENTRIES_IN_FLIGHT_MAX
+                && let Some(&(term, _)) = waiting.front()
+            {
+                in_flight.push(self.propose(term, entry_from(&mut waiting, self.node.clock.now_ms())));
             }
+            self.node.has_proposals_in_flight.store(!in_flight.is_empty(), Ordering::Relaxed);
             let has_room = open && in_flight.len() < ENTRIES_IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
@@ -110,27 +113,32 @@ impl<M: Machine> Proposer<M> {
                     open = received > 0;
                     waiting.extend(gathered.drain(..));
                 }
-                () = self.stop.notified(), if open => self.queue.close(),
+                () = self.node.stop.notified(), if open => self.queue.close(),
             }
         }
     }
 
     /// Proposes one entry with all these proposals, and sends the replies.
-    fn propose(&self, (batch, proposals): (Batch, Vec<Proposal<M::Reply>>)) -> impl Future<Output = ()> + use<M> {
-        let (raft, errors) = (self.raft.clone(), self.errors.clone());
+    fn propose(
+        &self,
+        term: u64,
+        (batch, proposals): (Batch, Vec<Proposal<M::Reply>>),
+    ) -> impl Future<Output = ()> + use<M> {
+        let node = self.node.clone();
         async move {
-            match raft.client_write(batch).await {
+            match commit(&node, term, batch).await {
                 Ok(committed) => {
-                    let mut replies = committed.data.take::<M::Reply>().into_iter();
+                    let mut replies = committed.take::<M::Reply>().into_iter();
                     for proposal in proposals {
                         proposal.answer(&mut replies);
                     }
                     assert!(replies.next().is_none(), "the machine answers every command once");
                 }
-                Err(error) => {
-                    let rejection = Rejection::from(error);
+                Err(rejection) => {
+                    // No later command of this term may succeed where an earlier one has failed.
+                    node.decide(|election, _| election.advance_term(term + 1));
                     for proposal in proposals {
-                        proposal.reject(errors.rejection_error(rejection.clone()));
+                        proposal.reject(rejection.to_error(&node));
                     }
                 }
             }
@@ -138,19 +146,37 @@ impl<M: Machine> Proposer<M> {
     }
 }
 
-/// Takes proposals from the front of the queue, at least one, until the entry has its target size.
-fn entry_from<R>(waiting: &mut VecDeque<Proposal<R>>, now_ms: u64) -> (Batch, Vec<Proposal<R>>) {
+/// Logs one entry in `term`, and waits until it is applied or the term is over.
+async fn commit(node: &Node, term: u64, batch: Batch) -> std::result::Result<Replies, Rejection> {
+    if node.serving_term() != Some(term) {
+        return Err(Rejection::NotLeader);
+    }
+    let (responder, response) = ProgressResponder::complete_only();
+    let write = async {
+        node.core.write(batch).with_leader(term).responder(responder).await.ok()?;
+        response.await.ok()
+    };
+    match node.during_term(term, write).await.flatten() {
+        Some(Ok(committed)) => Ok(committed.data),
+        Some(Err(ClientWriteError::ForwardToLeader(_))) => Err(Rejection::NotLeader),
+        Some(Err(_)) | None => Err(Rejection::Uncertain),
+    }
+}
+
+/// Takes proposals of one term from the front of the queue, at least one, until the entry has its target size.
+fn entry_from<R>(waiting: &mut VecDeque<Queued<R>>, now_ms: u64) -> (Batch, Vec<Proposal<R>>) {
     let mut bytes = 0;
     let count = waiting
         .iter()
         .take(PROPOSALS_PER_ENTRY_MAX)
-        .take_while(|next| {
+        .take_while(|(term, _)| *term == waiting[0].0)
+        .take_while(|(_, next)| {
             let first = bytes == 0;
             bytes += next.framed_bytes();
             first || bytes <= ENTRY_BYTES_TARGET
         })
         .count();
-    let proposals: Vec<_> = waiting.drain(..count).collect();
+    let proposals: Vec<_> = waiting.drain(..count).map(|(_, proposal)| proposal).collect();
     let mut batch = BatchBuilder::new(bytes);
     for proposal in &proposals {
         proposal.push_into(&mut batch);
@@ -179,25 +205,14 @@ impl ErrorMapper {
             (failed, _) => failed,
         }
     }
-
-    fn rejection_error(&self, rejection: Rejection) -> Error {
-        match rejection {
-            Rejection::NotLeader(leader) => Error::NotLeader { leader },
-            Rejection::Uncertain => Error::Uncertain,
-            Rejection::Stopped => self.stopped_error(),
-        }
-    }
 }
 
-impl From<RaftError<Types, ClientWriteError<Types>>> for Rejection {
-    fn from(error: RaftError<Types, ClientWriteError<Types>>) -> Rejection {
-        match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
-                Rejection::NotLeader(to.leader_node.map(|node| node.addr))
-            }
-            // The other two variants answer requests that are never made: membership changes and conditional writes.
-            RaftError::APIError(_) => Rejection::Uncertain,
-            RaftError::Fatal(_) => Rejection::Stopped,
+impl Rejection {
+    fn to_error(self, node: &Node) -> Error {
+        match (node.check_running(), self) {
+            (Err(stopped), _) => stopped,
+            (Ok(()), Rejection::NotLeader) => node.not_leader(),
+            (Ok(()), Rejection::Uncertain) => Error::Uncertain,
         }
     }
 }

@@ -11,18 +11,16 @@
 //! and its directory is synced, before the previous one is removed. So once there is a snapshot, there is always a
 //! complete one. The checksum of the whole file is verified before any part of it is used.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
 
+use super::directory::{Directory, File, TEMPORARY_SUFFIX, write_atomically};
 use super::error::Error;
 use super::log::EntryId;
-use super::machine::{Machine, SnapshotWriter};
+use super::machine::{AnyMachine, SnapshotWriter};
 use super::membership;
-use super::private;
 use super::types::{LogId, SnapshotMeta, StoredMembership};
 
 const MAGIC: [u8; 8] = *b"CTSNAP\0\x01";
@@ -31,7 +29,6 @@ const HEADER_BYTES_MAX: u64 = 1 << 20;
 const DIGEST_BYTES: u64 = 32;
 const BUFFER_BYTES: usize = 1 << 18;
 const SUFFIX: &str = ".snapshot";
-const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// The header of a snapshot: the part of the log that the state covers.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,19 +39,18 @@ pub(crate) struct SnapshotHeader {
 }
 
 /// An open snapshot file, in the form in which openraft passes snapshots on.
-#[derive(Debug)]
-pub(crate) struct SnapshotFile(File);
+pub(crate) type SnapshotFile = Box<dyn File>;
 
 /// The directory of the current snapshot.
 #[derive(Debug)]
 pub(crate) struct SnapshotDir {
-    dir: PathBuf,
+    dir: Box<dyn Directory>,
     current: Mutex<Option<Current>>,
 }
 
 #[derive(Clone, Debug)]
 struct Current {
-    path: PathBuf,
+    name: String,
     header: SnapshotHeader,
     bytes: u64,
 }
@@ -103,34 +99,29 @@ fn take_id(bytes: &mut &[u8]) -> Option<Option<EntryId>> {
 impl SnapshotDir {
     /// Opens the directory, removes temporary files that a crash left, and restores `machine` from the current snapshot
     /// if there is one.
-    pub(crate) fn open(dir: &Path, machine: &mut impl Machine) -> Result<(SnapshotDir, SnapshotHeader), Error> {
-        private::create_dir(dir).map_err(Error::io("create the directory", dir))?;
-        let mut found = Vec::new();
-        for entry in fs::read_dir(dir).map_err(Error::io("list", dir))? {
-            let path = entry.map_err(Error::io("list", dir))?.path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if name.ends_with(TEMPORARY_SUFFIX) {
-                fs::remove_file(&path).map_err(Error::io("remove", &path))?;
-            } else if name.ends_with(SUFFIX) {
-                found.push(path);
-            }
-        }
+    pub(crate) fn open(
+        dir: Box<dyn Directory>,
+        machine: &mut dyn AnyMachine,
+    ) -> Result<(SnapshotDir, SnapshotHeader), Error> {
+        let remove = |name: &String| dir.remove(name).map_err(Error::io("remove", &dir.path().join(name)));
+        let mut found = dir.list().map_err(Error::io("list", dir.path()))?;
+        found.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)).try_for_each(remove)?;
+        found.retain(|name| name.ends_with(SUFFIX));
         found.sort();
-        let Some(path) = found.pop() else {
-            return Ok((SnapshotDir { dir: dir.to_path_buf(), current: Mutex::new(None) }, SnapshotHeader::default()));
+        let Some(name) = found.pop() else {
+            return Ok((SnapshotDir { dir, current: Mutex::new(None) }, SnapshotHeader::default()));
         };
-        let mut file = File::open(&path).map_err(Error::io("open", &path))?;
-        let header = restore(&mut file, machine).map_err(|error| match error.kind() {
+        let path = dir.path().join(&name);
+        let mut file = dir.open(&name).map_err(Error::io("open", &path))?;
+        let header = restore(&mut *file, machine).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Error::corrupt(&path, error.to_string()),
             _ => Error::io("read", &path)(error),
         })?;
-        let bytes = file.metadata().map_err(Error::io("read", &path))?.len();
+        let bytes = file.seek(SeekFrom::End(0)).map_err(Error::io("read", &path))?;
         // The log was purged only up to the newest snapshot, so the older ones are not needed.
-        for older in found {
-            fs::remove_file(&older).map_err(Error::io("remove", &older))?;
-        }
-        let current = Current { path, header: header.clone(), bytes };
-        Ok((SnapshotDir { dir: dir.to_path_buf(), current: Mutex::new(Some(current)) }, header))
+        found.iter().try_for_each(remove)?;
+        let current = Current { name, header: header.clone(), bytes };
+        Ok((SnapshotDir { dir, current: Mutex::new(Some(current)) }, header))
     }
 
     /// Writes a new snapshot and makes it the current one. On an error the old one stays.
@@ -150,10 +141,9 @@ impl SnapshotDir {
     }
 
     /// Installs a snapshot of another member: restores `machine` from it and makes it the current one.
-    pub(crate) fn install(&self, snapshot: SnapshotFile, machine: &mut impl Machine) -> io::Result<SnapshotHeader> {
-        let mut from = snapshot.0;
+    pub(crate) fn install(&self, mut from: SnapshotFile, machine: &mut dyn AnyMachine) -> io::Result<SnapshotHeader> {
         // Restoring gives the header, which the name of the copy needs.
-        let header = restore(&mut from, machine)?;
+        let header = restore(&mut *from, machine)?;
         from.seek(SeekFrom::Start(0))?;
         self.replace(header.clone(), |file| io::copy(&mut from, file).map(drop))?;
         Ok(header)
@@ -161,8 +151,20 @@ impl SnapshotDir {
 
     /// The header and the open file of the current snapshot.
     pub(crate) fn current(&self) -> io::Result<Option<(SnapshotHeader, SnapshotFile)>> {
-        let current = self.current.lock().clone();
-        current.map(|current| Ok((current.header, SnapshotFile(File::open(&current.path)?)))).transpose()
+        // Under the lock, because a newer snapshot removes the file.
+        self.current
+            .lock()
+            .as_ref()
+            .map(|current| Ok((current.header.clone(), self.dir.open(&current.name)?)))
+            .transpose()
+    }
+
+    /// A file for a snapshot that is arriving. Its space is freed when it is closed.
+    pub(crate) fn unnamed_file(&self) -> io::Result<SnapshotFile> {
+        let name = format!("received{TEMPORARY_SUFFIX}");
+        let file = self.dir.create(&name)?;
+        self.dir.remove(&name)?;
+        Ok(file)
     }
 
     /// The last entry covered by the current snapshot, and the size of its file.
@@ -170,38 +172,44 @@ impl SnapshotDir {
         self.current.lock().as_ref().map_or((None, 0), |current| (current.header.last, current.bytes))
     }
 
-    fn write_aside(
-        &self,
-        temporary: &Path,
-        path: &Path,
-        fill: impl FnOnce(&mut File) -> io::Result<()>,
-    ) -> io::Result<u64> {
-        let mut file = private::create_file(temporary)?;
-        fill(&mut file)?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        File::open(&self.dir)?.sync_all()?;
-        Ok(file.metadata()?.len())
-    }
-
-    fn replace(&self, header: SnapshotHeader, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    fn replace(&self, header: SnapshotHeader, fill: impl FnOnce(&mut dyn File) -> io::Result<()>) -> io::Result<()> {
         let EntryId { term, index } = header.last.unwrap_or_default();
         // File names sort by age: entries are ordered by term, then by index.
-        let path = self.dir.join(format!("{term:020}-{index:020}{SUFFIX}"));
-        let temporary = path.with_extension("tmp");
-        let bytes = self.write_aside(&temporary, &path, fill).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-        let old = self.current.lock().replace(Current { path: path.clone(), header, bytes });
-        match old {
-            Some(old) if old.path != path => fs::remove_file(old.path),
-            _ => Ok(()),
-        }
+        let name = format!("{term:020}-{index:020}{SUFFIX}");
+        let bytes = write_atomically(&*self.dir, &name, fill)?;
+        let obsolete = match &mut *self.current.lock() {
+            // The leader's snapshot was installed while this one was written.
+            Some(current) if current.name > name => Some(name),
+            current => current
+                .replace(Current { name: name.clone(), header, bytes })
+                .map(|old| old.name)
+                .filter(|old| *old != name),
+        };
+        obsolete.map_or(Ok(()), |name| self.dir.remove(&name))
     }
 }
 
+/// Verifies the whole snapshot, and returns its header.
+pub(crate) fn verify(file: &mut dyn File) -> io::Result<SnapshotHeader> {
+    open_body(file).map(|(header, _)| header)
+}
+
 /// Verifies the whole snapshot, then restores `machine` from it.
-fn restore(file: &mut File, machine: &mut impl Machine) -> io::Result<SnapshotHeader> {
-    let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
-    let bytes = file.metadata()?.len();
+fn restore(file: &mut dyn File, machine: &mut dyn AnyMachine) -> io::Result<SnapshotHeader> {
+    let (header, mut body) = open_body(file)?;
+    machine.restore_from(&mut body)?;
+    if body.limit() != 0 {
+        return Err(damaged("bytes follow its state"));
+    }
+    Ok(header)
+}
+
+fn damaged(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+fn open_body(file: &mut dyn File) -> io::Result<(SnapshotHeader, io::Take<impl Read>)> {
+    let bytes = file.seek(SeekFrom::End(0))?;
     let body_end = bytes.checked_sub(DIGEST_BYTES).filter(|end| *end >= HEADER_OFFSET);
     let body_end = body_end.ok_or_else(|| damaged("it is cut short"))?;
 
@@ -229,11 +237,7 @@ fn restore(file: &mut File, machine: &mut impl Machine) -> io::Result<SnapshotHe
     let mut header = vec![0; header_bytes as usize];
     from.read_exact(&mut header)?;
     let header = SnapshotHeader::decode(&header).ok_or_else(|| damaged("its header is invalid"))?;
-    machine.restore(&mut from)?;
-    if from.limit() != 0 {
-        return Err(damaged("bytes follow its state"));
-    }
-    Ok(header)
+    Ok((header, from))
 }
 
 struct DigestingWriter<W> {
@@ -256,7 +260,9 @@ impl<W: Write> Write for DigestingWriter<W> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::machine::Position;
+    use std::fs;
+
+    use super::super::machine::{Machine, Position};
     use super::*;
 
     /// A machine whose state is plain bytes.
@@ -296,7 +302,8 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let (snapshots, nothing) = SnapshotDir::open(dir.path(), &mut Bytes::default()).unwrap();
+        let (snapshots, nothing) =
+            SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut Bytes::default()).unwrap();
         assert_eq!(nothing, SnapshotHeader::default());
         snapshots.write(&header(), Bytes(b"body".to_vec()).snapshot()).unwrap();
         let name = "00000000000000000002-00000000000000000007.snapshot";
@@ -320,7 +327,7 @@ mod tests {
         assert_eq!(fs::read(dir.path().join(name)).unwrap(), golden);
 
         let mut machine = Bytes::default();
-        let (_, again) = SnapshotDir::open(dir.path(), &mut machine).unwrap();
+        let (_, again) = SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut machine).unwrap();
         assert_eq!((again, machine.0), (header(), b"body".to_vec()));
         for cut in 0..encoded.len() {
             assert_eq!(SnapshotHeader::decode(&encoded[..cut]), None, "cut at {cut}");
@@ -331,9 +338,10 @@ mod tests {
     #[test]
     fn a_state_must_be_read_wholly() {
         let dir = tempfile::tempdir().unwrap();
-        let (snapshots, _) = SnapshotDir::open(dir.path(), &mut Bytes::default()).unwrap();
+        let (snapshots, _) =
+            SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut Bytes::default()).unwrap();
         snapshots.write(&header(), Bytes(b"longer".to_vec()).snapshot()).unwrap();
-        let refused = SnapshotDir::open(dir.path(), &mut Bytes::default());
+        let refused = SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut Bytes::default());
         assert!(matches!(refused, Err(Error::Corrupt { what, .. }) if what.contains("bytes follow its state")));
     }
 
@@ -341,7 +349,8 @@ mod tests {
     #[test]
     fn a_failed_write_changes_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let (snapshots, _) = SnapshotDir::open(dir.path(), &mut Bytes::default()).unwrap();
+        let (snapshots, _) =
+            SnapshotDir::open(crate::directory::local(dir.path()).unwrap(), &mut Bytes::default()).unwrap();
         snapshots.write(&header(), Bytes(b"body".to_vec()).snapshot()).unwrap();
         let later = SnapshotHeader { last: Some(EntryId { term: 2, index: 9 }), ..header() };
         let full: SnapshotWriter = Box::new(|_| Err(io::ErrorKind::StorageFull.into()));

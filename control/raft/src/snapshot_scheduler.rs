@@ -1,4 +1,4 @@
-//! Takes a snapshot whenever the log has grown enough.
+//! Takes a snapshot whenever the log has grown enough, and purges the log.
 //!
 //! The snapshot is written before openraft is told to use it. If writing fails (on a full disk, say), the log stays
 //! longer than necessary and the scheduler tries again later. If openraft itself ran into the error, it would stop for
@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use openraft::LogIdOptionExt;
 use tokio::sync::Notify;
 
-use super::applier::{Applier, Snapshots};
-use super::machine::Machine;
-use super::types::Types;
+use super::log::{EntryId, index_after};
+use super::node::Node;
+use super::runtime::unblock;
 
 /// Counts the bytes logged since the last snapshot began.
 #[derive(Debug)]
@@ -45,28 +46,28 @@ impl LogGrowth {
     }
 }
 
+/// The growth of the log after which a snapshot is due. Replaying a byte of log takes much longer than restoring a byte of
+/// snapshot, so snapshots may write up to four times as much as the log.
+pub(crate) fn bytes_due(log_bytes_min: u64, snapshot_bytes: u64) -> u64 {
+    log_bytes_min.max(snapshot_bytes / 4)
+}
+
 /// Takes snapshots until the log closes.
-pub(crate) async fn run<M: Machine>(
-    raft: openraft::Raft<Types, Applier<M>>,
-    snapshots: Arc<Snapshots<M>>,
-    log_bytes_min: u64,
-) {
+pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
+    let snapshots = &node.snapshots;
     loop {
         snapshots.growth.due.notified().await;
         // The notification may be older than the last reset.
         if !snapshots.growth.is_due() {
             continue;
         }
-        // The threshold is at least the size of the last snapshot, so that snapshots never write more than the log
-        // does.
-        let (_, snapshot_bytes) = snapshots.dir.figures();
-        snapshots.growth.reset(log_bytes_min.max(snapshot_bytes));
+        let (previous, snapshot_bytes) = snapshots.dir.figures();
+        snapshots.growth.reset(bytes_due(log_bytes_min, snapshot_bytes));
         let taking = snapshots.clone();
         // If the machine panics while it is written, only this snapshot fails, not the log.
-        let taken = tokio::task::spawn_blocking(move || taking.take()).await;
-        match taken.unwrap_or_else(|panic| Err(panic.into())) {
+        match unblock(move || taking.take()).await {
             Ok(()) => {
-                if raft.trigger().snapshot().await.is_err() {
+                if purge(&node, previous).await.is_none() {
                     return;
                 }
             }
@@ -75,4 +76,21 @@ pub(crate) async fn run<M: Machine>(
             }
         }
     }
+}
+
+/// Reports the new snapshot to openraft and purges the log; `None` if openraft has stopped.
+///
+/// With several members the entries since the `previous` snapshot stay. So a follower needs a snapshot only if it is
+/// behind by a whole interval between snapshots.
+async fn purge(node: &Node, previous: Option<EntryId>) -> Option<()> {
+    let (latest, _) = node.snapshots.dir.figures();
+    node.core.trigger().snapshot().await.ok()?;
+    let wait = node.core.wait(None);
+    let metrics =
+        wait.metrics(|metrics| metrics.snapshot.next_index() >= index_after(latest), "snapshot").await.ok()?;
+    let is_alone = metrics.membership_config.nodes().count() == 1;
+    if let Some(upto) = if is_alone { latest } else { previous } {
+        node.core.trigger().purge_log(upto.index).await.ok()?;
+    }
+    Some(())
 }

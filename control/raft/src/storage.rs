@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::batch::{Batch, KIND_BATCH, KIND_BLANK, KIND_MEMBERSHIP};
+use super::config::MESSAGE_BYTES_TARGET;
 use super::log::{DoneCallback, EntryId, LogStore, Record};
 use super::membership;
 use super::types::{Entry, LogId, Types, Vote};
@@ -23,37 +24,48 @@ use super::types::{Entry, LogId, Types, Vote};
 const ENTRIES_PER_READ: u64 = 64;
 
 /// A log store shared by openraft's tasks and the metrics.
-pub(crate) struct LogStorage<L>(Arc<Mutex<L>>);
+#[derive(Clone)]
+pub(crate) struct LogStorage(Arc<Mutex<dyn LogStore>>);
 
-impl<L> LogStorage<L> {
-    pub(crate) fn new(log: Arc<Mutex<L>>) -> Self {
+impl LogStorage {
+    pub(crate) fn new(log: Arc<Mutex<dyn LogStore>>) -> Self {
         LogStorage(log)
     }
-}
 
-impl<L> Clone for LogStorage<L> {
-    fn clone(&self) -> Self {
-        LogStorage(self.0.clone())
-    }
-}
-
-impl<L: LogStore> LogStorage<L> {
     /// Writes, and waits until the write is durable.
-    async fn write_durably(&self, write: impl FnOnce(&mut L, DoneCallback) -> io::Result<()>) -> io::Result<()> {
+    async fn write_durably(
+        &self,
+        write: impl FnOnce(&mut dyn LogStore, DoneCallback) -> io::Result<()>,
+    ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         // Sending fails only if the caller is gone.
-        write(&mut self.0.lock(), Box::new(move |result| drop(sender.send(result))))?;
+        write(&mut *self.0.lock(), Box::new(move |result| drop(sender.send(result))))?;
         receiver.await.map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed"))?
     }
 }
 
-impl<L: LogStore> RaftLogReader<Types> for LogStorage<L> {
+impl RaftLogReader<Types> for LogStorage {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let records = self.0.lock().read(half_open(&range))?;
         records.iter().map(entry_of).collect()
+    }
+
+    /// Reads the entries for one message.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let log = self.0.lock();
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for index in start..end {
+            let Some(record) = log.read(index..index + 1)?.pop() else { break };
+            bytes += record.payload.len();
+            if index > start && bytes > MESSAGE_BYTES_TARGET {
+                break;
+            }
+            entries.push(entry_of(&record)?);
+        }
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -83,7 +95,7 @@ impl<L: LogStore> RaftLogReader<Types> for LogStorage<L> {
     }
 }
 
-impl<L: LogStore> RaftLogStorage<Types> for LogStorage<L> {
+impl RaftLogStorage<Types> for LogStorage {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
@@ -117,7 +129,13 @@ impl<L: LogStore> RaftLogStorage<Types> for LogStorage<L> {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.write_durably(|log, done| log.purge(EntryId::from(&upto), done)).await
+        let (upto, bounds) = (EntryId::from(&upto), self.0.lock().bounds());
+        // A snapshot can replace a shorter log that ends in a later term (figure 8 of the Raft paper). Entries are ordered
+        // by term first, so the store would keep that end.
+        if bounds.last.is_some_and(|last| last.index < upto.index && last.term > upto.term) {
+            self.write_durably(|log, done| log.truncate_after(bounds.purged, done)).await?;
+        }
+        self.write_durably(|log, done| log.purge(upto, done)).await
     }
 }
 
@@ -135,7 +153,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end
 }
 
-fn record_of(entry: &Entry) -> Record {
+pub(crate) fn record_of(entry: &Entry) -> Record {
     let payload = match &entry.payload {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
         EntryPayload::Normal(batch) => batch.payload().clone(),
@@ -148,7 +166,7 @@ fn record_of(entry: &Entry) -> Record {
     Record { id: EntryId::from(&entry.log_id), payload }
 }
 
-fn entry_of(record: &Record) -> io::Result<Entry> {
+pub(crate) fn entry_of(record: &Record) -> io::Result<Entry> {
     let unknown = || {
         let what = format!("entry {} has a format that this release does not know", record.id);
         io::Error::new(io::ErrorKind::InvalidData, what)
@@ -215,13 +233,15 @@ mod tests {
 
     struct NewStore;
 
-    impl StoreBuilder<Types, LogStorage<WalLog>, Applier<ByteLog>, TempDir> for NewStore {
-        async fn build(&self) -> Result<(TempDir, LogStorage<WalLog>, Applier<ByteLog>), StorageError<Types>> {
+    impl StoreBuilder<Types, LogStorage, Applier, TempDir> for NewStore {
+        async fn build(&self) -> Result<(TempDir, LogStorage, Applier), StorageError<Types>> {
             let dir = tempfile::tempdir().unwrap();
             let first_error = Arc::new(FirstError::default());
             let log = WalLog::open(dir.path(), &Config::default(), first_error.clone()).unwrap();
             let mut machine = ByteLog::default();
-            let (snapshots, header) = SnapshotDir::open(&dir.path().join("snapshots"), &mut machine).unwrap();
+            let (snapshots, header) =
+                SnapshotDir::open(crate::directory::local(&dir.path().join("snapshots")).unwrap(), &mut machine)
+                    .unwrap();
             let applied = Arc::new(RwLock::new(AppliedState { machine, header }));
             let snapshots = Arc::new(Snapshots::new(applied, snapshots, LogGrowth::new(u64::MAX), first_error));
             Ok((dir, LogStorage::new(Arc::new(Mutex::new(log))), Applier::new(snapshots)))
@@ -231,6 +251,16 @@ mod tests {
     #[tokio::test]
     async fn passes_the_suite_of_openraft() {
         Suite::test_all(NewStore).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_replaces_a_shorter_log_of_a_later_term() {
+        let (_dir, mut storage, _) = NewStore.build().await.unwrap();
+        let record = Record { id: EntryId { term: 3, index: 0 }, payload: Bytes::from_static(&[KIND_BLANK]) };
+        storage.write_durably(|log, done| log.append(&mut std::iter::once(record), done)).await.unwrap();
+        let snapshot = EntryId { term: 2, index: 5 };
+        storage.purge(snapshot.into()).await.unwrap();
+        assert_eq!(storage.0.lock().bounds().last, Some(snapshot));
     }
 
     /// Every kind of entry survives encoding and decoding; unknown kinds are an error, not a panic.

@@ -17,10 +17,13 @@ openraft::declare_raft_types!(
         Node = BasicNode,
         Term = u64,
         LeaderId = leader_id_std::LeaderId<u64, u64>,
+        AsyncRuntime = super::runtime::Runtime,
 );
 
-pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
-pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;
+pub(crate) type Core = openraft::Raft<Types, super::applier::Applier>;
+type LeaderId = leader_id_std::LeaderId<u64, u64>;
+pub(crate) type LogId = openraft::LogId<<LeaderId as openraft::vote::RaftLeaderId>::Committed>;
+pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;

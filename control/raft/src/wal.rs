@@ -175,6 +175,12 @@ impl WalLog {
                 format!("it was acknowledged up to byte {}, but is readable only up to {}", mark.wal_end, tail.end);
             return Err(Error::corrupt(&log_dir, what));
         }
+        // A process that was killed leaves entries in the page cache. A follower confirms those without writing them again.
+        for (_, path) in
+            chunks.iter().skip(chunks.partition_point(|(start, _)| *start <= mark.wal_end).saturating_sub(1))
+        {
+            File::open(path).and_then(|file| file.sync_data()).map_err(Error::io("sync", path))?;
+        }
         drop(lock);
         let log = RaftLog::open(Arc::new(config)).map_err(|error| open_error(&log_dir, error))?;
         let log_end = log.stat().open_chunk.global_end;

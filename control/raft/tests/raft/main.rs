@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod checking_machine;
+mod cluster;
 mod crash;
 mod damage;
 mod replication;
