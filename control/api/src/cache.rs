@@ -1,11 +1,9 @@
-//! Load, free and pin of files and whole directories. A failure of one file is part of the [`Report`].
+//! Pins of files and whole directories. A failure of one file is part of the [`Report`].
 
-use crate::text::{counted, human_bytes};
+use crate::text::human_bytes;
 use crate::{Mount, error};
-use citius_client::{CacheRuleInfo, Client, Error, ExitCode, FileInfo, Operation, Status, Walk, WalkEntry, WalkError};
-use parking_lot::Mutex;
+use citius_client::{Client, Error, FileInfo, Operation, Status, Walk, WalkEntry, WalkError};
 use std::cell::{OnceCell, RefCell};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
@@ -13,9 +11,7 @@ use std::thread;
 pub const BLOCKS_IN_FLIGHT_DEFAULT: u16 = 64;
 /// Maximum number of files that are listed before they are loaded.
 const LISTED_AHEAD_MAX: usize = 256;
-/// Number of files to free in parallel.
-const FREE_THREADS: usize = 4;
-/// Maximum number of errors in a report, and of warnings.
+/// Maximum number of errors in a report.
 const MESSAGES_MAX: usize = 20;
 const PIN_ADVICE: &str =
     "pin less, remove other pins (`citius pin --list`), or give the workers more --memory or a --tier";
@@ -60,29 +56,12 @@ pub trait Progress {
 
 impl Progress for () {}
 
-/// Loads the files at and below the paths into memory.
-pub fn load(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &dyn Progress) -> Report {
-    let (mut report, _) = load_files(client, Walk::files(client, paths), blocks_in_flight, progress, None);
-    if let Ok(cluster) = crate::status(client)
-        && report.bytes > cluster.memory_bytes()
-    {
-        let fate = if report.bytes > cluster.capacity_bytes() { "evicted" } else { "moved to disk" };
-        report.warnings.push(format!(
-            "the loaded files are larger than the workers' memory of {}, so some of their blocks were {fate}; run \
-             `citius stat PATH` to see how much of a file is cached",
-            human_bytes(cluster.memory_bytes())
-        ));
-    }
-    report
-}
-
-/// Loads files until one fails with the status `stop_at`. That error is returned apart from the report.
+/// Loads files until one does not fit. That error is returned apart from the report.
 fn load_files(
     client: &Client,
     mut files: impl Iterator<Item = Result<WalkEntry, WalkError>> + Send,
     blocks_in_flight: u16,
     progress: &dyn Progress,
-    stop_at: Option<Status>,
 ) -> (Report, Option<Error>) {
     let (report, stopped_by) = (RefCell::new(Report::default()), OnceCell::new());
     thread::scope(|scope| {
@@ -105,56 +84,12 @@ fn load_files(
         client.load_all(usize::from(blocks_in_flight), next, |entry, loaded| {
             progress.advance(entry.info.length);
             match loaded {
-                Err(error) if Some(error.status()) == stop_at => drop(stopped_by.set(error)),
+                Err(error) if error.status() == Status::NoSpace => drop(stopped_by.set(error)),
                 loaded => report.borrow_mut().add(loaded),
             }
         });
     });
     (report.into_inner(), stopped_by.into_inner())
-}
-
-/// Evicts the clean blocks of the files at and below the paths, unless they are pinned.
-///
-/// # Errors
-/// If the master does not answer at the start.
-pub fn free(client: &Client, paths: &[String]) -> Result<Report, Error> {
-    let (rules, pinned_count) = (client.cache_rules()?, AtomicU64::new(0));
-    let (files, report) = (Mutex::new(Walk::files(client, paths)), Mutex::new(Report::default()));
-    let next = || {
-        let file = files.lock().next()?;
-        // After one timeout, each further file would wait as long.
-        let mut report = report.lock();
-        report.is_cut_short = report.errors.iter().any(|error| error.exit_code() == ExitCode::Unavailable);
-        (!report.is_cut_short).then_some(file)
-    };
-    let free_one = |file: Result<WalkEntry, WalkError>| match file {
-        // Files that cannot be opened are not cached either.
-        Err(skipped @ WalkError::SkippedNames { .. }) => {
-            let warnings = &mut report.lock().warnings;
-            warnings.push(Error::from(skipped).to_string());
-            warnings.truncate(MESSAGES_MAX);
-        }
-        Ok(file) if pinned_by(&rules, &file.path, &file.info).is_some() => {
-            pinned_count.fetch_add(1, Ordering::Relaxed);
-        }
-        file => {
-            let freed = file.map_err(Error::from).and_then(|file| client.open(&file.path)?.free());
-            report.lock().add(freed);
-        }
-    };
-    thread::scope(|scope| {
-        for _ in 0..FREE_THREADS {
-            scope.spawn(|| std::iter::from_fn(next).for_each(free_one));
-        }
-    });
-    let mut report = report.into_inner();
-    if let count @ 1.. = pinned_count.into_inner() {
-        let files = counted(count, "pinned file");
-        report
-            .warnings
-            .push(format!("skipped {files}: find the pins with `citius pin --list`, and `citius unpin` them first"));
-    }
-    Ok(report)
 }
 
 /// Pins paths and loads their files.
@@ -187,7 +122,7 @@ pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &
     }
 
     set_pinned(client, &paths, true)?.into_iter().collect::<Result<(), _>>()?;
-    let (mut report, stopped_by) = load_files(client, files(), blocks_in_flight, progress, Some(Status::NoSpace));
+    let (mut report, stopped_by) = load_files(client, files(), blocks_in_flight, progress);
     if let Some(cause) = stopped_by {
         paths.retain(|path| !rules.iter().any(|rule| rule.is_pinned && rule.path == *path));
         set_pinned(client, &paths, false)?.into_iter().collect::<Result<(), _>>()?;
@@ -223,12 +158,6 @@ pub fn uncovered_mounts(mounts: &[Mount], dir: &str, rule: &str) -> Vec<String> 
     below
         .map(|path| format!("the {rule} does not cover {path}, which is another mount and needs a {rule} of its own"))
         .collect()
-}
-
-/// The path of the outermost pin that covers the file or directory at `path`.
-pub(crate) fn pinned_by<'a>(rules: &'a [CacheRuleInfo], path: &str, info: &FileInfo) -> Option<&'a str> {
-    let pins = rules.iter().filter(|rule| rule.is_pinned && rule.mount == info.mount);
-    pins.map(|pin| pin.path.as_str()).find(|pin| *pin == path || is_below(path, pin))
 }
 
 /// Leaves out the paths that another one covers, so that no file counts twice.

@@ -12,7 +12,8 @@
 //! |---|---|
 //! | `model/` | the results, with their JSON form and their OpenAPI schemas |
 //! | `queries` | status, mounts, files, blocks, pins and quotas |
-//! | [`cache`] | load, free and pin of whole trees |
+//! | [`cache`] | pins of whole trees |
+//! | [`jobs`] | lists jobs and TTLs; runs a job and waits for it |
 //! | `listings` | snapshots of directories, for pages at any offset and in any order |
 //! | `ticket` | signed, expiring credentials: sign-in codes, sessions, download links |
 //! | `monitor` | samples the cluster for the stream of events |
@@ -21,6 +22,7 @@
 
 pub mod cache;
 mod http;
+pub mod jobs;
 mod listings;
 mod model;
 mod monitor;

@@ -49,7 +49,7 @@ pub fn file(client: &Client, path: &str) -> Result<File, Error> {
         block_count: block_count(&info),
         cached_bytes: by_block.filter_map(|copies| copies.iter().map(|copy| copy.cached_bytes).max()).sum(),
         tiers,
-        pinned_by: crate::cache::pinned_by(&client.cache_rules()?, &info.path, &info).map(str::to_owned),
+        pinned_by: citius_jobs::pinned_by(&client.cache_rules()?, &info.path, &info).map(str::to_owned),
         writer: if info.kind == EntryKind::File { writers(client, &info.path)?.pop() } else { None },
         copies,
     })

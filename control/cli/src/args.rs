@@ -1,11 +1,13 @@
 //! Command-line arguments: every command and flag with its help text. `command/` and `serve/` implement the commands.
 
 mod cache_control;
+mod jobs;
 mod operate;
 mod serve;
 mod tree;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
+pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
@@ -113,11 +115,12 @@ pub(crate) enum Command {
     /// Copy files and directories into, out of or within the namespace.
     ///
     /// Paths that start with / are in the Citius namespace. Relative paths, and paths that start with file:, are on this
-    /// machine.
+    /// machine. A copy within the namespace is a job: workers run it, also if this command is killed.
     Cp(CpArgs),
     /// Move or rename files and directories.
     ///
-    /// If the destination is an existing directory, the source is moved into it.
+    /// If the destination is an existing directory, the source is moved into it. Within a mount this is a rename. A move
+    /// to another mount is a job, which copies each file and then deletes it.
     Mv(MvArgs),
     /// Remove files and directories.
     ///
@@ -186,6 +189,23 @@ pub(crate) enum Command {
     /// The files stay in their under-store and are fetched again when they are read. Pinned files, and data that exists
     /// only in Citius, stay cached.
     Free(FreeArgs),
+    /// List, show, watch and cancel jobs.
+    ///
+    /// load, free, persist, cp within the namespace and mv between mounts are jobs. Workers run them, so they outlive the
+    /// shell that started them, and restarts of masters and workers.
+    #[command(subcommand)]
+    #[command(before_help = "Examples:
+  citius job ls
+  citius job watch 12")]
+    Job(JobCommand),
+    /// Set, list and remove times to live.
+    ///
+    /// When the TTL of a path ends, a job drops its files from the cache. It deletes them only if that was asked for.
+    #[command(subcommand)]
+    #[command(before_help = "Examples:
+  citius ttl set /data/train 7d
+  citius ttl ls")]
+    Ttl(TtlCommand),
     /// Print a link that opens the web UI, already signed in.
     ///
     /// The link works once, within an hour, and gives the rights of the token that this command uses.
@@ -327,9 +347,13 @@ pub(crate) struct CpArgs {
     pub(crate) write_type: Option<WriteTypeFlag>,
     #[command(flatten)]
     pub(crate) read: ReadFlags,
-    /// Number of files to copy in parallel.
+    /// Number of files to copy in parallel; within the namespace, in each task of the job.
     #[arg(long, short, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) jobs: u16,
+    #[command(flatten)]
+    pub(crate) ttl: TtlFlags,
+    #[command(flatten)]
+    pub(crate) job: JobFlags,
 }
 
 impl CpArgs {
@@ -358,6 +382,8 @@ pub(crate) struct MvArgs {
     /// Replace an existing file.
     #[arg(long, short)]
     pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) job: JobFlags,
 }
 
 #[derive(Args, Debug)]
@@ -394,16 +420,6 @@ pub(crate) struct MkdirArgs {
   citius stat --json /data/x | jq .cached_bytes")]
 pub(crate) struct StatArgs {
     /// Files or directories to show.
-    #[arg(value_name = "PATH", required = true)]
-    pub(crate) paths: Vec<String>,
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Examples:
-  citius persist /data/out
-  citius persist /              wait for everything, for example before a worker is retired")]
-pub(crate) struct PersistArgs {
-    /// Files to persist, or directories with all files below them.
     #[arg(value_name = "PATH", required = true)]
     pub(crate) paths: Vec<String>,
 }
@@ -510,30 +526,6 @@ pub(crate) struct MountCheckArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius load /data/train")]
-pub(crate) struct LoadArgs {
-    /// Files or directories to load; directories with their contents.
-    #[arg(value_name = "PATH", required = true)]
-    pub(crate) paths: Vec<String>,
-    /// Accepted for compatibility; the command always waits until all files are loaded.
-    #[arg(long, hide = true)]
-    pub(crate) wait: bool,
-    /// Number of blocks to load in parallel; a small file is one block.
-    #[arg(long, short, value_name = "N", default_value_t = citius_api::cache::BLOCKS_IN_FLIGHT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=4096))]
-    pub(crate) jobs: u16,
-}
-
-#[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius free /data/train")]
-pub(crate) struct FreeArgs {
-    /// Files or directories to free; directories with their contents.
-    #[arg(value_name = "PATH", required = true)]
-    pub(crate) paths: Vec<String>,
-}
-
-#[derive(Args, Debug)]
 #[command(before_help = "Examples:
   citius bench
   citius bench --path /data --bytes 1GiB")]
@@ -598,7 +590,8 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
         "s" | "" => 1000,
         "m" | "min" => 60_000,
         "h" => 3_600_000,
-        _ => return Err(format!("unknown unit {unit:?}: use ms, s, m or h")),
+        "d" => 86_400_000,
+        _ => return Err(format!("unknown unit {unit:?}: use ms, s, m, h or d")),
     };
     number
         .checked_mul(millis)

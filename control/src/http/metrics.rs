@@ -10,6 +10,7 @@ use std::fmt::Write;
 use citius_wire::{BacklogInfo, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo};
 
 use crate::service::Service;
+use crate::state::{Job, State};
 
 /// The fields of [`Counters`](citius_wire::Counters) in their order, each with its type and help text.
 const WORKER_FIELDS: &[(&str, &str, &str)] = &[
@@ -104,6 +105,7 @@ pub(super) fn text(service: &Service) -> String {
     metrics.gauge("citius_workers_live", "Workers in the ring", live);
 
     metrics.backlog(&cluster.backlog);
+    service.state(|state| metrics.jobs(state));
     metrics.workers(&cluster.workers);
     let live_workers: Vec<_> = cluster.workers.iter().filter(|worker| worker.live).collect();
     metrics.tiers(&live_workers);
@@ -124,6 +126,21 @@ impl MetricsPage {
         self.gauge("citius_backlog_limit_bytes", "Size of the backlog at which writers wait", backlog.bytes_max);
         self.gauge("citius_backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000);
         self.gauge("citius_backlog_failing_files", "Files whose last attempt failed", backlog.failing_files);
+    }
+
+    fn jobs(&mut self, state: &State) {
+        let (totals, running) = (state.job_totals(), state.active_jobs().flat_map(Job::attempts).count());
+        self.gauge("citius_jobs_active", "Jobs that have not ended", state.active_jobs().count() as u64);
+        self.gauge("citius_jobs_running_tasks", "Tasks that workers are running", running as u64);
+        self.counter("citius_jobs_submitted_total", "Jobs submitted", totals.submitted);
+        self.counter("citius_jobs_failed_total", "Jobs that ended with a failure", totals.failed);
+        self.counter("citius_jobs_cancelled_total", "Jobs cancelled", totals.cancelled);
+        self.counter(
+            "citius_jobs_broken_attempts_total",
+            "Attempts at tasks that failed or lost their worker",
+            totals.broken_attempts,
+        );
+        self.gauge("citius_master_ttls", "Paths with a TTL", state.ttl_count() as u64);
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: u64) {

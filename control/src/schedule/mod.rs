@@ -3,7 +3,7 @@
 //! | task | when |
 //! |---|---|
 //! | find out what became of interrupted intents | once, at start |
-//! | expire writer leases and dead workers | every second |
+//! | expire writer leases, dead workers, silent tasks and TTLs | every second |
 //! | settle publications whose worker is gone; clean up aborted writes | at start, when notified, and every few seconds |
 //! | delete orphaned temporary files and uploads | at start, and after the ring has changed |
 //! | open degraded mounts | every few seconds |
@@ -67,6 +67,7 @@ async fn run_expiry(service: Arc<Service>) {
         if service.check_read_lease().is_ok() {
             leases::expire(&service).await;
             service.expire_dead_workers().await;
+            service.tend_jobs().await;
         }
     }
 }

@@ -18,7 +18,7 @@ use super::batch_cache::BatchCache;
 use super::join::join_bounded;
 use super::locks::{LockRequest, LockScope};
 use super::mounts::Mounted;
-use super::{LOCK_TIMEOUT, Service};
+use super::{LOCK_TIMEOUT, Service, job_checks};
 use crate::state::{Action, Caller, Change, Command, IntentId, Reply};
 use crate::sync::Found;
 
@@ -42,6 +42,8 @@ enum Class {
     Mount,
     /// Changes of the backlog, executed one by one.
     Backlog,
+    /// Operations on jobs that lock no path, executed one by one.
+    Job,
 }
 
 /// An operation of a batch.
@@ -102,6 +104,8 @@ impl Class {
             | Operation::SetQuota { .. }
             | Operation::Rename { .. } => Self::Name,
             Operation::MountAdd { .. } | Operation::MountRemove { .. } | Operation::MountSet { .. } => Self::Mount,
+            Operation::Job(operation) if job_checks::locks_paths(operation) => Self::Name,
+            Operation::Job(_) => Self::Job,
             other if other.is_mutation() => Self::File,
             _ => Self::Read,
         }
@@ -152,6 +156,14 @@ impl Service {
         match class {
             Class::Read => join_bounded(group.len(), CONCURRENT_MAX, |i| self.read(&group[i].operation)).await,
             Class::Backlog => join_bounded(group.len(), 1, |i| self.change_backlog(&group[i].operation)).await,
+            Class::Job => {
+                let mut results = Vec::new();
+                for item in group {
+                    let Operation::Job(operation) = item.operation else { unreachable!("it has this class") };
+                    results.push(Box::pin(self.execute_job_operation(item.caller, *operation)).await);
+                }
+                results
+            }
             Class::Mount => {
                 let mut results = Vec::new();
                 for item in group {
@@ -346,6 +358,9 @@ impl Service {
             Operation::SetQuota { path: _, quota_bytes } => {
                 self.prepare_set_quota(&lock_requests[0].path, *quota_bytes).await
             }
+            Operation::Job(operation) => {
+                return Box::pin(self.prepare_job_operation(operation, &lock_requests[0].path)).await;
+            }
             other => self.prepare_file(other),
         };
         prepared.map(Some)
@@ -457,6 +472,7 @@ fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> 
                 _ => vec![from, to],
             }
         }
+        Operation::Job(operation) => job_checks::lock_requests(operation)?,
         _ => Vec::new(),
     })
 }

@@ -93,9 +93,17 @@ impl Service {
     }
 
     pub(super) async fn prepare_delete(&self, path: &NamespacePath, recursive: bool) -> Result<Prepared, Failure> {
-        let resolved = self.resolve_existing_or_written(path).await?;
+        self.prepare_delete_of(&self.resolve_existing_or_written(path).await?, path, recursive).await
+    }
+
+    pub(super) async fn prepare_delete_of(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        recursive: bool,
+    ) -> Result<Prepared, Failure> {
         if !recursive && matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
-            self.check_empty(&resolved, path).await?;
+            self.check_empty(resolved, path).await?;
         }
         resolved.mounted.check_writable(path)?;
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };

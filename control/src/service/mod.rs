@@ -16,6 +16,7 @@
 //! | `locks` | path locks |
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
+//! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
 //! | `pending_intents` | intents that wait for their under-store, and why |
 //! | `workers`, `registry` | registration and heartbeats; the worker registry with its task queues |
@@ -37,6 +38,8 @@ mod create_many;
 mod failure;
 mod fault;
 mod intents;
+mod job_checks;
+mod jobs;
 mod join;
 mod listing;
 mod locks;
@@ -49,6 +52,7 @@ mod registry;
 mod report;
 mod resolve;
 mod state_machine;
+mod task_board;
 mod workers;
 mod writers;
 mod writing;
@@ -79,6 +83,7 @@ use crate::state::{Applied, Caller, Change, Command, Effect, IntentId, Reply, St
 use crate::sync::MetadataCache;
 use backlog::Persisting;
 use batch_cache::KeyPrefix;
+use jobs::Dispatch;
 use locks::PathLocks;
 use mounts::{MountTable, Mounted};
 use pending_intents::PendingIntents;
@@ -135,6 +140,7 @@ pub(crate) struct Service {
     locks: PathLocks,
     pending_intents: PendingIntents,
     persisting: Persisting,
+    dispatch: Dispatch,
     /// Small files that are staged, by the intent that will publish them.
     staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
     registry: WorkerRegistry,
@@ -161,6 +167,7 @@ impl Service {
             locks: PathLocks::default(),
             pending_intents: PendingIntents::default(),
             persisting: Persisting::default(),
+            dispatch: Dispatch::default(),
             staged_files: Mutex::default(),
             registry: WorkerRegistry::default(),
             config,
@@ -256,6 +263,7 @@ impl Service {
             Effect::Rekey { from, to, ring } => self.registry.assign(&ring, &Work::Rekey { from, to }),
             Effect::Free { mount, path } => self.registry.assign(&self.current_ring(), &Work::Free { mount, path }),
             Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
+            Effect::Jobs => self.dispatch.changed.notify_waiters(),
             Effect::View => self.update_mounts(None),
             // The writer learns this from the failure of its next request.
             Effect::Aborted { .. } => {}

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use citius_understore::{FileId, SmallFile, VersionToken};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    Access, Created, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
+    Access, Created, Epoch, Failure, FileKey, JobOutcome, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
     PUT_BYTES_MAX, Place, Right, Status, WriteType,
 };
 
@@ -216,6 +216,7 @@ impl Service {
             Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
             Reply::Created { file, .. } => self.outcome_of_retried_create(file),
             Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
+            Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
             Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
             Reply::Mount(mount) => self.mount_info(mount).map(|info| Outcome::Mount(Box::new(info))),
         }

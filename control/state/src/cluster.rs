@@ -67,6 +67,7 @@ impl State {
         }
         if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
             self.remove_rules(outer, self.store_path(outer, &path), effects);
+            self.ttls.remove_tree(outer, self.store_path(outer, &path));
         }
         Ok(Reply::Mount(self.insert_mount(path, spec, effects)))
     }
@@ -128,6 +129,7 @@ impl State {
         self.mounts.by_id.remove(&id);
         self.attributes.remove_mount(id);
         self.remove_rules(id, "", effects);
+        self.ttls.remove_tree(id, "");
         self.namespace.relink(inode, |links| links.mount = None);
         self.bump_view_version(effects);
         Ok(Reply::Done)
@@ -151,12 +153,14 @@ impl State {
     }
 
     pub(super) fn register(&mut self, worker: Worker, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+        let now_ms = worker.changed_ms;
         let (ended, is_changed) = self.workers.register(worker)?;
         if is_changed {
             self.bump_view_version(effects);
         }
         if let Some(ended) = ended {
             self.abort_writes_published_by(ended, effects);
+            self.release_tasks_of(ended.worker, now_ms, effects);
         }
         Ok(Reply::Registered(self.workers.ring().epoch))
     }
@@ -165,6 +169,7 @@ impl State {
         if self.workers.leave(gone, now_ms) {
             self.bump_view_version(effects);
             self.abort_writes_published_by(gone, effects);
+            self.release_tasks_of(gone.worker, now_ms, effects);
         }
         Reply::Done
     }

@@ -11,8 +11,9 @@
 use super::create_many::CreateMany;
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
+use super::jobs::JobChange;
 use citius_wire::{
-    Attributes, ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, MacKey, Member, MountId, Place, Ring,
+    Attributes, ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, JobId, MacKey, Member, MountId, Place, Ring,
     Secret, Serial, Status, WorkerId, WriteType,
 };
 use core::fmt;
@@ -217,6 +218,8 @@ pub enum Change {
     /// Begins writes in one directory. They have consecutive serials, from the caller's on.
     /// Returns [`Reply::CreatedMany`].
     CreateMany(Box<CreateMany>),
+    /// Changes jobs or TTLs.
+    Job(Box<JobChange>),
 }
 
 /// The parameters of a new write.
@@ -346,6 +349,8 @@ pub enum Reply {
         /// The epoch of the ring that places their blocks.
         epoch: Epoch,
     },
+    /// The job is recorded.
+    Job(JobId),
 }
 
 /// A consequence of a change for workers, writers or under-stores. Effects are not part of the state. If the leader
@@ -387,6 +392,8 @@ pub enum Effect {
     },
     /// The ring, the mounts, or pins and quotas changed; see [`super::State::view_version`].
     View,
+    /// A task may be due, or a job may have ended.
+    Jobs,
 }
 
 /// The result of a command.

@@ -10,6 +10,7 @@
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode and times that users set |
 //! | `cache_rules` | pins and quotas |
+//! | `jobs`, `ttls` | jobs with their tasks; times to live, which start jobs |
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
@@ -42,6 +43,7 @@ mod file_table;
 mod files;
 mod frozen;
 mod intents;
+mod jobs;
 mod mounts;
 mod name_changes;
 mod names;
@@ -51,6 +53,7 @@ mod sessions;
 mod slot_index;
 mod snapshot;
 mod tree_snapshot;
+mod ttls;
 mod workers;
 mod write;
 
@@ -68,10 +71,12 @@ pub use files::{
 };
 pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
+pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use read::{Overlay, Resolution};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
+pub use ttls::TTLS_MAX;
 pub use workers::Worker;
 
 use attributes::AttributeTable;
@@ -80,11 +85,13 @@ use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
 use file_table::Files;
 use files::WriteOutcomes;
 use intents::Intents;
+use jobs::Jobs;
 use mounts::Mounts;
 use name_changes::Begun;
 use namespace::{Links, Namespace};
 use sessions::Sessions;
 use std::collections::BTreeMap;
+use ttls::TtlTable;
 use workers::Workers;
 
 /// The cluster's id and keys.
@@ -106,6 +113,8 @@ pub struct State {
     intents: Intents,
     attributes: AttributeTable,
     rules: RuleTable,
+    jobs: Jobs,
+    ttls: TtlTable,
     sessions: Sessions,
     view_version: u64,
 }
@@ -131,6 +140,8 @@ impl State {
             intents: Intents::new(),
             attributes: AttributeTable::default(),
             rules: RuleTable::default(),
+            jobs: Jobs::default(),
+            ttls: TtlTable::default(),
             sessions: Sessions::new(),
             view_version: 0,
         }
@@ -160,6 +171,7 @@ impl State {
         if self.identity.is_none() && !matches!(command.change, Change::Init { .. }) {
             return Err(not_initialized());
         }
+        self.jobs.check_caller(command.caller)?;
         let mut effects = Vec::new();
         let out = &mut effects;
         let reply = match &command.change {
@@ -208,6 +220,7 @@ impl State {
             }
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
+            Change::Job(change) => self.change_jobs(change, command.caller, now_ms, out)?,
         };
         Ok(Applied { reply, effects })
     }
@@ -225,6 +238,8 @@ impl State {
         self.intents.validate();
         self.attributes.validate();
         self.rules.validate();
+        self.jobs.validate();
+        self.validate_ttls();
         self.sessions.validate();
         self.validate_links();
         self.validate_backlog();

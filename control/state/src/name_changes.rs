@@ -183,9 +183,7 @@ impl State {
         self.check_no_mount(from, "rename")?;
         self.check_no_mount(to, "rename over")?;
         if self.mount_of(from).map(|mount| mount.id) != self.mount_of(to).map(|mount| mount.id) {
-            let text = format!(
-                "{from} and {to} are in different mounts: copy with `citius cp -r {from} {to}`, then delete the source"
-            );
+            let text = format!("{from} and {to} are in different mounts: `citius mv {from} {to}` moves it by copying");
             return refuse(Status::CrossMount, text);
         }
         if to.is_under(from) {
@@ -219,7 +217,7 @@ impl State {
         Ok((moved.writers, moves_overlay_file))
     }
 
-    fn check_no_mount(&self, path: &NamespacePath, verb: &str) -> Result<(), Failure> {
+    pub(super) fn check_no_mount(&self, path: &NamespacePath, verb: &str) -> Result<(), Failure> {
         let is_mount = |inode| self.namespace.links(inode).mount.is_some();
         if !self.namespace.find(path).is_some_and(is_mount) {
             return Ok(());
@@ -314,6 +312,7 @@ impl State {
         }
         if result.is_ok() {
             self.update_rules(&intent, effects);
+            self.update_ttls(&intent);
             match intent.action {
                 Action::Mkdir { .. } => {}
                 Action::Put { .. } => self.attributes.content_changed(intent.mount, &intent.store_path),

@@ -20,6 +20,7 @@ use super::command::{MountOptions, PriorVersions, Reply};
 use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
 use super::intents::{Intent, IntentId, Intents};
+use super::jobs::JobRecord;
 use super::mounts::{Mount, Mounts};
 use super::sessions::{Answer, Session};
 use super::tree_snapshot::{self, SlotNode, TreeLoader, TreeSection};
@@ -72,6 +73,8 @@ enum Section {
     Backlog(Vec<(FileKey, BacklogEntry)>),
     /// Since version 6.
     Tree(TreeSection),
+    /// Jobs and TTLs; since version 6.
+    Jobs(Vec<JobRecord>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -165,6 +168,8 @@ impl State {
         )?;
         let rules = self.rules.iter().map(|(mount, path, rule)| (mount, path.to_owned(), rule));
         write_all(to, rules, |(_, path, _)| path.len(), Section::Rules)?;
+        let (jobs, ttls) = (self.jobs.clone(), self.ttls.clone());
+        to.defer(move |to| write_all(to, jobs.records().chain(ttls.records()), JobRecord::bytes, Section::Jobs));
         let attributes = self.attributes.clone();
         to.defer(move |to| {
             let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
@@ -230,6 +235,7 @@ struct Contents {
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     attributes: Vec<(MountId, String, AttributeEntry)>,
     rules: Vec<(MountId, String, Rule)>,
+    jobs: Vec<JobRecord>,
     sessions: Vec<SessionRecord>,
 }
 
@@ -256,6 +262,7 @@ impl Contents {
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
             Section::Attributes(items) => self.attributes.extend(items),
             Section::Rules(items) => self.rules.extend(items),
+            Section::Jobs(items) => self.jobs.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
             Section::End => return Ok(false),
         }
@@ -299,6 +306,7 @@ impl Contents {
             state.mount(mount).ok_or_else(|| invalid("attributes belong to no mount"))?;
             state.attributes.insert(mount, path, entry);
         }
+        self.jobs.into_iter().for_each(|record| state.restore_job_record(record));
         for (mount, path, rule) in self.rules {
             state.mount(mount).ok_or_else(|| invalid("a pin or quota belongs to no mount"))?;
             state.rules.set(mount, path, rule);

@@ -14,6 +14,7 @@ import { html, useErrorBoundary, useLayoutEffect } from "./vendor/preact.js";
 const PAGES = [
   { name: "overview", title: "Overview", icon: "Gauge", module: "./pages/overview.js" },
   { name: "files", title: "Files", icon: "Folder", module: "./pages/files/index.js" },
+  { name: "jobs", title: "Jobs", icon: "Zap", module: "./pages/jobs.js" },
   { name: "workers", title: "Workers", icon: "Server", module: "./pages/workers.js" },
   { name: "mounts", title: "Mounts", icon: "Database", module: "./pages/mounts.js" },
   { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", module: "./pages/configuration.js" },

@@ -43,9 +43,9 @@ export const refresh = () => revision.set(revision.value + 1);
 export const refetch = () => revision.set(revision.value);
 
 /** Calls `reload` after each action, and `poll` at intervals while the tab is visible. */
-export function useRefresh({ reload, poll }, dependencies) {
+export function useRefresh({ reload, poll }, dependencies, intervalMs = REFRESH_INTERVAL_MS) {
   useEffect(() => {
-    const timer = setInterval(() => document.hidden || poll(), REFRESH_INTERVAL_MS);
+    const timer = setInterval(() => document.hidden || poll(), intervalMs);
     const unsubscribe = revision.subscribe(reload);
     return () => {
       clearInterval(timer);
@@ -94,8 +94,8 @@ function useStartedQuery(load, dependencies) {
 export const useQuery = (load, dependencies) => useStore(useStartedQuery(load, dependencies));
 
 /** Like `useQuery`, and keeps the result up to date. */
-export function useLiveQuery(load, dependencies) {
+export function useLiveQuery(load, dependencies, intervalMs) {
   const query = useStartedQuery(load, dependencies);
-  useRefresh(query, [query]);
+  useRefresh(query, [query], intervalMs);
   return useStore(query);
 }

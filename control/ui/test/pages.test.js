@@ -17,6 +17,9 @@ await server.start(`--tier=ssd=${server.path("ssd")}:256MiB`, `--config=${server
 await server.run("pin", "/data/models");
 await server.run("quota", "set", "/data", "400MiB");
 await server.run("cat", "/data/trips.csv", "/data/trips.csv");
+await server.run("load", "--ttl=7d", "/data/2026-01");
+await server.run("cp", "/data/trips.csv", "/trips.csv");
+await server.run("load", "--detach", "/data/README.md", "/data/<b>missing");
 const [{ workers }] = await server.json("cluster");
 const test = await browserTests(server);
 
@@ -29,6 +32,9 @@ const VIEWS = [
   { name: "directory", hash: "#/files/data", texts: ["7 items", "trips.csv"] },
   { name: "table", hash: "#/files/data/trips.csv", texts: ["Bergen", "Persisted"] },
   { name: "blocks", hash: "#/files/data/models/weights.bin", texts: ["#2", workers[0].data, "Memory 2 MiB"] },
+  { name: "job", hash: "#/jobs/3", texts: ["1 failure", "/data/<b>missing"] },
+  { name: "jobs", hash: "#/jobs", texts: ["3 jobs", "to /trips.csv", "1 TTL"] },
+  { name: "add-job", button: "New job", texts: ["Start a job"] },
   { name: "workers", hash: "#/workers", texts: [workers[0].id, server.path("ssd")] },
   { name: "configuration", hash: "#/configuration", texts: ["3GiB"] },
   { name: "mounts", hash: "#/mounts", texts: [server.path("data")] },

@@ -20,6 +20,7 @@
 //! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `cache` | read types, pins and quotas, and the use of disk tiers |
+//! | `jobs` | jobs, their tasks, and TTLs |
 //! | `traffic` | requests, latencies and failures of the under-store of each mount |
 //! | `checkup` | results of `citius mount check` |
 //!
@@ -39,6 +40,7 @@ mod frame;
 mod handshake;
 mod hex;
 mod ids;
+mod jobs;
 mod meta;
 mod path;
 mod ring;
@@ -72,6 +74,10 @@ pub use frame::{
 };
 pub use handshake::{HandshakeLimiter, HandshakeSlot};
 pub use ids::{BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, MountId, Place, Serial, WorkerId};
+pub use jobs::{
+    Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
+    TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo,
+};
 pub use meta::{
     Batch, BatchReply, ClusterInfo, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo,
     OPERATIONS_MAX, Opened, Operation, Outcome, PUT_BYTES_MAX, Persistence, WRITERS_LISTED_MAX, WorkerInfo, WriterInfo,

@@ -13,6 +13,7 @@ use crate::cluster::Counters;
 use crate::codec::Request;
 use crate::frame::Kind;
 use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
+use crate::jobs::{JobOperation, JobOutcome};
 use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
@@ -259,11 +260,16 @@ pub enum Operation {
         /// Only files at and below this path are listed.
         path: String,
     },
+    /// An operation on jobs or TTLs.
+    Job(Box<JobOperation>),
 }
 
 impl Operation {
     /// Whether it changes the namespace, and therefore needs a serial and a log entry.
     pub const fn is_mutation(&self) -> bool {
+        if let Self::Job(operation) = self {
+            return operation.is_mutation();
+        }
         !matches!(
             self,
             Self::Stat { .. }
@@ -281,6 +287,9 @@ impl Operation {
 
     /// Whether it needs the role of an administrator: it changes mounts or quotas, or reports what a worker has published.
     pub const fn is_administrative(&self) -> bool {
+        if let Self::Job(operation) = self {
+            return operation.is_administrative();
+        }
         matches!(
             self,
             Self::MountAdd { .. }
@@ -326,6 +335,7 @@ impl fmt::Debug for Operation {
             Self::PublishIntent { file, .. } => ("PublishIntent", file),
             Self::PublishDone { file, .. } => ("PublishDone", file),
             Self::PublishFailed { file } => ("PublishFailed", file),
+            Self::Job(operation) => ("Job", operation),
             Self::Persist { path } => ("Persist", path),
             Self::Backlog { path, .. } => ("Backlog", path),
             Self::Writers { path } => ("Writers", path),
@@ -376,6 +386,8 @@ pub enum Outcome {
     PersistOrders(Box<PersistOrders>),
     /// At most [`WRITERS_LISTED_MAX`] files that are being written, sorted by path.
     Writers(Vec<WriterInfo>),
+    /// The result of an operation on jobs or TTLs.
+    Job(Box<JobOutcome>),
 }
 
 /// The type of a directory entry.

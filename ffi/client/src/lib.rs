@@ -24,6 +24,7 @@
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
 //! | `namespace`, `listing` | stat, mkdir, delete, rename, mounts, batches; directory listings, page by page |
 //! | `cache_rules` | pins and quotas |
+//! | `jobs` | jobs and TTLs |
 //! | `file`, `version` | an open file; one version of it, with the capability to read it |
 //! | `file_map` | a whole file as one piece of memory |
 //! | `mapped_reads`, `mapping`, `copy`, `blocks`, `view` | reads through shared memory: when to map, the mapping, copying out of it, the cache of mapped blocks, zero-copy views |
@@ -59,6 +60,7 @@ mod error;
 mod file;
 mod file_map;
 mod job_pool;
+mod jobs;
 mod lease;
 mod listing;
 mod loader;
@@ -101,9 +103,9 @@ pub use writer::{CreateOptions, Writer, Written};
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
-    FileInfo, FileKey, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome,
-    PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret, Status, StepResult, TierUsage, Token, WorkerInfo,
-    WriteType, WriterInfo,
+    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic,
+    NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret, Status, StepResult,
+    Tally, TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

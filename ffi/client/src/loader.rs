@@ -61,6 +61,18 @@ impl Client {
         next: impl FnMut(bool) -> Option<T>,
         done: impl FnMut(T, Result<u64, Error>),
     ) {
+        self.load_all_while(blocks_in_flight_max, next, done, &|| true);
+    }
+
+    /// As [`Client::load_all`], but returns as soon as `should_continue` is false, also in the middle of a file. `done` is
+    /// not called for unfinished files.
+    pub fn load_all_while<T: AsRef<str> + Send>(
+        &self,
+        blocks_in_flight_max: usize,
+        next: impl FnMut(bool) -> Option<T>,
+        done: impl FnMut(T, Result<u64, Error>),
+        should_continue: &dyn Fn() -> bool,
+    ) {
         let loader = Loader {
             client: &self.0,
             blocks_in_flight_max: blocks_in_flight_max.max(1),
@@ -75,7 +87,7 @@ impl Client {
             is_cluster_down: false,
             ring_checked_at: Instant::now(),
         };
-        loader.run();
+        loader.run(should_continue);
     }
 }
 
@@ -145,8 +157,12 @@ where
     Next: FnMut(bool) -> Option<T>,
     Done: FnMut(T, Result<u64, Error>),
 {
-    fn run(mut self) {
+    fn run(mut self, should_continue: &dyn Fn() -> bool) {
         loop {
+            if !should_continue() {
+                // Connections with requests in flight are closed, not reused.
+                return;
+            }
             let is_ended = self.open_more();
             self.send_requests();
             if self.in_flight > 0 {

@@ -31,12 +31,26 @@ impl Client {
     /// `DataLost` or `Corrupt` if a file cannot be read any more. The last failure, if attempts fail and no file is
     /// persisted for [`Config::timeout`](crate::Config::timeout); the cluster goes on trying.
     pub fn persist(&self, path: &str) -> Result<(), Error> {
+        self.persist_with_progress(path, |_| Ok(()))
+    }
+
+    /// As [`Client::persist`], and tells `on_progress` several times a second what is left.
+    ///
+    /// # Errors
+    /// Also the first error of `on_progress`, which ends the wait.
+    pub fn persist_with_progress(
+        &self,
+        path: &str,
+        mut on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let mut left = self.start_persist(path)?;
+        on_progress(&left)?;
         let (path, until_ms) = (parse_path(path)?, left.now_ms);
         let mut deadline = self.0.deadline();
         while left.files > 0 {
             std::thread::sleep(POLL_INTERVAL);
             let before = core::mem::replace(&mut left, self.backlog(&path, until_ms)?);
+            on_progress(&left)?;
             match left.failure.take().filter(|_| left.files >= before.files) {
                 None => deadline = deadline.renewed(),
                 Some(lost) if lost.status.exit_code() == ExitCode::Integrity && left.failing_files == left.files => {

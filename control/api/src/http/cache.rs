@@ -4,9 +4,10 @@ use super::error::ApiError;
 use super::extract::{Body, Caller, Params, Target};
 use super::{Reply, Routes};
 use crate::cache::{self, BLOCKS_IN_FLIGHT_DEFAULT, Report};
-use crate::{Pin, Quota};
+use crate::{Pin, Quota, jobs};
 use axum::Json;
 use axum::http::StatusCode;
+use citius_client::{Client, Error, JobKind, JobSpec};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -51,18 +52,20 @@ impl From<Report> for Summary {
     }
 }
 
+fn run_job(client: &Client, kind: JobKind, path: &str) -> Result<Summary, Error> {
+    jobs::run(client, JobSpec::new(kind, vec![client.stat(path)?.path]), &|_| true).map(Summary::from)
+}
+
 /// Loads a file or a directory into memory, and answers when it is there.
 #[utoipa::path(post, path = "/load", tag = "cache", request_body = Target, responses((status = OK, body = Summary)))]
 async fn load(caller: Caller, Body(Target { path }): Body<Target>) -> Reply<Json<Summary>> {
-    caller
-        .query(move |client| Ok(cache::load(client, &[client.stat(&path)?.path], BLOCKS_IN_FLIGHT_DEFAULT, &()).into()))
-        .await
+    caller.query(move |client| run_job(client, JobKind::Load, &path)).await
 }
 
 /// Drops a file or a directory from the cache. Pinned and unpersisted data stays.
 #[utoipa::path(post, path = "/free", tag = "cache", request_body = Target, responses((status = OK, body = Summary)))]
 async fn free(caller: Caller, Body(Target { path }): Body<Target>) -> Reply<Json<Summary>> {
-    caller.query(move |client| Ok(cache::free(client, &[client.stat(&path)?.path])?.into())).await
+    caller.query(move |client| run_job(client, JobKind::Free, &path)).await
 }
 
 /// Starts to write the `must-cache` files at and below a path to their under-store.

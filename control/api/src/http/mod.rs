@@ -9,6 +9,7 @@ mod content;
 mod error;
 mod extract;
 mod files;
+mod jobs;
 mod mounts;
 mod sessions;
 mod site;
@@ -156,7 +157,8 @@ type Call<T> = Box<dyn FnOnce(&Client) -> Result<T, Error> + Send>;
 struct Document;
 
 fn routes() -> Routes {
-    let groups = [cluster::routes(), files::routes(), content::routes(), cache::routes(), mounts::routes()];
+    let groups =
+        [cluster::routes(), files::routes(), content::routes(), cache::routes(), jobs::routes(), mounts::routes()];
     Routes::with_openapi(Document::openapi()).nest(PREFIX, groups.into_iter().fold(sessions::routes(), Routes::merge))
 }
 

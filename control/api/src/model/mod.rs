@@ -5,6 +5,7 @@
 mod cluster;
 mod file;
 mod health;
+mod job;
 mod mount;
 mod sample;
 mod setting;
@@ -12,6 +13,7 @@ mod setting;
 pub use cluster::{Backlog, Cluster, Device, Endpoints, Tier, Totals, Worker, WorkerTier};
 pub use file::{Block, BlockCopy, BlockPage, File, FileState, Kind, Metadata, Pin, Quota, Writer};
 pub use health::{Health, HealthState, Problem};
+pub use job::{Expiry, Job, PathTtl};
 pub use mount::{Ability, Checkup, Latency, Mount, Step, Traffic};
 pub use sample::Sample;
 pub use setting::{Setting, Source};

@@ -1,25 +1,24 @@
 //! `citius load`, `free`, `pin` and `unpin`.
 
-use super::pool::Summary;
+use super::job;
 use super::progress::Progress;
-use crate::args::{FreeArgs, GlobalArgs, LoadArgs, PinArgs, UnpinArgs};
+use crate::args::{FreeArgs, GlobalArgs, LoadArgs, PinArgs, TtlActionFlag, UnpinArgs};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, print_list, print_warnings, table};
+use crate::output::{escape_unprintable, human_bytes, print_list, table};
 use citius_api::Pin;
-use citius_api::cache::{self, Report};
-use citius_client::Client;
+use citius_api::cache;
+use citius_client::{Client, JobKind, JobSpec};
 
 /// Loads files into memory.
 pub(crate) fn load(client: &Client, global: &GlobalArgs, args: &LoadArgs) -> Result<(), CliError> {
-    let progress = Progress::new(global, "loading");
-    let report = cache::load(client, &args.paths, args.jobs, &progress);
-    progress.clear();
-    finish(global, "loaded", report)
+    let ttl = args.ttl.map(|duration| TtlActionFlag::Free.after(duration));
+    let spec = JobSpec { parallelism: args.jobs, ttl, ..JobSpec::new(JobKind::Load, args.paths.clone()) };
+    job::submit(client, global, &args.job, spec)
 }
 
 /// Evicts the clean cached blocks of files.
 pub(crate) fn free(client: &Client, global: &GlobalArgs, args: &FreeArgs) -> Result<(), CliError> {
-    finish(global, "freed", cache::free(client, &args.paths)?)
+    job::submit(client, global, &args.job, JobSpec::new(JobKind::Free, args.paths.clone()))
 }
 
 /// Pins files and loads them, or lists the pins.
@@ -33,17 +32,10 @@ pub(crate) fn pin(client: &Client, global: &GlobalArgs, args: &PinArgs) -> Resul
     let progress = Progress::new(global, "loading");
     let report = cache::pin(client, &args.paths, args.jobs, &progress);
     progress.clear();
-    finish(global, "pinned", report?)
+    job::finish(global, "pinned", report?)
 }
 
 /// Removes pins.
 pub(crate) fn unpin(client: &Client, args: &UnpinArgs) -> Result<(), CliError> {
     super::for_each(&cache::set_pinned(client, &args.paths, false)?, |result| Ok(result.clone()?))
-}
-
-fn finish(global: &GlobalArgs, verb: &str, report: Report) -> Result<(), CliError> {
-    let Report { files, failed, bytes, warnings, errors, is_cut_short } = report;
-    print_warnings(global, &warnings);
-    let failures = errors.into_iter().map(CliError::from).collect();
-    Summary { succeeded: files, failures, failed, is_cut_short }.finish(global, verb, bytes)
 }

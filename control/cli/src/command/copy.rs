@@ -1,26 +1,25 @@
-//! `citius cp`: copies files into the namespace, out of it, and within it.
+//! `citius cp`: copies files into the namespace and out of it, and submits a job for copies within it.
 
+use super::copy_path::{CopyPath, local_error};
 use super::interrupt::Interrupt;
-use super::pool::{self, TaskSender};
+use super::job;
+use super::pool::{self, Summary, TaskSender};
 use super::progress::Progress;
 use crate::args::{CpArgs, GlobalArgs, WriteTypeFlag};
 use crate::error::CliError;
-use crate::output::{eprint_line, escape_unprintable};
+use crate::output::eprint_line;
 use citius_api::cache::Progress as _;
 use citius_client::{
-    Client, CreateOptions, EntryKind, File, MountInfo, NamespacePath, Operation, PUT_BYTES_MAX, Status, Walk, WriteType,
+    Client, CreateOptions, EntryKind, JobKind, JobSpec, NamespacePath, Operation, PUT_BYTES_MAX, TtlAction, Walk,
+    WriteType,
 };
-use std::cell::RefCell;
+use citius_jobs::{read_chunks, with_buffer};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::ToSocketAddrs;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Size of a read or write.
-const CHUNK_BYTES: usize = 4 << 20;
 
 /// Files that are written together, and their bytes.
 const SMALL_FILES_MAX: usize = 256;
@@ -28,13 +27,11 @@ const SMALL_FILES_BYTES_MAX: u64 = 1 << 20;
 /// How often a pipe is checked for a reader.
 const READER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// Source or destination of a copy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum CopyPath {
-    /// A path on this machine.
-    Local(PathBuf),
-    /// A path in the namespace.
-    Namespace(String),
+/// A source that can be copied, with its new path.
+struct Source {
+    from: CopyPath,
+    to: CopyPath,
+    is_dir: bool,
 }
 
 /// The unit of work of a thread.
@@ -49,25 +46,25 @@ enum Task {
     SmallReads(Vec<SmallFile<String, PathBuf>>),
 }
 
-struct SmallFile<Source, Target> {
-    from: Source,
+struct SmallFile<Origin, Target> {
+    from: Origin,
     to: Target,
 }
 
 /// Collects small files into tasks.
-struct SmallFiles<Source, Target> {
-    files: Vec<SmallFile<Source, Target>>,
+struct SmallFiles<Origin, Target> {
+    files: Vec<SmallFile<Origin, Target>>,
     bytes: u64,
-    task: fn(Vec<SmallFile<Source, Target>>) -> Task,
+    task: fn(Vec<SmallFile<Origin, Target>>) -> Task,
 }
 
-impl<Source, Target> SmallFiles<Source, Target> {
-    fn new(task: fn(Vec<SmallFile<Source, Target>>) -> Task) -> Self {
+impl<Origin, Target> SmallFiles<Origin, Target> {
+    fn new(task: fn(Vec<SmallFile<Origin, Target>>) -> Task) -> Self {
         Self { files: Vec::new(), bytes: 0, task }
     }
 
     /// Adds a file. Returns a task when there are enough.
-    fn add(&mut self, from: Source, to: Target, bytes: u64) -> Option<Task> {
+    fn add(&mut self, from: Origin, to: Target, bytes: u64) -> Option<Task> {
         self.files.push(SmallFile { from, to });
         self.bytes += bytes;
         let is_full = self.files.len() >= SMALL_FILES_MAX || self.bytes >= SMALL_FILES_BYTES_MAX;
@@ -79,118 +76,6 @@ impl<Source, Target> SmallFiles<Source, Target> {
         self.bytes = 0;
         let files = std::mem::take(&mut self.files);
         (!files.is_empty()).then(|| (self.task)(files))
-    }
-}
-
-impl CopyPath {
-    /// Parses an argument: a path that starts with `/` is in the namespace; relative paths and `file:` are on this
-    /// machine.
-    fn parse(text: &str) -> Self {
-        match text.strip_prefix("file:") {
-            Some(rest) => Self::Local(PathBuf::from(rest.strip_prefix("//").unwrap_or(rest))),
-            None if text.starts_with('/') => Self::Namespace(text.to_owned()),
-            None => Self::Local(PathBuf::from(text)),
-        }
-    }
-
-    /// Last component of the path. `DIR/.` stands for the contents of DIR, as for cp(1), and keeps its dot.
-    fn name(&self) -> Result<String, CliError> {
-        let name = match self {
-            Self::Local(path) if path.as_os_str() == "." || path.as_os_str().as_bytes().ends_with(b"/.") => {
-                return Ok(".".to_owned());
-            }
-            Self::Local(path) => match fs::canonicalize(path) {
-                Ok(path) => path.file_name().and_then(|name| Some(name.to_str()?.to_owned())),
-                Err(error) => return Err(local_error(path, &error)),
-            },
-            Self::Namespace(path) => path.trim_end_matches('/').rsplit('/').next().map(str::to_owned),
-        };
-        name.filter(|name| !name.is_empty())
-            .ok_or_else(|| CliError::usage(format!("{self} has no file name: give the full path of the destination")))
-    }
-
-    fn join(&self, name: &str) -> Self {
-        match self {
-            Self::Local(path) => Self::Local(path.join(name)),
-            Self::Namespace(path) => Self::Namespace(format!("{}/{name}", path.trim_end_matches('/'))),
-        }
-    }
-
-    /// Whether the path is a directory; `None` if it does not exist.
-    fn is_dir(&self, client: &Client) -> Result<Option<bool>, CliError> {
-        match self {
-            Self::Local(path) => match fs::metadata(path) {
-                Ok(metadata) => Ok(Some(metadata.is_dir())),
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(local_error(path, &error)),
-            },
-            Self::Namespace(path) => match client.stat(path) {
-                Ok(info) => Ok(Some(info.kind == EntryKind::Directory)),
-                Err(error) if error.status() == Status::NotFound => Ok(None),
-                Err(error) => Err(error.into()),
-            },
-        }
-    }
-
-    /// Whether the path is `dir` or below it, so that a copy of `dir` would never end. A folder can have several paths:
-    /// one on this machine, and one in each mount of it.
-    fn is_in(&self, dir: &Self, mounts: &[MountInfo]) -> bool {
-        if let (Self::Namespace(path), Self::Namespace(dir)) = (self, dir)
-            && let (Ok(path), Ok(dir)) = (NamespacePath::parse(path), NamespacePath::parse(dir))
-            && path.is_under(&dir)
-        {
-            return true;
-        }
-        match (self.resolve(mounts), dir.resolve(mounts)) {
-            (Some(path), Some(dir)) => path.starts_with(dir),
-            _ => false,
-        }
-    }
-
-    /// Returns the path on this machine, with symbolic links resolved; `None` if it is not on this machine.
-    fn resolve(&self, mounts: &[MountInfo]) -> Option<PathBuf> {
-        let path = match self {
-            Self::Local(path) => std::path::absolute(path).ok()?,
-            Self::Namespace(path) => {
-                let path = NamespacePath::parse(path).ok()?;
-                let path_in_mount = |mount: &MountInfo| {
-                    let mount_path = NamespacePath::parse(&mount.path).ok()?;
-                    let uri =
-                        mount.uri.strip_prefix("file://").or(mount.uri.strip_prefix("file:")).unwrap_or(&mount.uri);
-                    let below = path.relative_to(&mount_path)?;
-                    Some((mount_path.as_str().len(), uri.starts_with('/').then(|| Path::new(uri).join(below))))
-                };
-                mounts.iter().filter_map(path_in_mount).max_by_key(|(length, _)| *length)?.1?
-            }
-        };
-        // The last components may not exist yet.
-        let existing = path.ancestors().find_map(|ancestor| Some((ancestor, fs::canonicalize(ancestor).ok()?)));
-        let (ancestor, resolved) = existing?;
-        Some(resolved.join(path.strip_prefix(ancestor).ok()?))
-    }
-
-    fn create_dir(&self, client: &Client) -> Result<(), CliError> {
-        let file_exists =
-            || CliError::failure(format!("cannot replace the file {self} by a directory: delete it first"));
-        match self {
-            Self::Local(path) => fs::create_dir_all(path).map_err(|error| match error.kind() {
-                std::io::ErrorKind::AlreadyExists => file_exists(),
-                _ => local_error(path, &error),
-            }),
-            Self::Namespace(path) => client.mkdir(path, true).map_err(|error| match error.status() {
-                Status::AlreadyExists => file_exists(),
-                _ => error.into(),
-            }),
-        }
-    }
-}
-
-impl std::fmt::Display for CopyPath {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Local(path) => f.write_str(&escape_unprintable(&path.to_string_lossy())),
-            Self::Namespace(path) => f.write_str(&escape_unprintable(path)),
-        }
     }
 }
 
@@ -207,18 +92,107 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
             "{to} is not a directory: create it first, or omit the slash at the end"
         )));
     }
-    let progress = Progress::new(global, "copying");
-    let bytes = AtomicU64::new(0);
-    let interrupt = Interrupt::watch()?;
-    let summary = pool::run(
+    if args.job.detach && !sources.iter().all(|from| from.starts_with('/') && destination.starts_with('/')) {
+        return Err(CliError::usage(
+            "--detach needs all paths in the namespace: workers cannot reach the files of this machine",
+        ));
+    }
+    if args.ttl.get().is_some() && matches!(to, CopyPath::Local(_)) {
+        return Err(CliError::usage("--ttl needs a destination in the namespace"));
+    }
+    let (spec, direct) = plan(client, args, sources, &to, to_is_dir == Some(true))?;
+    if args.job.detach {
+        direct.into_iter().try_for_each(|refused| refused.map(drop))?;
+        return job::detach(client, global, spec);
+    }
+    let interrupt = Interrupt::watch("removing incomplete files")?;
+    let (mut summary, mut bytes) = copy_directly(client, global, args, direct, &interrupt);
+    interrupt.check()?;
+    if !spec.paths.is_empty() {
+        let report = job::run_attached(client, global, spec, &interrupt)?;
+        bytes += report.bytes;
+        summary = summary.with(report);
+    }
+    if let (CopyPath::Namespace(path), None) = (&to, to_is_dir)
+        && Path::new(path).is_dir()
+    {
+        eprint_line!("note: {to} is in the Citius namespace; for the folder on this machine, use file:{to}");
+    }
+    summary.finish(global, "copied", bytes)
+}
+
+/// Divides the sources into a job for those within the namespace, and the rest, which includes those that cannot be copied.
+fn plan(
+    client: &Client,
+    args: &CpArgs,
+    sources: &[String],
+    to: &CopyPath,
+    to_is_dir: bool,
+) -> Result<(JobSpec, Vec<Result<Source, CliError>>), CliError> {
+    let mut spec = JobSpec {
+        overwrite: args.force,
+        write_type: write_type(args),
+        read_type: args.read.read_type,
+        parallelism: args.jobs,
+        ttl: args.ttl.get(),
+        ..JobSpec::new(JobKind::Copy, Vec::new())
+    };
+    let mut direct = Vec::new();
+    for from in sources.iter().map(|from| CopyPath::parse(from)) {
+        let target = if to_is_dir { from.name().map(|name| to.join(&name)) } else { Ok(to.clone()) };
+        match target.and_then(|target| check_source(client, args, from, target)) {
+            Ok(Source { from: CopyPath::Namespace(from), to: CopyPath::Namespace(to), .. }) => {
+                spec.paths.push(from);
+                spec.targets.push(to);
+            }
+            // Each further source would wait as long.
+            Err(error) if error.is_unavailable() => return Err(error),
+            other => direct.push(other),
+        }
+    }
+    Ok((spec, direct))
+}
+
+fn check_source(client: &Client, args: &CpArgs, from: CopyPath, to: CopyPath) -> Result<Source, CliError> {
+    let is_dir = from.is_dir(client)?.ok_or_else(|| not_found(&from))?;
+    if is_dir && !args.recursive {
+        return Err(CliError::usage(format!("{from} is a directory: use --recursive to copy it")));
+    }
+    // Mounted folders can be compared with local paths only if the master runs on this machine.
+    let mounts = if is_dir && is_this_machine(client.master()) { client.mounts()? } else { Vec::new() };
+    if is_dir && to.is_in(&from, &mounts) {
+        return Err(CliError::usage(format!("cannot copy {from} into itself as {to}: choose another destination")));
+    }
+    if let (CopyPath::Namespace(from), CopyPath::Namespace(to)) = (&from, &to)
+        && NamespacePath::parse(from).ok() == NamespacePath::parse(to).ok()
+    {
+        return Err(CliError::usage(format!("cannot copy {from} to itself")));
+    }
+    if args.ttl.get().is_some_and(|ttl| ttl.action == TtlAction::Delete) && to.is_dir(client)? == Some(true) {
+        return Err(CliError::usage(format!(
+            "the TTL would also delete what {to} holds already: copy to a new directory"
+        )));
+    }
+    Ok(Source { from, to, is_dir })
+}
+
+/// Copies from or to this machine. Returns the results, and the number of bytes.
+fn copy_directly(
+    client: &Client,
+    global: &GlobalArgs,
+    args: &CpArgs,
+    sources: Vec<Result<Source, CliError>>,
+    interrupt: &Interrupt,
+) -> (Summary, u64) {
+    let (progress, bytes) = (Progress::new(global, "copying"), AtomicU64::new(0));
+    let targets: Vec<CopyPath> = sources.iter().flatten().map(|source| source.to.clone()).collect();
+    let mut summary = pool::run(
         args.jobs,
         |tasks| {
-            for from in sources {
-                let from = CopyPath::parse(from);
-                let target = || if to_is_dir == Some(true) { Ok(to.join(&from.name()?)) } else { Ok(to.clone()) };
+            for source in sources {
                 // After a failure, the other sources are still copied.
                 if let Err(error) =
-                    target().and_then(|target| list_tasks(client, args, &from, &target, tasks, &progress, &interrupt))
+                    source.and_then(|source| list_tasks(client, args, &source, tasks, &progress, interrupt))
                 {
                     tasks.send(Err(error))?;
                 }
@@ -240,35 +214,30 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
         },
     );
     progress.clear();
-    interrupt.check()?;
-    if let (CopyPath::Namespace(path), None) = (&to, to_is_dir)
-        && Path::new(path).is_dir()
-    {
-        eprint_line!("note: {to} is in the Citius namespace; for the folder on this machine, use file:{to}");
+    // After a failure, what is at a target may not be the copy.
+    if let Some(ttl) = args.ttl.get().filter(|_| summary.failed == 0) {
+        for target in targets {
+            if let CopyPath::Namespace(path) = target
+                && let Err(error) = client.set_ttl(&path, Some(ttl))
+            {
+                summary.add(Err(error.into()));
+            }
+        }
     }
-    summary.finish(global, "copied", bytes.into_inner())
+    (summary, bytes.into_inner())
 }
 
-/// Sends a task for each file at and below `from`, and creates the target directories. A failure concerns one name
+/// Sends a task for each file at and below the source, and creates the target directories. A failure concerns one name
 /// only: the listing continues with the others.
 fn list_tasks(
     client: &Client,
     args: &CpArgs,
-    from: &CopyPath,
-    to: &CopyPath,
+    source: &Source,
     tasks: &TaskSender<'_, Task>,
     progress: &Progress,
     interrupt: &Interrupt,
 ) -> Result<(), CliError> {
-    let is_dir = from.is_dir(client)?.ok_or_else(|| not_found(from))?;
-    if is_dir && !args.recursive {
-        return Err(CliError::usage(format!("{from} is a directory: use --recursive to copy it")));
-    }
-    // Mounted folders can be compared with local paths only if the master runs on this machine.
-    let mounts = if is_dir && is_this_machine(client.master()) { client.mounts()? } else { Vec::new() };
-    if is_dir && to.is_in(from, &mounts) {
-        return Err(CliError::usage(format!("cannot copy {from} into itself as {to}: choose another destination")));
-    }
+    let (from, to, is_dir) = (&source.from, &source.to, source.is_dir);
     let send = |task| {
         interrupt.check()?;
         tasks.send(task)
@@ -438,7 +407,9 @@ fn copy(
     match (from, to) {
         (CopyPath::Local(from), CopyPath::Namespace(to)) => {
             let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
-            let mut writer = client.create(to, options(args))?;
+            let write_type = write_type(args).unwrap_or_default();
+            let mut writer =
+                client.create(to, CreateOptions { overwrite: args.force, write_type, ..CreateOptions::default() })?;
             with_buffer(|buffer| {
                 loop {
                     let count = file.read(buffer).map_err(|error| local_error(from, &error))?;
@@ -451,23 +422,9 @@ fn copy(
             })?;
             writer.close()?;
         }
-        (CopyPath::Namespace(from), CopyPath::Namespace(to)) => {
-            if NamespacePath::parse(from).ok() == NamespacePath::parse(to).ok() {
-                return Err(CliError::usage(format!("cannot copy {from} to itself")));
-            }
-            let source = client.open(from)?;
-            if let Some(length) = copy_in_store(client, args, &source, to, || on_progress(0).is_ok())? {
-                return on_progress(length);
-            }
-            let mut writer = client.create(to, options(args))?;
-            read_all(&source, |chunk| {
-                writer.append(chunk)?;
-                on_progress(chunk.len() as u64)
-            })?;
-            writer.close()?;
-        }
+        (CopyPath::Namespace(_), CopyPath::Namespace(_)) => unreachable!("a job copies these"),
         (CopyPath::Namespace(from), CopyPath::Local(to)) => {
-            write_local(args, to, on_progress, |write| read_all(&client.open(from)?, write))?;
+            write_local(args, to, on_progress, |write| read_chunks(&client.open(from)?, write))?;
         }
         (CopyPath::Local(from), CopyPath::Local(_)) => {
             return Err(CliError::usage(format!(
@@ -478,36 +435,6 @@ fn copy(
         }
     }
     Ok(())
-}
-
-/// Lets the under-store copy the file, and returns the file's length. Returns `None` if the under-store cannot copy it,
-/// or if the copy must be cached.
-fn copy_in_store(
-    client: &Client,
-    args: &CpArgs,
-    from: &File,
-    to: &str,
-    should_continue: impl Fn() -> bool,
-) -> Result<Option<u64>, CliError> {
-    if !matches!(args.write_type, None | Some(WriteTypeFlag::Through)) {
-        return Ok(None);
-    }
-    let options = CreateOptions { write_type: WriteType::Through, ..options(args) };
-    match client.copy_in_store(from, to, options, &should_continue) {
-        Ok(written) => Ok(Some(written.length)),
-        Err(error) if error.status() == Status::Unsupported => Ok(None),
-        Err(_) if !should_continue() => Err(CliError::interrupted()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Passes a buffer of [`CHUNK_BYTES`], which each thread keeps: clearing a new one takes longer than copying a small file.
-fn with_buffer<T>(work: impl FnOnce(&mut [u8]) -> T) -> T {
-    thread_local!(static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
-    BUFFER.with_borrow_mut(|buffer| {
-        buffer.resize(CHUNK_BYTES, 0);
-        work(buffer)
-    })
 }
 
 /// Writes a file of this machine, whose bytes `produce` passes on. It has a temporary name until it is complete. Links at its
@@ -589,56 +516,11 @@ fn temporary_path(to: &Path) -> PathBuf {
     to.with_file_name(format!(".citius-part-{}-{number}", std::process::id()))
 }
 
-fn read_all(file: &File, mut process: impl FnMut(&[u8]) -> Result<(), CliError>) -> Result<(), CliError> {
-    with_buffer(|buffer| {
-        let mut at = 0;
-        loop {
-            // Reads to the end instead of asking for the length: that would fix a version that may have been replaced
-            // already, while the first read switches to the new version.
-            let count = file.read_at(buffer, at)?;
-            process(&buffer[..count])?;
-            at += count as u64;
-            if count < buffer.len() {
-                return Ok(());
-            }
-        }
+fn write_type(args: &CpArgs) -> Option<WriteType> {
+    args.write_type.map(|flag| match flag {
+        WriteTypeFlag::CacheThrough => WriteType::CacheThrough,
+        WriteTypeFlag::Through => WriteType::Through,
+        WriteTypeFlag::MustCache => WriteType::MustCache,
+        WriteTypeFlag::AsyncThrough => WriteType::AsyncThrough,
     })
-}
-
-fn options(args: &CpArgs) -> CreateOptions {
-    CreateOptions {
-        overwrite: args.force,
-        write_type: match args.write_type {
-            None | Some(WriteTypeFlag::CacheThrough) => WriteType::CacheThrough,
-            Some(WriteTypeFlag::Through) => WriteType::Through,
-            Some(WriteTypeFlag::MustCache) => WriteType::MustCache,
-            Some(WriteTypeFlag::AsyncThrough) => WriteType::AsyncThrough,
-        },
-        ..CreateOptions::default()
-    }
-}
-
-/// Converts an I/O error of this machine.
-fn local_error(path: &Path, error: &std::io::Error) -> CliError {
-    let message = format!("{}: {error}", path.display());
-    match error.kind() {
-        std::io::ErrorKind::NotFound => CliError::not_found(message),
-        std::io::ErrorKind::PermissionDenied => CliError::denied(message),
-        _ => CliError::failure(message),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_local_and_namespace_paths() {
-        assert_eq!(CopyPath::parse("/a"), CopyPath::Namespace("/a".into()));
-        assert_eq!(CopyPath::parse("./a"), CopyPath::Local("./a".into()));
-        assert_eq!(CopyPath::parse("a"), CopyPath::Local("a".into()));
-        assert_eq!(CopyPath::parse("file:/tmp/a"), CopyPath::Local("/tmp/a".into()));
-        assert_eq!(CopyPath::parse("file:///tmp/a"), CopyPath::Local("/tmp/a".into()));
-        assert_eq!(CopyPath::parse("/a/").join("b"), CopyPath::Namespace("/a/b".into()));
-    }
 }

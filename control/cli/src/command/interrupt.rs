@@ -1,4 +1,4 @@
-//! Handles Ctrl-C during a copy: incomplete files are removed before the process exits.
+//! Handles Ctrl-C during a copy or a job: incomplete files are removed, and the job is cancelled, before the process exits.
 //!
 //! A writer holds a lease on its path until it aborts the write or the lease expires. If the command exited without
 //! aborting, the next copy to the same path would be refused until then.
@@ -18,8 +18,8 @@ pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
     /// Handles SIGINT and SIGTERM from now on. The second signal exits the process immediately, and so does
-    /// [`CLEANUP_TIMEOUT`].
-    pub(crate) fn watch() -> Result<Self, CliError> {
+    /// [`CLEANUP_TIMEOUT`]. `cleanup` tells the user what happens until then.
+    pub(crate) fn watch(cleanup: &'static str) -> Result<Self, CliError> {
         let is_interrupted = Arc::new(AtomicBool::new(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let guard = runtime.enter();
@@ -37,7 +37,7 @@ impl Interrupt {
                     if flag.swap(true, Ordering::Relaxed) {
                         std::process::exit(i32::from(CliError::interrupted().code()));
                     }
-                    eprint_line!("interrupted: removing incomplete files; press Ctrl-C again to exit immediately");
+                    eprint_line!("interrupted: {cleanup}; press Ctrl-C again to exit immediately");
                 }
             });
         });

@@ -6,9 +6,11 @@ mod check;
 mod cluster;
 mod config;
 mod copy;
+mod copy_path;
 mod df;
 mod doctor;
 mod interrupt;
+mod job;
 mod list;
 mod manual;
 mod mount;
@@ -21,6 +23,7 @@ mod quota;
 mod stat;
 mod top;
 mod tree;
+mod ttl;
 mod ui;
 
 use crate::args::{Cli, Command, MountCommand};
@@ -61,7 +64,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Head(args) => print::head(&client, args),
         Command::Tail(args) => print::tail(&client, args),
         Command::Cp(args) => copy::run(&client, global, args),
-        Command::Mv(args) => namespace::mv(&client, args),
+        Command::Mv(args) => namespace::mv(&client, global, args),
         Command::Rm(args) => namespace::rm(&client, args),
         Command::Mkdir(args) => namespace::mkdir(&client, args),
         Command::Persist(args) => persist::run(&client, global, args),
@@ -75,6 +78,8 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Quota(command) => quota::run(&client, global, command),
         Command::Load(args) => cache::load(&client, global, args),
         Command::Free(args) => cache::free(&client, global, args),
+        Command::Job(command) => job::run(&client, global, command),
+        Command::Ttl(command) => ttl::run(&client, global, command),
         Command::Ui { path } => ui::run(&client, global, path.as_deref()),
         Command::Cluster => cluster::run(&client, global),
         Command::Top(args) => top::run(client, global, args),

@@ -1,11 +1,12 @@
 //! `citius mv`, `rm`, `mkdir`.
 
-use crate::args::{MkdirArgs, MvArgs, RmArgs};
+use super::job;
+use crate::args::{GlobalArgs, MkdirArgs, MvArgs, RmArgs};
 use crate::error::CliError;
-use citius_client::{Client, EntryKind, Status};
+use citius_client::{Client, EntryKind, JobKind, JobSpec, Status};
 
 /// Moves a file or directory; into the target if that is a directory, as mv(1) does.
-pub(crate) fn mv(client: &Client, args: &MvArgs) -> Result<(), CliError> {
+pub(crate) fn mv(client: &Client, global: &GlobalArgs, args: &MvArgs) -> Result<(), CliError> {
     let to = match client.stat(&args.to) {
         Ok(info) if info.kind == EntryKind::Directory => {
             let name = args.from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
@@ -15,7 +16,13 @@ pub(crate) fn mv(client: &Client, args: &MvArgs) -> Result<(), CliError> {
         Err(error) if error.status() == Status::NotFound => args.to.clone(),
         Err(error) => return Err(error.into()),
     };
-    Ok(client.rename(&args.from, &to, args.force)?)
+    match client.rename(&args.from, &to, args.force) {
+        Err(error) if error.status() == Status::CrossMount => {
+            let spec = JobSpec::new(JobKind::Move, vec![args.from.clone()]);
+            job::submit(client, global, &args.job, JobSpec { targets: vec![to], overwrite: args.force, ..spec })
+        }
+        renamed => Ok(renamed?),
+    }
 }
 
 /// Removes files and directories.

@@ -3,6 +3,7 @@
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::{counted, eprint_line, human_bytes, json_line};
+use citius_api::cache::Report;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -37,6 +38,16 @@ impl Summary {
                 }
             }
         }
+    }
+
+    /// Adds the results of an operation on many files.
+    pub(crate) fn with(mut self, report: Report) -> Self {
+        self.succeeded += report.files;
+        self.failed += report.failed;
+        self.is_cut_short |= report.is_cut_short;
+        self.failures.extend(report.errors.into_iter().map(CliError::from));
+        self.failures.truncate(FAILURES_MAX);
+        self
     }
 
     /// Prints the summary of a command that processed `bytes`, and returns an error if any task failed. `verb` is a past

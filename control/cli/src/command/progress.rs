@@ -28,6 +28,13 @@ impl Progress {
         Self(bar)
     }
 
+    /// Replaces label, position and total.
+    pub(crate) fn set(&self, label: String, bytes: u64, total_bytes: u64) {
+        self.0.set_length(total_bytes);
+        self.0.set_position(bytes);
+        self.0.set_message(label);
+    }
+
     /// Removes the bar.
     pub(crate) fn clear(&self) {
         self.0.finish_and_clear();

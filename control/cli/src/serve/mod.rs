@@ -6,6 +6,7 @@
 //! the exit code is 0.
 
 mod cores;
+mod executor;
 pub(crate) mod mounts;
 mod processes;
 pub(crate) mod tiers;

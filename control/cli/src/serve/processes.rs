@@ -1,7 +1,8 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
 use super::{
-    Cores, host_name, incarnation, mounts, notify_ready, runtime, tiers, wait_for_shutdown_signal, warm_restart, web,
+    Cores, executor, host_name, incarnation, mounts, notify_ready, runtime, tiers, wait_for_shutdown_signal,
+    warm_restart, web,
 };
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
@@ -64,6 +65,7 @@ pub(crate) fn run_local(
         .await?;
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
+        let executor = executor::start(&home, &endpoint, &token)?;
         home.write_endpoint(&endpoint)?;
         notify_ready();
         if !global.quiet {
@@ -71,6 +73,7 @@ pub(crate) fn run_local(
             print_link(web::link(&client, &token, first_path(&mounts), true));
         }
         wait_for_shutdown_signal().await?;
+        drop(executor);
         if args.ephemeral {
             drain_backlog(&master).await?;
         }
@@ -136,6 +139,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         let worker =
             start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &master, args.advertise.clone())
                 .await?;
+        let executor = executor::start(&home, &master, &token)?;
         home.write_endpoint(&master)?;
         notify_ready();
         if !global.quiet {
@@ -143,6 +147,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
             print_tiers(&worker);
         }
         wait_for_shutdown_signal().await?;
+        drop(executor);
         shut_down(async { warm_restart::print_kept(global, &args.worker, worker.stop().await) }).await;
         Ok(())
     })

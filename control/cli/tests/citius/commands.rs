@@ -204,7 +204,8 @@ fn mkdir_mv_and_rm() {
     local.run(&["mv", "/data/g", "/data/p"]);
     assert_eq!(local.text(&["cat", "/data/p/g"]), "f");
     local.fails(2, &["mv", "/data/p", "/data/p/q/s"]);
-    local.fails(1, &["mv", "/data/p/g", "/elsewhere"]);
+    local.run(&["mv", "/data/p/g", "/elsewhere"]);
+    assert_eq!(local.text(&["cat", "/elsewhere"]), "f");
     let said = local.fails(1, &["rm", "/data/p"]);
     assert!(said.contains("rm -r"), "{said}");
     local.run(&["rm", "-r", "/data/p"]);

@@ -16,6 +16,7 @@ mod faults;
 mod full_disk;
 mod http_api;
 mod hung_file_system;
+mod jobs;
 mod kept_memory;
 mod kill_loop;
 mod large;

@@ -6,6 +6,7 @@ mod attributes;
 mod backlog;
 mod cache_rules;
 mod cluster;
+mod jobs;
 mod names;
 mod random;
 mod reference_model;

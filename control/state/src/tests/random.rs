@@ -2,7 +2,7 @@
 //! visible.
 
 use super::*;
-use citius_wire::units;
+use citius_wire::{JobKind, TtlAction, units};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -44,6 +44,8 @@ enum Step {
     Chmod(usize),
     Pin(usize, bool),
     Quota(usize, Option<u64>),
+    /// Submits a job, sets a TTL, or continues a task.
+    Job(usize, u8),
     /// Repeats an earlier command.
     Again(u8),
     Wait(u64),
@@ -98,6 +100,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         3 => path().prop_map(Step::Chmod),
         2 => (path(), any::<bool>()).prop_map(|(path, is_pinned)| Step::Pin(path, is_pinned)),
         2 => (path(), any::<Option<u64>>()).prop_map(|(path, bytes)| Step::Quota(path, bytes)),
+        14 => (path(), 0_u8..14).prop_map(|(path, step)| Step::Job(path, step)),
         3 => any::<u8>().prop_map(Step::Again),
         2 => (0_u64..80_000).prop_map(Step::Wait),
         1 => Just(Step::Restart),
@@ -209,6 +212,7 @@ impl Cluster {
             Step::Chmod(at) => chmod(PATHS[at], 0o600),
             Step::Pin(at, is_pinned) => pin(PATHS[at], is_pinned),
             Step::Quota(at, bytes) => quota(PATHS[at], bytes),
+            Step::Job(number, step) => return self.job_command(number, step),
             Step::Again(number) => return self.past.get(usize::from(number) % self.past.len()).cloned(),
             Step::Wait(ms) => {
                 self.now_ms += ms;
@@ -274,6 +278,25 @@ impl Cluster {
             (Some(id), 3..=5) => Change::PublishIntent { file: id, length: 5, record: RECORD.to_vec(), publisher },
             (Some(id), _) => Change::PublishDone { file: id, token: vec![number] },
         })
+    }
+
+    fn job_command(&mut self, number: usize, step: u8) -> Option<Command> {
+        let new = ClientId(self.new_key().0);
+        let tasks: Vec<&Task> = self.one.active_jobs().flat_map(|job| &job.tasks).collect();
+        let task = tasks.get(number % tasks.len().max(1));
+        let holder = task.and_then(|task| task.attempt).map(|attempt| attempt.client);
+        let change = match (step, holder) {
+            (0, _) => jobs::submit([JobKind::Load, JobKind::Move][number % 2], PATHS[number]),
+            (1 | 2, _) => jobs::ttl(PATHS[number], 0, [TtlAction::Free, TtlAction::Delete][usize::from(step % 2)]),
+            (3, _) => JobChange::Expire.into(),
+            (4, _) => JobChange::Cancel(task?.id.job).into(),
+            (_, None) => JobChange::Claim(task?.id, WorkerId(u64::from(step % 3) + 1)).into(),
+            (5, Some(client)) => JobChange::Release(task?.id, client).into(),
+            (6..=8, _) => jobs::split(task?.id),
+            _ => jobs::finish(task?.id, (step > 11).then_some("no answer")),
+        };
+        let serial = Serial(self.past.len() as u64 + 1);
+        Some(Command { caller: Some(Caller { client: holder.unwrap_or(new), serial }), change })
     }
 
     /// Ends one of the intents, if there is any.
@@ -436,6 +459,8 @@ fn name_of(change: &Change) -> &'static str {
         Change::SetAttributes { .. } => "SetAttributes",
         Change::SetPinned { .. } => "SetPinned",
         Change::SetQuota { .. } => "SetQuota",
+        Change::Job(change) if matches!(**change, JobChange::Finish(..)) => "TaskFinish",
+        Change::Job(_) => "Job",
         Change::Register { .. } => "Register",
         Change::WorkerGone { .. } => "WorkerGone",
         Change::Create(_) => "Create",
@@ -494,6 +519,7 @@ fn random_commands_reach_every_change() {
         "MountSet",
         "SetAttributes",
         "SetPinned",
+        "Job",
         "SetQuota",
         "Create",
         "CreateMany",
@@ -517,6 +543,7 @@ fn random_commands_reach_every_change() {
         "OrphanedUploadCleaned",
         "IntentDone",
         "PersistRequest",
+        "TaskFinish",
         "PersistFailed",
     ] {
         assert!(coverage.contains(&(name, true)), "{name}: {coverage:?}");

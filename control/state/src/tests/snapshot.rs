@@ -15,6 +15,19 @@ fn golden(name: &str, written: &[u8]) -> Vec<u8> {
 
 /// A state with every kind of content.
 fn fixture_with_everything() -> Fixture {
+    let mut fixture = fixture_of_version_5();
+    fixture.done(jobs::ttl("/w", 5, citius_wire::TtlAction::Free));
+    for (job, retry_reason) in [(1, None), (2, Some("no answer"))] {
+        fixture.done(jobs::submit(citius_wire::JobKind::Load, "/data"));
+        let client = fixture.claim(jobs::task(job, 0));
+        fixture.by(client, jobs::finish(jobs::task(job, 0), retry_reason)).unwrap();
+    }
+    let client = fixture.claim(jobs::task(2, 0));
+    fixture.by(client, jobs::split(jobs::task(2, 0))).unwrap();
+    fixture
+}
+
+fn fixture_of_version_5() -> Fixture {
     let mut fixture = fixture_of_version_4();
     fixture.done(pin("/w", true));
     fixture.done(quota("/data", Some(1 << 40)));
@@ -150,7 +163,7 @@ fn snapshots_of_earlier_versions_are_readable() {
         ("snapshot-2.bin", fixture_of_version_2()),
         ("snapshot-3.bin", fixture_of_version_3()),
         ("snapshot-4.bin", fixture_of_version_4()),
-        ("snapshot-5.bin", fixture_with_everything()),
+        ("snapshot-5.bin", fixture_of_version_5()),
     ] {
         let mut restored = State::restore(&mut golden(name, &[]).as_slice()).unwrap();
         restored.validate();
@@ -275,6 +288,7 @@ fn golden_commands_of_mounts_are_read_and_written() {
         ("mount-add.command", alice, mount_add("/data")),
         ("mount-set.command", alice, mount_set("/data", "x")),
         ("set-attributes.command", alice, chmod("/data", 0o750)),
+        ("job-submit.command", alice, jobs::submit(citius_wire::JobKind::Move, "/a")),
         ("set-pinned.command", alice, pin("/data", true)),
         ("set-quota.command", alice, quota("/data", Some(1 << 40))),
     ] {

@@ -5,6 +5,8 @@
 
 #![allow(dead_code, reason = "each file that includes this module uses only a part of it")]
 
+mod jobs;
+
 use citius_wire::*;
 
 /// Decodes a header as the message that its kind and flags announce. The result may be an error; the check is that
@@ -147,6 +149,8 @@ fn master_samples(s: &mut Samples) {
         }),
         &[],
     );
+    s.ask("batch.jobs", &jobs::batch(), &[]);
+    s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10 }, &[]);
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);

@@ -1,0 +1,112 @@
+//! Lists jobs and TTLs, and runs a job for a caller that waits for its result.
+
+use crate::cache::Report;
+use crate::text::human_bytes;
+use crate::{Job, PathTtl, error};
+use citius_client::{Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, Status};
+use std::time::{Duration, Instant};
+
+/// How often a watcher gets the progress. It learns of the end at once.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The active and the recent jobs, newest first.
+///
+/// # Errors
+/// If the master does not answer.
+pub fn list(client: &Client) -> Result<Vec<Job>, Error> {
+    Ok(client.jobs()?.into_iter().map(Job::from).collect())
+}
+
+/// All TTLs, by path.
+///
+/// # Errors
+/// If the master does not answer.
+pub fn ttls(client: &Client) -> Result<Vec<PathTtl>, Error> {
+    let mut ttls: Vec<_> = client.ttls()?.into_iter().map(PathTtl::from).collect();
+    ttls.sort_by(|one, other| one.path.cmp(&other.path));
+    Ok(ttls)
+}
+
+/// Submits a job whose requests have the timeout of the client.
+///
+/// # Errors
+/// As [`Client::submit_job`].
+pub fn submit(client: &Client, spec: JobSpec) -> Result<JobId, Error> {
+    client.submit_job(JobSpec { timeout_ms: client.config().timeout.as_millis() as u64, ..spec })
+}
+
+/// Waits for the end of a job, and passes it to `on_progress` until then.
+///
+/// # Errors
+/// As [`Client::job`], or the first error of `on_progress`.
+pub fn watch<E: From<Error>>(
+    client: &Client,
+    id: JobId,
+    mut on_progress: impl FnMut(&JobInfo) -> Result<(), E>,
+) -> Result<JobInfo, E> {
+    loop {
+        let job = client.job(id, WATCH_INTERVAL).map_err(|cause| match cause.status() {
+            Status::NotFound => cause,
+            status => {
+                error(status, format!("{cause}; the job goes on when the cluster is back: see `citius job show {id}`"))
+            }
+        })?;
+        if job.ended_ms.is_some() {
+            return Ok(job);
+        }
+        on_progress(&job)?;
+    }
+}
+
+/// Submits a job and waits for its end. It is cancelled when `should_continue` returns false.
+///
+/// # Errors
+/// `Unavailable` if no worker can take it within the timeout of the client. It is cancelled then, so that it does not run
+/// unexpectedly later. Otherwise as [`submit`], [`watch`] and [`report`].
+pub fn run(client: &Client, spec: JobSpec, should_continue: &dyn Fn(&JobInfo) -> bool) -> Result<Report, Error> {
+    let mut served_at = Instant::now();
+    let job = watch(client, submit(client, spec)?, |job| {
+        if !job.lacks_worker {
+            served_at = Instant::now();
+        } else if served_at.elapsed() >= client.config().timeout {
+            client.cancel_job(job.id)?;
+            return Err(error(Status::Unavailable, Job::NO_WORKER));
+        }
+        if should_continue(job) || job.state == JobState::Cancelling { Ok(()) } else { client.cancel_job(job.id) }
+    })?;
+    report(client, job)
+}
+
+/// The result of a job that has ended.
+///
+/// # Errors
+/// `Aborted` if it was cancelled.
+pub fn report(client: &Client, JobInfo { id, kind, state, tally, .. }: JobInfo) -> Result<Report, Error> {
+    if state == JobState::Cancelled {
+        return Err(error(
+            Status::Aborted,
+            format!("job {id} was cancelled: `citius job show {id}` shows how far it came"),
+        ));
+    }
+    let mut warnings = Job::warnings_of(&tally);
+    if kind == JobKind::Load
+        && let Ok(cluster) = crate::status(client)
+        && tally.bytes > cluster.memory_bytes()
+    {
+        let fate = if tally.bytes > cluster.capacity_bytes() { "evicted" } else { "moved to disk" };
+        warnings.push(format!(
+            "the loaded files are larger than the workers' memory of {}, so some of their blocks were {fate}; run \
+             `citius stat PATH` to see how much of a file is cached",
+            human_bytes(cluster.memory_bytes())
+        ));
+    }
+    let errors = tally.errors.into_iter().map(Error::from).collect();
+    Ok(Report {
+        files: tally.files,
+        failed: tally.failed,
+        bytes: tally.bytes,
+        warnings,
+        errors,
+        is_cut_short: tally.is_cut_short,
+    })
+}

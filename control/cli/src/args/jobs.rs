@@ -1,0 +1,182 @@
+//! Arguments of jobs and TTLs, and of the commands that only submit a job.
+
+use super::parse_duration;
+use citius_client::{Ttl, TtlAction};
+use clap::{Args, Subcommand, ValueEnum};
+use std::time::Duration;
+
+#[derive(Args, Debug)]
+pub(crate) struct JobFlags {
+    /// Print the number of the job and return at once, instead of waiting for its end.
+    #[arg(long, short)]
+    pub(crate) detach: bool,
+}
+
+#[derive(Args, Debug)]
+#[command(before_help = "Examples:
+  citius load /data/train
+  citius load --detach --ttl 7d /data/train")]
+pub(crate) struct LoadArgs {
+    /// Files or directories to load; directories with their contents.
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<String>,
+    /// Accepted for compatibility; the command waits unless --detach is given.
+    #[arg(long, hide = true, conflicts_with = "detach")]
+    pub(crate) wait: bool,
+    /// Number of blocks that each task loads in parallel; a small file is one block.
+    #[arg(long, short, value_name = "N", default_value_t = citius_api::cache::BLOCKS_IN_FLIGHT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    pub(crate) jobs: u16,
+    /// Drop the files from the cache again after this time, such as 12h or 7d.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    pub(crate) ttl: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) job: JobFlags,
+}
+
+#[derive(Args, Debug)]
+#[command(before_help = "Example:
+  citius free /data/train")]
+pub(crate) struct FreeArgs {
+    /// Files or directories to free; directories with their contents.
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<String>,
+    #[command(flatten)]
+    pub(crate) job: JobFlags,
+}
+
+#[derive(Args, Debug)]
+#[command(before_help = "Examples:
+  citius persist /data/out
+  citius persist /              wait for everything, for example before a worker is retired")]
+pub(crate) struct PersistArgs {
+    /// Files to persist, or directories with all files below them.
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<String>,
+    #[command(flatten)]
+    pub(crate) job: JobFlags,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum JobCommand {
+    /// List jobs, newest last.
+    ///
+    /// The cluster remembers the last 256 jobs that have ended.
+    #[command(before_help = "Examples:
+  citius job ls
+  citius job ls --active --json | jq .id")]
+    Ls {
+        /// Leave out the jobs that have ended.
+        #[arg(long, short)]
+        active: bool,
+    },
+    /// Show the progress and the errors of a job.
+    ///
+    /// The totals grow while its files are found.
+    #[command(before_help = "Example:
+  citius job show 12")]
+    Show {
+        /// Number of the job.
+        #[arg(value_name = "JOB")]
+        id: u64,
+    },
+    /// Wait for a job, and show its progress.
+    ///
+    /// The exit code is that of the command that would have waited for it. Ctrl-C leaves the job running.
+    #[command(before_help = "Example:
+  citius job watch \"$(citius load --detach /data/train)\"")]
+    Watch {
+        /// Number of the job.
+        #[arg(value_name = "JOB")]
+        id: u64,
+    },
+    /// Cancel jobs, and wait until they have stopped.
+    ///
+    /// Finished files stay as they are, and incomplete ones are removed.
+    #[command(before_help = "Example:
+  citius job cancel 12")]
+    Cancel {
+        /// Numbers of the jobs.
+        #[arg(value_name = "JOB", required = true)]
+        ids: Vec<u64>,
+    },
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TtlCommand {
+    /// Set or replace the TTL of a file or directory.
+    ///
+    /// It counts from now, and acts once, on everything that is then at or below the path in the same mount.
+    #[command(before_help = "Examples:
+  citius ttl set /data/train 7d
+  citius ttl set /data/scratch 12h --action delete")]
+    Set {
+        /// File or directory.
+        #[arg(value_name = "PATH")]
+        path: String,
+        /// Time to live, such as 30m, 12h or 7d.
+        #[arg(value_name = "DURATION", value_parser = parse_ttl)]
+        duration: Duration,
+        /// Action when it ends.
+        #[arg(long, value_enum, default_value = "free")]
+        action: TtlActionFlag,
+    },
+    /// List TTLs with the times when they end.
+    ///
+    /// A TTL is listed until its job has acted on it.
+    #[command(before_help = "Example:
+  citius ttl ls")]
+    Ls,
+    /// Remove TTLs.
+    ///
+    /// TTLs of directories above and below the paths stay.
+    #[command(before_help = "Example:
+  citius ttl rm /data/scratch")]
+    Rm {
+        /// Files or directories, as `citius ttl ls` shows them.
+        #[arg(value_name = "PATH", required = true)]
+        paths: Vec<String>,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct TtlFlags {
+    /// Time to live of the copies, such as 12h or 7d.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
+    /// Action when the TTL ends.
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "free", requires = "ttl")]
+    ttl_action: TtlActionFlag,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub(crate) enum TtlActionFlag {
+    /// Drop the files from the cache.
+    Free,
+    /// Delete the path with its contents, also in the under-store.
+    Delete,
+}
+
+impl TtlFlags {
+    pub(crate) fn get(&self) -> Option<Ttl> {
+        self.ttl.map(|duration| self.ttl_action.after(duration))
+    }
+}
+
+impl TtlActionFlag {
+    pub(crate) fn after(self, duration: Duration) -> Ttl {
+        let action = match self {
+            Self::Free => TtlAction::Free,
+            Self::Delete => TtlAction::Delete,
+        };
+        Ttl { duration_ms: duration.as_millis() as u64, action }
+    }
+}
+
+/// Demands a unit: whoever means 7 days must not lose files after 7 seconds.
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    if text.ends_with(char::is_alphabetic) {
+        parse_duration(text)
+    } else {
+        Err("needs a unit, as in 30m, 12h or 7d".to_owned())
+    }
+}

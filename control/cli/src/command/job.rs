@@ -1,0 +1,179 @@
+//! `citius job`, and what the commands that submit jobs share.
+
+use super::interrupt::Interrupt;
+use super::pool::Summary;
+use super::progress::Progress;
+use crate::args::{GlobalArgs, JobCommand, JobFlags};
+use crate::error::CliError;
+use crate::output::{
+    eprint_line, escape_unprintable, format_time, human_bytes, json_line, print_list, print_warnings, table,
+};
+use citius_api::cache::Report;
+use citius_api::{Job, jobs};
+use citius_client::{Client, JobId, JobInfo, JobKind, JobSpec, JobState, TtlAction};
+use std::io::{Write, stdout};
+use std::time::Duration;
+
+/// The effect of Ctrl-C on a command that waits for its job.
+pub(super) const CANCELLING: &str = "cancelling the job";
+
+/// Runs a subcommand of `citius job`.
+pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &JobCommand) -> Result<(), CliError> {
+    match command {
+        JobCommand::Ls { active } => {
+            let jobs: Vec<_> =
+                jobs::list(client)?.into_iter().rev().filter(|job| !active || job.ended_ms.is_none()).collect();
+            let header = [">job", "kind", "state", ">files", ">bytes", "submitted", "paths"];
+            Ok(print_list(global, &jobs, |jobs| table(&header, jobs.iter().map(row)))?)
+        }
+        JobCommand::Show { id } => {
+            let job = Job::from(client.job(JobId(*id), Duration::ZERO)?);
+            Ok(if global.json { json_line(&mut stdout(), &job) } else { stdout().write_all(details(&job).as_bytes()) }?)
+        }
+        JobCommand::Watch { id } => watch(client, global, JobId(*id)),
+        JobCommand::Cancel { ids } => super::for_each(ids, |id| cancel(client, global, JobId(*id))),
+    }
+}
+
+/// Submits a job. Unless it is detached, waits for it and prints its summary.
+pub(super) fn submit(client: &Client, global: &GlobalArgs, flags: &JobFlags, spec: JobSpec) -> Result<(), CliError> {
+    if flags.detach {
+        return detach(client, global, spec);
+    }
+    let (_, verb) = verbs(spec.kind);
+    finish(global, verb, run_attached(client, global, spec, &Interrupt::watch(CANCELLING)?)?)
+}
+
+/// Submits a job and prints its number.
+pub(super) fn detach(client: &Client, global: &GlobalArgs, spec: JobSpec) -> Result<(), CliError> {
+    let id = jobs::submit(client, spec)?;
+    if global.json {
+        return Ok(json_line(&mut stdout(), &Job::from(client.job(id, Duration::ZERO)?))?);
+    }
+    if !global.quiet {
+        eprint_line!("submitted job {id}; follow it with `citius job watch {id}`");
+    }
+    Ok(writeln!(stdout(), "{id}")?)
+}
+
+/// Submits a job and waits for it. An interrupt cancels it; any other end of this process does not.
+pub(super) fn run_attached(
+    client: &Client,
+    global: &GlobalArgs,
+    spec: JobSpec,
+    interrupt: &Interrupt,
+) -> Result<Report, CliError> {
+    let progress = Progress::new(global, verbs(spec.kind).0);
+    let report = jobs::run(client, spec, &|job| {
+        show_progress(&progress, job);
+        interrupt.check().is_ok()
+    });
+    progress.clear();
+    interrupt.check()?;
+    Ok(report?)
+}
+
+/// Waits for a job and prints its summary; with --json, the job whenever it has changed.
+pub(super) fn watch(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
+    let (progress, mut shown) = (Progress::new(global, ""), None);
+    let mut show = |job: &JobInfo| {
+        show_progress(&progress, job);
+        if global.json && shown.replace(job.clone()).as_ref() != Some(job) {
+            json_line(&mut stdout(), &Job::from(job.clone()))?;
+        }
+        Ok::<_, CliError>(())
+    };
+    let ended = jobs::watch(client, id, &mut show).and_then(|job| show(&job).map(|()| job));
+    progress.clear();
+    let job = ended?;
+    let as_text = GlobalArgs { json: false, quiet: global.quiet || global.json, ..global.clone() };
+    finish(&as_text, verbs(job.kind).1, jobs::report(client, job)?)
+}
+
+/// Prints the warnings and the summary of an operation on many files, and returns its errors.
+pub(super) fn finish(global: &GlobalArgs, verb: &str, report: Report) -> Result<(), CliError> {
+    print_warnings(global, &report.warnings);
+    let bytes = report.bytes;
+    Summary::default().with(report).finish(global, verb, bytes)
+}
+
+fn cancel(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
+    client.cancel_job(id)?;
+    let job = jobs::watch(client, id, |_| Ok::<_, CliError>(()))?;
+    match job.state {
+        _ if global.json => json_line(&mut stdout(), &Job::from(job))?,
+        _ if global.quiet => {}
+        JobState::Cancelled => eprint_line!("job {id} is cancelled"),
+        state => eprint_line!("job {id} had already {}", state.name()),
+    }
+    Ok(())
+}
+
+fn show_progress(progress: &Progress, job: &JobInfo) {
+    let doing = match job.state {
+        _ if job.lacks_worker => "waiting for a worker",
+        JobState::Running => verbs(job.kind).0,
+        state => state.name(),
+    };
+    progress.set(format!("job {}: {doing}", job.id), job.tally.bytes, job.found_bytes);
+}
+
+/// The present and the past participle.
+fn verbs(kind: JobKind) -> (&'static str, &'static str) {
+    match kind {
+        JobKind::Load => ("loading", "loaded"),
+        JobKind::Free | JobKind::Expire(TtlAction::Free) => ("freeing", "freed"),
+        JobKind::Persist => ("persisting", "persisted"),
+        JobKind::Copy => ("copying", "copied"),
+        JobKind::Move => ("moving", "moved"),
+        JobKind::Expire(TtlAction::Delete) => ("deleting", "deleted"),
+        JobKind::Recompute(_) => ("recomputing", "recomputed"),
+    }
+}
+
+fn row(job: &Job) -> Vec<String> {
+    let (bytes, submitted) = (human_bytes(job.bytes), format_time(job.submitted_ms));
+    vec![
+        job.id.to_string(),
+        job.kind.into(),
+        job.state.into(),
+        files(job),
+        bytes,
+        submitted,
+        escape_unprintable(&paths(job, 1)),
+    ]
+}
+
+fn details(job: &Job) -> String {
+    let mut lines = vec![
+        ("paths", paths(job, job.paths.len())),
+        ("state", job.state.to_owned()),
+        ("submitted", format_time(job.submitted_ms)),
+    ];
+    lines.extend(job.ended_ms.map(|ms| ("ended", format_time(ms))));
+    lines.push(("files", format!("{}, {} failed", files(job), job.failed)));
+    lines.push(("bytes", format!("{} of {}", human_bytes(job.bytes), human_bytes(job.found_bytes.max(job.bytes)))));
+    lines.push(("tasks", job.tasks.to_string()));
+    lines.extend(job.workers.iter().map(|worker| ("worker", worker.clone())));
+    lines.extend(job.retry_reason.iter().map(|reason| ("retries", format!("{}; the last: {reason}", job.retries))));
+    lines.extend(job.warnings.iter().map(|warning| ("warning", warning.clone())));
+    lines.extend(job.errors.iter().map(|error| ("error", error.clone())));
+    lines.extend(job.log.lines().map(|line| ("log", line.to_owned())));
+    let lines = lines.iter().map(|(name, value)| format!("  {name:<11}{}\n", escape_unprintable(value)));
+    format!("job {}: {}\n{}", job.id, job.kind, lines.collect::<String>())
+}
+
+/// A plus marks a total that may still grow.
+fn files(job: &Job) -> String {
+    format!("{} of {}{}", job.files, job.found_files.max(job.files), if job.listed { "" } else { "+" })
+}
+
+fn paths(job: &Job, count: usize) -> String {
+    let with_target =
+        |(i, path): (usize, &String)| job.targets.get(i).map_or_else(|| path.clone(), |to| format!("{path} -> {to}"));
+    let shown = job.paths.iter().take(count).enumerate().map(with_target).collect::<Vec<_>>().join(", ");
+    match job.path_count.saturating_sub(count as u64) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}

@@ -1,0 +1,26 @@
+//! `citius ttl`.
+
+use crate::args::{GlobalArgs, TtlCommand};
+use crate::error::CliError;
+use crate::output::{escape_unprintable, format_time, print_list, table};
+use citius_api::{Expiry, PathTtl, jobs};
+use citius_client::Client;
+
+/// Sets, lists or removes TTLs.
+pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &TtlCommand) -> Result<(), CliError> {
+    match command {
+        TtlCommand::Set { path, duration, action } => Ok(client.set_ttl(path, Some(action.after(*duration)))?),
+        TtlCommand::Rm { paths } => super::for_each(paths, |path| Ok(client.set_ttl(path, None)?)),
+        TtlCommand::Ls => Ok(print_list(global, &jobs::ttls(client)?, |ttls| {
+            table(&["path", "ends", "action"], ttls.iter().map(row))
+        })?),
+    }
+}
+
+fn row(ttl: &PathTtl) -> Vec<String> {
+    let action = match ttl.action {
+        Expiry::Free => "free",
+        Expiry::Delete => "delete",
+    };
+    vec![escape_unprintable(&ttl.path), format_time(ttl.expires_ms), action.to_owned()]
+}

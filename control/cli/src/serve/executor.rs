@@ -1,0 +1,18 @@
+//! Connects the executor of jobs to a worker.
+
+use crate::error::CliError;
+use crate::home::Home;
+use citius_client::raw::wire::WorkerId;
+use citius_client::{Endpoint, Token};
+use citius_jobs::{Executor, ExecutorConfig};
+
+/// Runs tasks for the worker of this home, until the result is dropped.
+pub(super) fn start(home: &Home, master: &str, token: &Token) -> Result<Executor, CliError> {
+    let endpoint = Endpoint { master: master.to_owned(), token: token.clone() };
+    Ok(Executor::start(ExecutorConfig {
+        endpoint,
+        worker: WorkerId(home.worker_id()?),
+        abilities: Vec::new(),
+        recompute: None,
+    })?)
+}

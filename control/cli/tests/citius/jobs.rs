@@ -1,0 +1,275 @@
+//! Jobs and TTLs: they outlive shells, masters and workers, can be cancelled, and lose no data.
+
+use crate::bucket::Prefix;
+use crate::cluster::worker;
+use crate::http_api::Api;
+use crate::support::{Process, files_below, noise, poll, put};
+use citius_client::raw::wire::{JobOperation, Moved};
+use citius_client::{CreateOptions, Status};
+use serde_json::{Value, json};
+use std::fs;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const SLOW_FILES: u64 = 60;
+const SLOW_FILE_BYTES: usize = 512 << 10;
+
+fn mount_folder(process: &Process, path: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    process.run(&["mount", "add", path, folder.path().to_str().unwrap()]);
+    folder
+}
+
+/// Mounts a bucket at `/slow`, whose directory `d` takes half a minute to read until [`speed_up`].
+fn mount_slow_bucket(process: &Process, name: &str) -> Prefix {
+    let prefix = Prefix::new(name);
+    prefix.put_all((0..SLOW_FILES).map(|i| (format!("d/{}/{i}", i % 3), noise(SLOW_FILE_BYTES, i))));
+    let (uri, options) = (prefix.uri(), prefix.options());
+    let mount = ["mount", "add", "/slow", &uri, "--option", "read_bytes_per_second=1MiB"];
+    process.run(&mount.into_iter().chain(options.iter().map(String::as_str)).collect::<Vec<_>>());
+    prefix
+}
+
+fn speed_up(process: &Process) {
+    process.run(&["mount", "set", "/slow", "--option", "read_bytes_per_second=off"]);
+}
+
+/// Checks the files that came from the slow bucket, and returns their number.
+fn count_copies(folder: &TempDir) -> u64 {
+    let copies = files_below(folder.path())
+        .into_iter()
+        .filter_map(|file| Some((file.file_name()?.to_str()?.parse().ok()?, file)));
+    copies.inspect(|(i, file)| assert!(fs::read(file).unwrap() == noise(SLOW_FILE_BYTES, *i), "{file:?}")).count()
+        as u64
+}
+
+fn wait_for_job(process: &Process, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    poll("the job has come far enough", || {
+        let job =
+            serde_json::from_slice(&process.try_run(&["--json", "job", "show", id]).stdout).unwrap_or(Value::Null);
+        if condition(&job) { Ok(job) } else { Err(job.to_string()) }
+    })
+}
+
+fn is_under_way(job: &Value) -> bool {
+    job["state"] == "running" && job["files"].as_u64() > Some(0)
+}
+
+/// Waits for the success of a job over the slow bucket.
+fn complete(process: &Process, id: &str) -> Value {
+    speed_up(process);
+    let job = wait_for_job(process, id, |job| job["ended_ms"].is_u64());
+    assert_eq!((&job["state"], &job["files"]), (&json!("succeeded"), &json!(SLOW_FILES)), "{job}");
+    job
+}
+
+/// The names sort differently as whole paths than one by one, and tasks end inside of directories.
+#[test]
+fn tasks_cover_each_file_once() {
+    let local = Process::local(&[]);
+    let data = mount_folder(&local, "/data");
+    let dirs = ["x/a", "x/a/5.d", "x/a-b", "x/a.b/c", "y"];
+    for (dir, i) in dirs.iter().flat_map(|dir| (0..700).map(move |i| (dir, i))) {
+        put(data.path().join(format!("{dir}/{i}")), &vec![1; i]);
+    }
+    let id = local.text(&["load", "--detach", "/data/x", "/data/y"]);
+    assert!(local.fails(0, &["job", "watch", id.trim()]).contains("loaded 3500 files"));
+    let job = local.json(&["job", "ls"]);
+    assert_eq!((&job["tasks"], &job["found_files"], &job["bytes"]), (&json!(3), &json!(3500), &json!(5 * 699 * 350)));
+    assert!(local.text(&["job", "ls"]).contains("/data/x and 1 more"));
+    assert!(local.text(&["job", "show", "1"]).contains("3500 of 3500, 0 failed"));
+    local.fails(3, &["job", "show", "2"]);
+}
+
+#[test]
+fn a_tree_of_several_tasks_moves_to_another_mount() {
+    let local = Process::local(&[]);
+    let (from, to) = (mount_folder(&local, "/from"), mount_folder(&local, "/to"));
+    let name = |i: u64| format!("d/{}/{i}", i % 4);
+    (0..1100).for_each(|i| put(from.path().join(name(i)), &noise(10, i)));
+    fs::create_dir(from.path().join("d/empty")).unwrap();
+    local.run(&["cp", "--write-type", "must-cache", "/from/d/0/0", "/from/d/in-memory"]);
+    assert_eq!(local.json(&["mv", "/from/d", "/to"]), json!({ "files": 1101, "failed": 0, "bytes": 11_010 }));
+    (0..1100).for_each(|i| assert_eq!(fs::read(to.path().join(name(i))).unwrap(), noise(10, i)));
+    assert_eq!(fs::read(to.path().join("d/in-memory")).unwrap(), noise(10, 0));
+    assert!(to.path().join("d/empty").is_dir());
+    assert_eq!(local.text(&["ls", "/from"]), "");
+}
+
+/// The second attempt meets the copies of the first, and a file that only has their length.
+#[test]
+fn a_copy_outlives_its_shell_and_the_cluster() {
+    let mut local = Process::local(&[]);
+    let (_bucket, to) = (mount_slow_bucket(&local, "job-copy"), mount_folder(&local, "/to"));
+    let foreign = to.path().join("d/2/8");
+    put(&foreign, &[0; SLOW_FILE_BYTES]);
+    let mut shell = local.command(&["cp", "-r", "/slow/d", "/to"]).spawn().unwrap();
+    wait_for_job(&local, "1", is_under_way);
+    shell.kill().and_then(|()| shell.wait()).unwrap();
+    local.kill();
+    local.restart();
+    speed_up(&local);
+    let said = local.fails(7, &["job", "watch", "1"]);
+    assert!(said.contains("59 files copied, 1 failed") && said.contains("/to/d/2/8 already exists"), "{said}");
+    assert!(fs::read(&foreign).unwrap() == [0; SLOW_FILE_BYTES]);
+    fs::remove_file(foreign).unwrap();
+    assert_eq!(count_copies(&to), SLOW_FILES - 1);
+}
+
+#[test]
+fn a_move_survives_a_new_master_and_a_worker_that_was_taken_for_dead() {
+    let mut master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let frozen = worker(&master);
+    let (bucket, to) = (mount_slow_bucket(&master, "job-move"), mount_folder(&master, "/to"));
+    master.run(&["mv", "--detach", "/slow/d", "/to"]);
+    wait_for_job(&master, "1", is_under_way);
+    master.set_flag("--listen", &master.endpoint());
+    master.kill();
+    master.restart();
+    wait_for_job(&master, "1", is_under_way);
+
+    frozen.signal("STOP");
+    wait_for_job(&master, "1", |job| job["state"] == "waiting");
+    let _successor = worker(&master);
+    wait_for_job(&master, "1", is_under_way);
+    frozen.signal("CONT");
+    assert!(complete(&master, "1")["retries"].as_u64() > Some(0));
+    assert_eq!(count_copies(&to), SLOW_FILES);
+    assert!((0..SLOW_FILES).all(|i| !bucket.has(&format!("d/{}/{i}", i % 3))));
+}
+
+#[test]
+fn cancelled_jobs_leave_each_file_whole_in_one_place() {
+    let local = Process::local(&[]);
+    let (bucket, to) = (mount_slow_bucket(&local, "job-cancel"), mount_folder(&local, "/to"));
+    local.run(&["mv", "--detach", "/slow/d", "/to"]);
+    wait_for_job(&local, "1", is_under_way);
+    let job = local.json(&["job", "cancel", "1"]);
+    let left = (0..SLOW_FILES).filter(|i| bucket.has(&format!("d/{}/{i}", i % 3))).count() as u64;
+    assert_eq!((&job["state"], &job["files"]), (&json!("cancelled"), &json!(count_copies(&to))));
+    assert!(left > 0 && left + count_copies(&to) == SLOW_FILES);
+    assert!(local.client().writers("/").unwrap().is_empty());
+    assert!(local.fails(1, &["job", "watch", "1"]).contains("was cancelled"));
+
+    let mut shell = local.command(&["load", "--jobs", "1", "/slow"]).spawn().unwrap();
+    wait_for_job(&local, "2", is_under_way);
+    rustix::process::kill_process(rustix::process::Pid::from_child(&shell), rustix::process::Signal::INT).unwrap();
+    assert_eq!(shell.wait().unwrap().code(), Some(130));
+    wait_for_job(&local, "2", |job| job["state"] == "cancelled");
+}
+
+#[test]
+fn only_detached_jobs_wait_for_a_worker() {
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let data = mount_folder(&master, "/data");
+    put(data.path().join("f"), b"f");
+    assert!(master.fails(5, &["--timeout", "3s", "cp", "/data/f", "/data/attached"]).contains("start `citius worker`"));
+    assert_eq!(master.json(&["cp", "--detach", "/data/f", "/data/detached"])["state"], "waiting");
+    master.fails(2, &["cp", "--detach", "/data/f", "./f"]);
+    let _worker = worker(&master);
+    master.run(&["job", "watch", "2"]);
+    assert_eq!(master.text(&["ls", "/data"]), "detached\nf\n");
+    master.run(&["cp", "--write-type", "must-cache", "/data/f", "/data/memory"]);
+    master.run(&["job", "watch", master.text(&["persist", "--detach", "/data"]).trim()]);
+    assert!(data.path().join("memory").exists());
+}
+
+#[test]
+fn a_source_is_deleted_only_while_it_and_its_copy_are_unchanged() {
+    let local = Process::local(&[]);
+    let (data, client) = (mount_folder(&local, "/data"), local.client());
+    let version = |path| client.stat(path).unwrap().version;
+    let copied = || {
+        ["a", "b"].iter().for_each(|name| put(data.path().join(name), b"old"));
+        Some((version("/data/a"), version("/data/b")))
+    };
+    let delete = |versions| {
+        let moved = Moved { root: "/data/a".into(), from: "/data/a".into(), to: "/data/b".into(), versions };
+        client.job_operation(JobOperation::DeleteMoved(moved.into()), Duration::ZERO).err().map(|error| error.status())
+    };
+    for (changed, status) in [("a", Status::VersionChanged), ("b", Status::Conflict)] {
+        let versions = copied();
+        put(data.path().join(changed), b"newer");
+        assert_eq!(delete(versions), Some(status));
+    }
+    assert_eq!(delete(None), Some(Status::Conflict), "a file has taken the place of a directory");
+    let versions = copied();
+    let writer = client.create("/data/a", CreateOptions { overwrite: true, ..CreateOptions::default() }).unwrap();
+    assert_eq!(delete(versions), Some(Status::FileBusy));
+    writer.close().unwrap();
+    assert!(data.path().join("a").exists());
+    assert_eq!(delete(copied()), None);
+    assert!(!data.path().join("a").exists());
+}
+
+#[test]
+fn a_move_loses_nothing_through_a_second_mount_or_a_link() {
+    let local = Process::local(&[]);
+    let data = mount_folder(&local, "/data");
+    local.run(&["mount", "add", "/again", data.path().to_str().unwrap()]);
+    put(data.path().join("kept/f"), b"f");
+    assert!(local.fails(2, &["mv", "--force", "/data/kept/f", "/again/kept/f"]).contains("same file"));
+    assert!(local.fails(2, &["mv", "/data/kept", "/again/kept/inside"]).contains("into itself"));
+    local.fails(1, &["mv", "--force", "/data/kept", "/again"]);
+    local.run(&["cp", "--write-type", "must-cache", "/data/kept/f", "/data/memory"]);
+    assert!(local.fails(2, &["mv", "/data/memory", "/again"]).contains("same file"));
+
+    put(data.path().join("d/own"), b"own");
+    std::os::unix::fs::symlink("../kept", data.path().join("d/link")).unwrap();
+    assert!(local.fails(7, &["mv", "/data/d", "/moved"]).contains("symbolic link"));
+    assert_eq!(local.text(&["cat", "/data/kept/f", "/data/memory", "/moved/link/f", "/moved/own"]), "fffown");
+}
+
+#[test]
+fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
+    let mut local = Process::local(&[]);
+    let data = mount_folder(&local, "/data");
+    put(data.path().join("d/f"), &noise(5000, 1));
+    local.run(&["load", "--ttl", "1ms", "/data/d"]);
+    let freed = wait_for_job(&local, "2", |job| job["state"] == "succeeded");
+    assert_eq!((&freed["kind"], &freed["bytes"]), (&json!("ttl-free"), &json!(5000)));
+
+    let copy = |code, ttl, from, to| local.fails(code, &["cp", "-r", "--ttl", ttl, "--ttl-action", "delete", from, to]);
+    let outside = format!("file:{}/d/f", data.path().display());
+    copy(0, "7d", "/data/d", "/data/week");
+    copy(2, "7", "/data/d", "/data/no-unit");
+    // Neither a failed copy nor a merge may get other files deleted.
+    copy(1, "1ms", "/data/week/f", "/data/d/f");
+    copy(1, "1ms", &outside, "/data/d/f");
+    copy(2, "1ms", "/data/week/.", "/data/d");
+    copy(0, "1ms", &outside, "/data/brief");
+    local.run(&["mv", "/data/week", "/data/renamed"]);
+    local.kill();
+    local.restart();
+    wait_for_job(&local, "5", |job| job["state"] == "succeeded");
+    assert_eq!(local.json(&["ttl", "ls"])["path"], "/data/renamed");
+    local.run(&["ttl", "set", "/data/renamed", "1ms", "--action", "delete"]);
+    wait_for_job(&local, "6", |job| job["state"] == "succeeded");
+    assert_eq!(files_below(data.path()), [data.path().join("d/f")]);
+    local.fails(3, &["ttl", "rm", "/data/renamed"]);
+    local.fails(3, &["ttl", "set", "/data/renamed", "1h"]);
+}
+
+#[test]
+fn jobs_and_ttls_over_http() {
+    let local = Process::local(&[]);
+    let (data, api) = (mount_folder(&local, "/data"), Api::of(&local));
+    put(data.path().join("f"), b"f");
+    api.expect(400, "POST /jobs", &json!({ "kind": "copy", "paths": ["/data/f"] }));
+    api.expect(400, "POST /jobs", &json!({ "kind": "copy", "paths": ["/data"], "targets": ["/data/in"] }));
+    api.expect(
+        400,
+        "POST /jobs",
+        &json!({ "kind": "load", "paths": ["/data/f"], "ttl_ms": 1, "ttl_action": "delete" }),
+    );
+    api.expect(200, "POST /jobs", &json!({ "kind": "move", "paths": ["/data/f"], "targets": ["/g"] }));
+    local.run(&["job", "watch", "1"]);
+    api.expect(204, "POST /job/cancel", &json!({ "id": 1 }));
+    api.expect(404, "POST /job/cancel", &json!({ "id": 2 }));
+    assert_eq!(api.get("/job?id=1")["state"], "succeeded");
+    assert_eq!(api.get("/jobs"), json!([local.json(&["job", "ls"])]));
+    api.expect(204, "PUT /ttls", &json!({ "path": "/g", "ttl_ms": 3_600_000 }));
+    assert_eq!(api.get("/ttls")[0]["action"], "free");
+    api.expect(204, "DELETE /ttls?path=/g", &Value::Null);
+    assert_eq!(api.get("/ttls"), json!([]));
+}

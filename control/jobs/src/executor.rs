@@ -1,0 +1,125 @@
+//! Asks the master for tasks, and gives each a thread. The master holds a poll until a task is due, so a job starts at once.
+
+use crate::attempt::Attempt;
+use crate::{cache, error, transfer};
+use citius_client::{Client, Config, Endpoint, Error, Status};
+use citius_wire::{JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WorkerId};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// Tasks that a worker runs at the same time.
+const TASKS_MAX: usize = 16;
+/// The pause after a failed poll, and while no thread is free.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Directories are walked recursively, and a path has up to 2,048 names. Only the used part takes memory.
+const STACK_BYTES: usize = 32 << 20;
+/// Above the time for which the master holds a poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Computes the outputs of the lineage record with this number.
+pub type Handler = Arc<dyn Fn(&Attempt, u64) -> Result<(), Error> + Send + Sync>;
+
+/// The configuration of an [`Executor`].
+pub struct ExecutorConfig {
+    /// The cluster, with the token of an administrator.
+    pub endpoint: Endpoint,
+    /// The worker of this process. Tasks are taken away when it leaves the ring.
+    pub worker: WorkerId,
+    /// See [`citius_wire::JobSpec::ability`].
+    pub abilities: Vec<String>,
+    /// Runs the tasks of `recompute` jobs.
+    pub recompute: Option<Handler>,
+}
+
+/// Runs tasks until it is dropped. Running tasks then stop without a result, and are repeated when the worker has left.
+pub struct Executor {
+    is_stopped: Arc<AtomicBool>,
+}
+
+impl Executor {
+    /// Starts to poll in the background.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn start(config: ExecutorConfig) -> std::io::Result<Self> {
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let mut poller =
+            Poller { config: Arc::new(config), is_stopped: Arc::clone(&is_stopped), client: None, threads: Vec::new() };
+        thread::Builder::new().name("citius-jobs".to_owned()).spawn(move || poller.run())?;
+        Ok(Self { is_stopped })
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+}
+
+struct Poller {
+    config: Arc<ExecutorConfig>,
+    is_stopped: Arc<AtomicBool>,
+    client: Option<Client>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Poller {
+    fn run(&mut self) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
+            self.threads.retain(|thread| !thread.is_finished());
+            if self.threads.len() >= TASKS_MAX {
+                thread::sleep(PAUSE);
+            } else if let Err(error) = self.poll() {
+                tracing::debug!(%error, "cannot ask the master for tasks; retrying");
+                thread::sleep(PAUSE);
+            }
+        }
+    }
+
+    fn poll(&mut self) -> Result<(), Error> {
+        let client = match &self.client {
+            Some(client) => client.clone(),
+            None => {
+                let config = Config { timeout: POLL_TIMEOUT, ..Config::default() };
+                self.client.insert(Client::connect(self.config.endpoint.clone(), config)?).clone()
+            }
+        };
+        let poll = JobOperation::Poll { worker: self.config.worker, abilities: self.config.abilities.clone() };
+        if let Some(JobOutcome::Offer(Some(offer))) = client.job_operation(poll, Duration::ZERO)?
+            && !self.is_stopped.load(Ordering::Relaxed)
+        {
+            self.spawn(*offer);
+        }
+        Ok(())
+    }
+
+    /// If anything fails before the claim, the master offers the task again.
+    fn spawn(&mut self, offer: TaskOffer) {
+        let (config, is_stopped) = (Arc::clone(&self.config), Arc::clone(&self.is_stopped));
+        let run = move || match Attempt::claim(config.endpoint.clone(), config.worker, offer, is_stopped) {
+            Ok(attempt) => attempt.run(|| execute(&attempt, &config)),
+            Err(error) => tracing::debug!(%error, "cannot claim a task"),
+        };
+        match thread::Builder::new().name("citius-task".to_owned()).stack_size(STACK_BYTES).spawn(run) {
+            Ok(thread) => self.threads.push(thread),
+            Err(error) => tracing::warn!(%error, "cannot start a thread for a task"),
+        }
+    }
+}
+
+fn execute(attempt: &Attempt, config: &ExecutorConfig) -> Result<(), Error> {
+    match attempt.job.kind {
+        JobKind::Load => cache::load(attempt),
+        JobKind::Free | JobKind::Expire(TtlAction::Free) => cache::free(attempt),
+        JobKind::Expire(TtlAction::Delete) => cache::delete_expired(attempt),
+        JobKind::Persist => cache::persist(attempt),
+        JobKind::Move if attempt.task.is_cleanup => transfer::remove_source_directories(attempt),
+        JobKind::Copy | JobKind::Move => transfer::run(attempt),
+        JobKind::Recompute(record) => match &config.recompute {
+            Some(handler) => handler(attempt, record),
+            None => Err(error(Status::Unsupported, "this worker does not recompute files")),
+        },
+    }
+}

@@ -1,0 +1,28 @@
+//! Runs the tasks of jobs. Each worker process has one [`Executor`], which is an ordinary client of the cluster.
+//!
+//! | module | content |
+//! |---|---|
+//! | `executor` | asks the master for tasks, and gives each a thread |
+//! | `attempt` | one attempt at a task: its claim, its reports and its end |
+//! | `share` | lists the files of a task, and leaves the rest of the job to the next |
+//! | `cache` | load, free, persist, and the end of TTLs |
+//! | `transfer` | copy and move |
+//!
+//! A task can be repeated after any of its steps, so each step is idempotent. docs/jobs.md says what users may rely on.
+
+mod attempt;
+mod cache;
+mod executor;
+mod share;
+mod transfer;
+
+pub use attempt::Attempt;
+pub use cache::pinned_by;
+pub use executor::{Executor, ExecutorConfig, Handler};
+pub use transfer::{read_chunks, with_buffer};
+
+use citius_client::{Error, Status};
+
+fn error(status: Status, message: impl Into<String>) -> Error {
+    citius_wire::Failure::new(status, message.into()).into()
+}

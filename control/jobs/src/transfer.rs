@@ -1,0 +1,210 @@
+//! The tasks of copy and move.
+//!
+//! A move copies a file to its under-store, and then asks the master to delete the source if both still have the versions
+//! that the task has seen. So at every moment at least one of them exists.
+
+use crate::attempt::Attempt;
+use crate::error;
+use crate::share::{self, Entry};
+use citius_client::{CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType};
+use citius_wire::{JobKind, JobOperation, Moved};
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// Size of a read or write.
+const CHUNK_BYTES: usize = 4 << 20;
+/// How often a move copies a file that changes meanwhile.
+const COPIES_MAX: u32 = 3;
+
+pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
+    let files = share::list(attempt, &|dir| create_directory(attempt, dir))?;
+    if attempt.job.kind == JobKind::Move {
+        attempt.count_vanished(files.len() as u64, files.iter().map(|file| file.info.length).sum());
+    }
+    attempt.for_each(&files, |file| {
+        let to = target_of(attempt, file.root, &file.path);
+        let mut transfer = Transfer { attempt, file, to, overwrite: attempt.job.overwrite, bytes_counted: 0 };
+        let result =
+            if attempt.job.kind == JobKind::Move { transfer.move_file() } else { transfer.copy_file().map(drop) };
+        if result.is_err() {
+            transfer.set_progress(0);
+        }
+        attempt.record(result.map(|()| 0));
+    });
+    Ok(())
+}
+
+/// The last task of a move. Files that have appeared meanwhile keep their directories.
+pub(crate) fn remove_source_directories(attempt: &Attempt) -> Result<(), Error> {
+    for (root, path) in attempt.job.paths.iter().enumerate() {
+        match attempt.client.stat(path) {
+            Ok(info) if info.kind == EntryKind::Directory => drop(remove_directory(attempt, root, path)?),
+            Err(error) if error.status() != Status::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether it was removed.
+fn remove_directory(attempt: &Attempt, root: usize, dir: &str) -> Result<bool, Error> {
+    let mut is_empty = true;
+    for info in attempt.client.list(dir)? {
+        attempt.check()?;
+        let info = match info {
+            Err(error) if error.status() == Status::NotFound => return Ok(true),
+            info => info?,
+        };
+        let path = format!("{dir}/{}", info.path);
+        if info.kind == EntryKind::Directory {
+            is_empty &= remove_directory(attempt, root, &path)?;
+        } else {
+            attempt
+                .fail(&error(Status::NotEmpty, format!("{path} was created during the move, and stays where it is")));
+            is_empty = false;
+        }
+    }
+    Ok(is_empty && delete_source(attempt, root, dir, None).inspect_err(|error| attempt.fail(error)).is_ok())
+}
+
+fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
+    let to = target_of(attempt, dir.root, &dir.path);
+    attempt.client.mkdir(&to, true).map_err(|cause| match cause.status() {
+        Status::AlreadyExists => {
+            error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
+        }
+        _ => cause,
+    })?;
+    if attempt.job.kind == JobKind::Move { copy_attributes(attempt, dir, &to) } else { Ok(()) }
+}
+
+fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Error> {
+    from.info.attributes.as_deref().map_or(Ok(()), |attributes| attempt.client.set_attributes(to, attributes.clone()))
+}
+
+fn delete_source(
+    attempt: &Attempt,
+    root: usize,
+    from: &str,
+    versions: Option<(FileKey, FileKey)>,
+) -> Result<(), Error> {
+    let to = target_of(attempt, root, from);
+    let moved = Moved { root: attempt.job.paths[root].clone(), from: from.to_owned(), to, versions };
+    attempt.client.job_operation(JobOperation::DeleteMoved(Box::new(moved)), Duration::ZERO).map(drop)
+}
+
+fn target_of(attempt: &Attempt, root: usize, path: &str) -> String {
+    let (target, below) = (&attempt.job.targets[root], &path[attempt.job.paths[root].len()..]);
+    if below.is_empty() { target.clone() } else { format!("{}{below}", target.trim_end_matches('/')) }
+}
+
+/// The copy or move of one file.
+struct Transfer<'a> {
+    attempt: &'a Attempt,
+    file: &'a Entry,
+    to: String,
+    overwrite: bool,
+    bytes_counted: u64,
+}
+
+impl Transfer<'_> {
+    fn move_file(&mut self) -> Result<(), Error> {
+        let mut copies = 1;
+        loop {
+            let moved = self.copy_file().and_then(|versions| {
+                // The target is the task's own from now on.
+                self.overwrite = true;
+                copy_attributes(self.attempt, self.file, &self.to)?;
+                delete_source(self.attempt, self.file.root, &self.file.path, Some(versions))
+            });
+            match moved {
+                Err(error) if error.status() == Status::VersionChanged && copies < COPIES_MAX => copies += 1,
+                moved => return moved,
+            }
+        }
+    }
+
+    /// Returns the versions of source and copy.
+    fn copy_file(&mut self) -> Result<(FileKey, FileKey), Error> {
+        let source = self.attempt.client.open(&self.file.path)?;
+        let copy = match self.write(&source) {
+            // An earlier attempt may have written it.
+            Err(exists) if exists.status() == Status::AlreadyExists && self.attempt.task.retries > 0 => {
+                let target = self.attempt.client.open(&self.to)?;
+                self.compare(&source, &target, &exists)?;
+                target.info().version
+            }
+            written => written?,
+        };
+        Ok((source.info().version, copy))
+    }
+
+    fn write(&mut self, source: &File) -> Result<FileKey, Error> {
+        let attempt = self.attempt;
+        let write_type =
+            if attempt.job.kind == JobKind::Move { Some(WriteType::Through) } else { attempt.job.write_type };
+        let options =
+            CreateOptions { overwrite: self.overwrite, write_type: WriteType::Through, ..CreateOptions::default() };
+        if matches!(write_type, None | Some(WriteType::Through)) {
+            match attempt.client.copy_in_store(source, &self.to, options, &|| !attempt.should_stop()) {
+                Err(error) if error.status() == Status::Unsupported => {}
+                written => {
+                    return written.inspect(|written| self.set_progress(written.length)).map(|written| written.version);
+                }
+            }
+        }
+        let options = CreateOptions { write_type: write_type.unwrap_or_default(), ..options };
+        let mut writer = attempt.client.create(&self.to, options)?;
+        read_chunks(source, |chunk| {
+            writer.append(chunk)?;
+            self.set_progress(writer.position());
+            attempt.check()
+        })?;
+        Ok(writer.close()?.version)
+    }
+
+    /// Fails with `different` unless the files have the same bytes.
+    fn compare(&mut self, source: &File, target: &File, different: &Error) -> Result<(), Error> {
+        let (mut other, mut at) = (Vec::new(), 0);
+        read_chunks(source, |chunk| {
+            other.resize(chunk.len(), 0);
+            if target.read_at(&mut other, at)? != chunk.len() || other != chunk {
+                return Err(different.clone());
+            }
+            at += chunk.len() as u64;
+            self.set_progress(at);
+            self.attempt.check()
+        })?;
+        if target.len() == at { Ok(()) } else { Err(different.clone()) }
+    }
+
+    fn set_progress(&mut self, bytes: u64) {
+        self.attempt.recount(std::mem::replace(&mut self.bytes_counted, bytes), bytes);
+    }
+}
+
+/// Passes all bytes of a file to `process`, some megabytes at a time.
+///
+/// # Errors
+/// The first error of a read or of `process`.
+pub fn read_chunks<E: From<Error>>(file: &File, mut process: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    with_buffer(|buffer| {
+        let mut at = 0;
+        loop {
+            // Reads to the end instead of asking for the length: that would fix a version that may have been replaced
+            // already, while the first read switches to the new version.
+            let count = file.read_at(buffer, at)?;
+            process(&buffer[..count])?;
+            at += count as u64;
+            if count < buffer.len() {
+                return Ok(());
+            }
+        }
+    })
+}
+
+/// Passes a buffer for copying, which each thread keeps: clearing a new one takes longer than copying a small file.
+pub fn with_buffer<T>(work: impl FnOnce(&mut [u8]) -> T) -> T {
+    thread_local!(static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK_BYTES]));
+    BUFFER.with_borrow_mut(|buffer| work(buffer))
+}
