@@ -75,6 +75,9 @@ pub enum Error {
         /// The requested root, without secrets.
         asked: String,
     },
+    /// The cluster did not take this master.
+    #[error("cannot join the cluster: {0}")]
+    Join(Failure),
     /// The state refused to create the cluster.
     #[error("cannot create the cluster: {0}")]
     Refused(Failure),

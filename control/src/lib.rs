@@ -3,6 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `master` | the master process: configuration, start, shutdown |
+//! | `member` | follows the log, creates a service for each term that it leads, and connects masters |
+//! | `home` | small files beside the log |
 //! | [`state`] | the replicated state: everything that cannot be fetched from an under-store again |
 //! | [`raft`] | the durable, replicated log of commands that change the state |
 //! | `sync` | the bounded cache of under-store metadata |
@@ -16,8 +18,10 @@
 //! `sync`.
 
 mod error;
+mod home;
 mod http;
 mod master;
+mod member;
 mod rpc;
 mod schedule;
 mod service;

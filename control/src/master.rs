@@ -2,40 +2,34 @@
 //!
 //! ```text
 //!  start: bind listeners ▶ check the format of the home ▶ replay the log ▶ first start only: check the root store, and
-//!         create the cluster ▶ open mounts ▶ start background tasks ▶ serve RPC and HTTP
+//!         create the cluster ▶ if it leads: begin a term ▶ serve RPC and HTTP ▶ if it is no voter yet: join
 //! ```
 //! The listeners are bound first, so that a port in use is reported before anything is changed.
-//!
-//! In the home, `raft/` holds the log ([`crate::raft`]) and `raft/format`, the name of its format; `root/` is the default
-//! under-store of `/`. The caller locks the home.
 
 use std::fs;
-use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use citius_understore::{FOLDERS, Registry};
-use citius_wire::{ClusterId, MacKey, NamespacePath, Secret, Token};
+use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, Status, Token};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::error::Error;
+use crate::home;
 use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses};
-use crate::raft::{self, Raft, private};
+use crate::member::{Member, Term, join, transport::TcpTransport};
+use crate::raft::{self, Raft};
 use crate::rpc::{self, RpcServer};
-use crate::schedule;
 use crate::service::{
     Addresses, FaultHook, HOME_ROOT, Service, ServiceConfig, StateMachine, folder_of, open_checked, read_type_of,
     redacted_uri, resolve_home_root, store_spec,
 };
 use crate::state::{Change, MountOptions, MountSpec};
 use crate::sync::{CACHE_ENTRIES_DEFAULT, SyncInterval};
-
-/// The format of the home that this release reads and writes.
-const FORMAT: &str = "citius-master 1";
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
 const LEASE_MS_DEFAULT: u32 = 60_000;
@@ -93,6 +87,11 @@ pub struct MasterConfig {
     pub rpc_listen: SocketAddr,
     /// The listen address of HTTP; port 0 picks a free port.
     pub http_listen: SocketAddr,
+    /// `HOST:PORT` at which others reach the metadata RPC. By default it is the listen address, with the name of this host
+    /// instead of an address such as `0.0.0.0`.
+    pub advertise: Option<String>,
+    /// Masters of a cluster to join, with commas between them. Without any, an empty home founds a new cluster.
+    pub join: Option<String>,
     /// The token that clients and workers must present.
     pub token: Token,
     /// The under-store of `/`; by default a folder in the home. It can only be chosen at the first start.
@@ -140,6 +139,8 @@ impl MasterConfig {
             home: home.into(),
             rpc_listen: any_port,
             http_listen: any_port,
+            advertise: None,
+            join: None,
             token,
             root: None,
             under_stores: Registry::new(&[FOLDERS]),
@@ -164,7 +165,7 @@ impl MasterConfig {
 
 /// A running master. Dropping it without [`Master::shutdown`] has the effect of a crash.
 pub struct Master {
-    service: Arc<Service>,
+    member: Arc<Member>,
     addresses: ListenAddresses,
     stop: watch::Sender<bool>,
     rpc: RpcServer,
@@ -180,7 +181,8 @@ impl std::fmt::Debug for Master {
 }
 
 impl Master {
-    /// Starts a master on the current tokio runtime, and returns once it serves.
+    /// Starts a master on the current tokio runtime, and returns once it is a voter. The only master then serves; one of
+    /// several may still wait for an election.
     ///
     /// # Errors
     /// Any [`Error`]. Nothing keeps running in that case.
@@ -192,37 +194,31 @@ impl Master {
     }
 
     async fn start_tasks(config: MasterConfig) -> Result<Self, Error> {
-        let (rpc_listener, rpc_address) = listen("the metadata RPC", config.rpc_listen)?;
-        let (http_listener, http_address) = listen("HTTP", config.http_listen)?;
         let raft_dir = config.home.join("raft");
-        check_format(&raft_dir)?;
-        let home_root = home_root(&config)?;
-        let root = root_spec(&config, &home_root)?;
+        let listen_file = raft_dir.join("listen");
+        let (rpc_listener, rpc_address) = listen_for_rpc(config.rpc_listen, &listen_file)?;
+        let (http_listener, http_address) = listen("HTTP", config.http_listen)?;
+        let addresses = ListenAddresses { rpc: rpc_address, http: http_address };
+        let advertised = config.advertise.clone().unwrap_or_else(|| default_advertised(rpc_address));
+        let (member, term) = open_member(&config, addresses, &advertised).await?;
+
         let runtime = Handle::current();
-
-        let log = raft::Config {
-            address: rpc_address.to_string(),
-            ..config.snapshot_log_bytes.map_or_else(raft::Config::default, |snapshot_log_bytes| raft::Config {
-                snapshot_log_bytes,
-                ..raft::Config::default()
-            })
-        };
-        let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
-        let addresses = Addresses { rpc: rpc_address.to_string(), http: http_address.to_string() };
-        let service = Service::new(raft, service_config(&config, home_root), addresses, runtime.clone());
-        if let Err(error) = bootstrap(&service, &config, root).await {
-            service.raft.shutdown().await;
-            return Err(error);
-        }
-        service.open_mounts().await;
-
         let (stop, stopped) = watch::channel(false);
-        schedule::start(&service, &runtime, &stopped);
+        runtime.spawn({
+            let (member, mut stopped) = (Arc::clone(&member), stopped.clone());
+            async move {
+                tokio::select! {
+                    biased;
+                    _ = stopped.wait_for(|stop| *stop) => {}
+                    () = member.run(term, listen_file) => {}
+                }
+            }
+        });
         let unauthenticated_max = part_of_open_files(UNAUTHENTICATED_DIVISOR, UNAUTHENTICATED_RANGE);
         let shared = rpc::Shared {
-            service: Arc::clone(&service),
+            member: Arc::clone(&member),
             token: config.token.clone(),
-            counters: Arc::clone(&service.rpc),
+            counters: Arc::clone(&member.rpc),
             connections_max: config.rpc_connections_max,
             unauthenticated_max,
             idle_timeout: Duration::from_millis(config.rpc_idle_ms),
@@ -231,11 +227,10 @@ impl Master {
         };
         let rpc = RpcServer::start(rpc_listener, rpc_threads(config.rpc_threads), shared)
             .map_err(Error::listen("the metadata RPC", rpc_address))?;
-        let addresses = ListenAddresses { rpc: rpc_address, http: http_address };
         let http_state = AppState {
             application: (config.http_application.0)(addresses),
-            service: Arc::clone(&service),
-            token: config.token,
+            member: Arc::clone(&member),
+            token: config.token.clone(),
             hosts: config.hosts,
             connections_max: config.http_connections_max,
             unauthenticated_max,
@@ -243,7 +238,12 @@ impl Master {
         let http = HttpServer::start(http_listener, http_state, &runtime, stopped)
             .map_err(Error::listen("HTTP", http_address))?;
         let ephemeral = if config.ephemeral { vec![raft_dir, config.home.join("root")] } else { Vec::new() };
-        Ok(Self { service, addresses, stop, rpc, http, ephemeral })
+        let master = Self { member, addresses, stop, rpc, http, ephemeral };
+        if let Err(failure) = master.member.join(config.join.as_deref(), &advertised, &config.token).await {
+            master.shutdown().await;
+            return Err(Error::Join(failure));
+        }
+        Ok(master)
     }
 
     /// The address of the metadata RPC.
@@ -256,19 +256,19 @@ impl Master {
         self.addresses.http
     }
 
-    /// Whether the master serves requests: from its start until its log fails.
+    /// Whether the master serves requests: while it leads, and its log works.
     pub fn ready(&self) -> bool {
-        self.service.check_read_lease().is_ok()
+        self.member.service().is_some_and(|service| service.check_read_lease().is_ok())
     }
 
     /// The number of files that wait to be persisted.
     pub fn backlog_files(&self) -> u64 {
-        self.service.state(|state| state.backlog().files() as u64)
+        self.member.raft.with_state(|machine| machine.state.backlog().files() as u64)
     }
 
-    /// The current warnings of the cluster.
+    /// The current warnings of the cluster; none on a follower.
     pub fn warnings(&self) -> Vec<String> {
-        self.service.cluster_info().warnings
+        self.member.service().map(|service| service.cluster_info().warnings).unwrap_or_default()
     }
 
     /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this
@@ -278,7 +278,7 @@ impl Master {
         let rpc = self.rpc;
         drop(tokio::task::spawn_blocking(move || rpc.join()).await);
         self.http.join().await;
-        self.service.raft.shutdown().await;
+        self.member.raft.shutdown().await;
         for folder in self.ephemeral {
             if let Err(error) = fs::remove_dir_all(&folder) {
                 tracing::warn!(folder = %folder.display(), %error, "cannot delete an ephemeral folder");
@@ -320,28 +320,76 @@ fn listen(what: &'static str, address: SocketAddr) -> Result<(TcpListener, Socke
     Ok((listener, bound))
 }
 
-/// Checks the format of the home, or writes it at the first start.
-fn check_format(raft_dir: &Path) -> Result<(), Error> {
-    private::create_dir(raft_dir).map_err(Error::home("create", raft_dir))?;
-    let path = raft_dir.join("format");
-    match fs::read_to_string(&path) {
-        Ok(found) if found.trim_end() == FORMAT => Ok(()),
-        Ok(found) => {
-            let found = found.trim_end().chars().take(80).collect();
-            Err(Error::OtherVersion { path, found, known: FORMAT })
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            // Written to a temporary file and renamed: a truncated file would look like the format of another release.
-            let temporary = raft_dir.join("format.new");
-            let write = || {
-                let mut file = private::create_file(&temporary)?;
-                file.write_all(format!("{FORMAT}\n").as_bytes())?;
-                file.sync_all()
-            };
-            write().map_err(Error::home("write", &temporary))?;
-            fs::rename(&temporary, &path).map_err(Error::home("rename", &temporary))
-        }
-        Err(error) => Err(Error::home("read", &path)(error)),
+/// Listens where other masters know this one, if the configuration leaves the port open and that one is free.
+fn listen_for_rpc(wanted: SocketAddr, listen_file: &Path) -> Result<(TcpListener, SocketAddr), Error> {
+    let last = home::read(listen_file)?.and_then(|text| text.parse::<SocketAddr>().ok());
+    let last = last.filter(|last| wanted.port() == 0 && last.ip() == wanted.ip());
+    listen("the metadata RPC", last.unwrap_or(wanted)).or_else(|_| listen("the metadata RPC", wanted))
+}
+
+/// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same folder.
+async fn inherited_home_root(config: &MasterConfig, raft_dir: &Path) -> Result<Option<String>, Error> {
+    let file = raft_dir.join("home-root");
+    let recorded = home::read(&file)?;
+    // A home with a log and without the record has founded its cluster.
+    let Some(masters) = config.join.as_ref().filter(|_| recorded.is_none() && !raft_dir.join("log").exists()) else {
+        return Ok(recorded);
+    };
+    let uri = join::home_root_of(masters, &config.token).await.map_err(Error::Join)?.unwrap_or_default();
+    if !uri.is_empty() && !Path::new(folder_of(&uri)).is_dir() {
+        tracing::warn!(
+            "the root of the namespace is {uri}, which this machine lacks: while this master leads, only paths in other \
+             mounts work. Share that folder at the same path"
+        );
+    }
+    home::write(&file, &uri)?;
+    Ok(Some(uri))
+}
+
+/// Opens the log. If this master is alone, it creates the cluster if necessary, and begins to serve.
+async fn open_member(
+    config: &MasterConfig,
+    addresses: ListenAddresses,
+    advertised: &str,
+) -> Result<(Arc<Member>, Option<Term>), Error> {
+    let raft_dir = config.home.join("raft");
+    home::check_format(&raft_dir)?;
+    let inherited = inherited_home_root(config, &raft_dir).await?;
+    let is_joining = inherited.is_some();
+    let home_root = inherited.map_or_else(|| home_root(config), Ok)?;
+    let root = root_spec(config, &home_root)?;
+    let defaults = raft::Config::default();
+    let log = raft::Config {
+        address: advertised.to_owned(),
+        transport: Some(Arc::new(TcpTransport::new(config.token.clone()))),
+        is_joining,
+        snapshot_log_bytes: config.snapshot_log_bytes.unwrap_or(defaults.snapshot_log_bytes),
+        ..defaults
+    };
+    let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
+    let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
+    let member = Member::new(raft, service_config(config, home_root), addresses);
+    let Some(service) = member.new_service() else { return Ok((member, None)) };
+    let founded = if config.join.is_some() && !is_joining && member.is_alone() {
+        let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
+        Err(Error::Join(Failure::new(Status::InvalidArgument, message)))
+    } else {
+        bootstrap(&service, config, root).await
+    };
+    if let Err(error) = founded {
+        member.raft.shutdown().await;
+        return Err(error);
+    }
+    let term = member.begin(service).await;
+    Ok((member, Some(term)))
+}
+
+fn default_advertised(listen: SocketAddr) -> String {
+    let host = rustix::system::uname();
+    if listen.ip().is_unspecified() {
+        format!("{}:{}", host.nodename().to_string_lossy(), listen.port())
+    } else {
+        listen.to_string()
     }
 }
 

@@ -15,6 +15,8 @@ mod frames;
 mod http;
 #[path = "master/lists.rs"]
 mod lists;
+#[path = "master/members.rs"]
+mod members;
 #[path = "master/mounts.rs"]
 mod mounts;
 #[path = "master/names.rs"]

@@ -392,7 +392,7 @@ fn reachable_address(listen: SocketAddr, master: &str) -> SocketAddr {
     // Connecting a datagram socket looks up the route, and sends nothing.
     let routed = || {
         let socket = std::net::UdpSocket::bind((listen.ip(), 0)).ok()?;
-        socket.connect(master).ok()?;
+        master.split(',').find_map(|master| socket.connect(master).ok())?;
         Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), listen.port()))
     };
     listen.ip().is_unspecified().then(routed).flatten().unwrap_or(listen)

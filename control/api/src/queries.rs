@@ -1,13 +1,29 @@
 //! Questions to a cluster. All of them block, and return the errors of the client.
 
-use crate::{Block, BlockCopy, BlockPage, Cluster, File, Metadata, Mount, Pin, Quota, Writer};
-use citius_client::{Client, EntryKind, Error, FileInfo, MEMORY_TIER, Persistence};
+use crate::{Block, BlockCopy, BlockPage, Cluster, File, Master, Metadata, Mount, Pin, Quota, Writer};
+use citius_client::{Client, EntryKind, Error, FileInfo, MEMORY_TIER, Persistence, Status};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The state of the cluster.
 pub fn status(client: &Client) -> Result<Cluster, Error> {
-    Ok(client.cluster()?.into())
+    Ok(Cluster::new(client.cluster()?, masters(client)?))
+}
+
+/// All masters.
+pub fn masters(client: &Client) -> Result<Vec<Master>, Error> {
+    Ok(client.masters()?.into_iter().map(Master::from).collect())
+}
+
+/// Removes the master with this address or id.
+pub fn remove_master(client: &Client, name: &str) -> Result<(), Error> {
+    let found = client
+        .masters()?
+        .into_iter()
+        .find(|master| master.address == name || u64::from_str_radix(name, 16) == Ok(master.id));
+    let unknown =
+        || crate::error(Status::NotFound, format!("no master has the address or id {name}: see `citius masters ls`"));
+    client.remove_master(found.ok_or_else(unknown)?.id).map(drop)
 }
 
 /// All mounts.

@@ -2,12 +2,14 @@
 
 mod cache_control;
 mod jobs;
+mod masters;
 mod operate;
 mod serve;
 mod tree;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
+pub(crate) use masters::{MastersCommand, PlaygroundArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
@@ -56,7 +58,7 @@ pub(crate) struct GlobalArgs {
     /// directory].
     #[arg(long, global = true, env = "CITIUS_HOME", value_name = "DIR", help_heading = "Global options")]
     pub(crate) home: Option<PathBuf>,
-    /// Address of the master [default: the master that runs in the home directory].
+    /// Address of a master, or several with commas between them [default: the master that runs in the home directory].
     #[arg(long, global = true, env = "CITIUS_MASTER", value_name = "HOST:PORT", help_heading = "Global options")]
     pub(crate) master: Option<String>,
     /// File with the cluster's token [default: token in the home directory].
@@ -90,6 +92,17 @@ pub(crate) enum Command {
     /// It needs the address of a master (--master) and the token of that master (--token-file). Each worker needs a home
     /// directory of its own.
     Worker(WorkerArgs),
+    /// Run three masters and two workers on this machine, to try failures.
+    ///
+    /// Each is a process that you can kill; it comes back after 10 seconds. Other commands find the cluster by its home.
+    Playground(PlaygroundArgs),
+    /// List, remove and compare the masters.
+    ///
+    /// A cluster works while more than half of its masters do. `citius master --join` adds one.
+    #[command(subcommand)]
+    #[command(before_help = "Example:
+  citius masters ls")]
+    Masters(MastersCommand),
     /// Keep the memory of a worker until the next one starts.
     ///
     /// A worker starts this process by itself: see --keep-memory.

@@ -69,6 +69,7 @@ fn main() -> ExitCode {
         (Command::Local(args), Some((_, matches))) => serve::run_local(&cli.global, args, matches, settings),
         (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches, settings),
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),
+        (Command::Playground(args), Some((_, matches))) => serve::playground::run(&cli.global, args, matches),
         (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
         _ => command::run(&cli),
     };
@@ -116,10 +117,10 @@ fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {
 
 /// Rejects text that is not an address, so that it is a usage error rather than a failed connection.
 fn check_address(flag: &str, text: &str) -> Result<(), CliError> {
-    match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => Ok(()),
-        _ => Err(CliError::usage(format!("invalid {flag} {text:?}: expected HOST:PORT, such as 127.0.0.1:7700"))),
+    if text.split(',').all(citius_client::raw::wire::is_address) {
+        return Ok(());
     }
+    Err(CliError::usage(format!("invalid {flag} {text:?}: expected HOST:PORT, such as 127.0.0.1:7700")))
 }
 
 fn home_dir(global: &args::GlobalArgs) -> Result<std::path::PathBuf, CliError> {

@@ -17,6 +17,14 @@ groups:
           summary: "The master {{ $labels.instance }} cannot write its log, and refuses requests"
           description: "Free space on the disk of its home or repair it, then restart the master."
 
+      - alert: CitiusNoLeader
+        expr: max without (instance) (citius_master_leader) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The masters have no leader"
+          description: "More than half of them must run and reach each other."
+
       - alert: CitiusNoWorkers
         expr: citius_workers_live == 0
         for: 1m

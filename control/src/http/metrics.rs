@@ -9,7 +9,8 @@ use std::fmt::Write;
 
 use citius_wire::{BacklogInfo, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo};
 
-use crate::service::Service;
+use crate::member::Member;
+use crate::service::{Service, masters};
 use crate::state::{Job, State};
 
 /// The fields of [`Counters`](citius_wire::Counters) in their order, each with its type and help text.
@@ -38,14 +39,17 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
 ];
 
 /// Renders all metrics.
-pub(super) fn text(service: &Service) -> String {
-    let cluster = service.cluster_info();
+pub(super) fn text(member: &Member) -> String {
     let mut metrics = MetricsPage::default();
-    let up = u64::from(service.check_read_lease().is_ok());
-    metrics.gauge("citius_master_up", "1 while this master serves", up);
-    metrics.gauge("citius_master_uptime_seconds", "Seconds since this master started", cluster.uptime_ms / 1000);
+    let up = u64::from(member.raft.stopped_by().is_none() && member.raft.leader().is_some());
+    metrics.gauge("citius_master_up", "1 while this master leads or follows a leader", up);
+    metrics.gauge(
+        "citius_master_uptime_seconds",
+        "Seconds since this master started",
+        member.started.elapsed().as_secs(),
+    );
 
-    let rpc = service.rpc.totals();
+    let rpc = member.rpc.totals();
     metrics.gauge("citius_master_rpc_connections", "Open connections", rpc.connections);
     metrics.counter("citius_master_rpc_accepted_total", "Connections accepted", rpc.accepted);
     metrics.counter(
@@ -69,6 +73,38 @@ pub(super) fn text(service: &Service) -> String {
     let help = "Operations in the process of the master that reached --slow-threshold";
     metrics.counter("citius_master_slow_operations_total", help, citius_slow_log::count());
 
+    let log = member.raft.metrics();
+    metrics.counter("citius_master_log_entries_total", "Log entries written since the log was created", log.next_index);
+    metrics.counter(
+        "citius_master_log_applied_total",
+        "Log entries applied since the log was created",
+        log.applied_next_index,
+    );
+    metrics.counter("citius_master_log_syncs_total", "Syncs of the log since the master started", log.syncs);
+    let stopped = u64::from(member.raft.stopped_by().is_some());
+    metrics.gauge("citius_master_log_stopped", "1 if an error stopped the log until the master is restarted", stopped);
+    metrics.gauge("citius_master_log_bytes", "Size of the log files", log.log_bytes);
+    metrics.gauge("citius_master_snapshot_bytes", "Size of the last snapshot", log.snapshot_bytes);
+
+    metrics.gauge("citius_master_term", "The Raft term, which grows with every election", log.term);
+    let service = member.service();
+    metrics.gauge(
+        "citius_master_leader",
+        "1 on the leader, which alone has the metrics below",
+        service.is_some().into(),
+    );
+    if let Some(service) = service {
+        of_leader(&mut metrics, &service);
+    }
+    metrics.text
+}
+
+fn of_leader(metrics: &mut MetricsPage, service: &Service) {
+    let (cluster, masters) = (service.cluster_info(), masters::infos(&service.raft));
+    let unreachable = masters.iter().filter(|master| master.is_reachable == Some(false)).count();
+    metrics.gauge("citius_masters", "Masters of the cluster", masters.len() as u64);
+    metrics.gauge("citius_masters_unreachable", "Masters that do not answer the leader", unreachable as u64);
+
     let cache = service.cache_figures();
     metrics.counter("citius_master_cache_hits_total", "Lookups answered from the cache", cache.hits);
     metrics.counter("citius_master_cache_misses_total", "Lookups that were sent to an under-store", cache.misses);
@@ -78,19 +114,6 @@ pub(super) fn text(service: &Service) -> String {
         cache.joined,
     );
     metrics.gauge("citius_master_cache_entries", "Entries in the cache", cache.entries);
-
-    let log = service.raft.metrics();
-    metrics.counter("citius_master_log_entries_total", "Log entries written since the log was created", log.next_index);
-    metrics.counter(
-        "citius_master_log_applied_total",
-        "Log entries applied since the log was created",
-        log.applied_next_index,
-    );
-    metrics.counter("citius_master_log_syncs_total", "Syncs of the log since the master started", log.syncs);
-    let stopped = u64::from(service.raft.stopped_by().is_some());
-    metrics.gauge("citius_master_log_stopped", "1 if an error stopped the log until the master is restarted", stopped);
-    metrics.gauge("citius_master_log_bytes", "Size of the log files", log.log_bytes);
-    metrics.gauge("citius_master_snapshot_bytes", "Size of the last snapshot", log.snapshot_bytes);
 
     let (intents, publications, remains) = service.state(|state| {
         (state.intents().count() as u64, state.unsettled().count() as u64, state.orphaned_uploads().count() as u64)
@@ -111,7 +134,6 @@ pub(super) fn text(service: &Service) -> String {
     metrics.tiers(&live_workers);
     metrics.devices(&live_workers);
     metrics.mounts(&cluster.mounts);
-    metrics.text
 }
 
 #[derive(Default)]

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::limiter::ConnectionLimiter;
 use super::throttle::Throttle;
 use super::{HEAD_BYTES_MAX, HEADER_TIMEOUT, HttpApplication, SEND_TIMEOUT, guard, metrics};
-use crate::service::Service;
+use crate::member::Member;
 
 /// How long the acceptor waits after an error that only time resolves, such as too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ const ACCEPT_QUEUE_MAX: i32 = 4096;
 
 /// The state that all routes share.
 pub(crate) struct AppState {
-    pub(crate) service: Arc<Service>,
+    pub(crate) member: Arc<Member>,
     pub(crate) token: Token,
     pub(crate) application: HttpApplication,
     /// Host names that this server accepts, besides addresses and `localhost`.
@@ -88,7 +88,7 @@ fn router(state: Arc<AppState>) -> Router {
         .route("/metrics", get(metrics_text))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), guard::check_token))
         .route("/healthz", get(healthy))
-        .route("/readyz", get(healthy))
+        .route("/readyz", get(ready))
         .with_state(Arc::clone(&state))
         .merge(state.application.router.clone())
         .fallback(async move || guard::error_response(StatusCode::NOT_FOUND, Status::NotFound, message))
@@ -97,17 +97,26 @@ fn router(state: Arc<AppState>) -> Router {
 
 /// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures contain.
 async fn healthy(State(state): State<Arc<AppState>>) -> Response {
-    let Err(failure) = state.service.check_read_lease() else { return "ok\n".into_response() };
-    let message = match state.service.raft.stopped_by() {
-        Some(why) => format!("the log stopped: {why}. Free space or repair the disk, then restart the master"),
-        None => failure.message,
-    };
-    guard::error_response(StatusCode::SERVICE_UNAVAILABLE, failure.status, &message)
+    let Some(why) = state.member.raft.stopped_by() else { return "ok\n".into_response() };
+    let message = format!("the log stopped: {why}. Free space or repair the disk, then restart the master");
+    guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::LogStopped, &message)
+}
+
+/// Reports whether this master can serve the web UI and direct clients: it works, and knows a leader.
+async fn ready(state: State<Arc<AppState>>) -> Response {
+    if state.member.raft.leader().is_none() && state.member.raft.stopped_by().is_none() {
+        return guard::error_response(
+            StatusCode::SERVICE_UNAVAILABLE,
+            Status::NotLeader,
+            "this master knows no leader",
+        );
+    }
+    healthy(state).await
 }
 
 async fn metrics_text(State(state): State<Arc<AppState>>) -> Response {
     let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (content_type, metrics::text(&state.service)).into_response()
+    (content_type, metrics::text(&state.member)).into_response()
 }
 
 async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimiter>) {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use citius_wire::{
     Batch, BatchReply, ClientId, Encoder, Failure, Flags, FrameBuffer, HEADER_BYTES_MAX, HELLO_FRAME_BYTES_MAX, Head,
-    Heartbeat, Hello, Kind, List, OPERATIONS_MAX, Operation, Outcome, PRELUDE_BYTES, Register, Role, Status,
+    Heartbeat, Hello, Kind, List, MASTER_PEER_SHARD, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Status,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -24,7 +24,10 @@ use super::deferred::{DeferredRequest, ReplyFrame};
 use super::server::{ConnectionSlot, HelloSlot, Shared};
 use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
+    follower,
 };
+use crate::member::transport;
+use crate::service::Service;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
@@ -39,21 +42,48 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let mut buffer = FrameBuffer::new(READ_BYTES);
     buffer.limit_frames(HELLO_FRAME_BYTES_MAX);
+    let mut services = shared.member.watch_service();
+    let service = services.borrow_and_update().clone();
     let admitted = tokio::select! {
         biased;
-        admitted = handshake(&mut stream, &mut buffer, shared) => admitted?,
+        admitted = handshake(&mut stream, &mut buffer, shared, service.is_some()) => admitted?,
         _ = evicted => {
             shared.counters.unauthenticated.fetch_add(1, Relaxed);
             None
         }
     };
     drop(slot);
-    let Some((peer, _slot)) = admitted else { return Ok(()) };
-    shared.service.client_addresses.record(peer.client, stream.peer_addr()?.ip());
+    let (peer, _slot) = match admitted {
+        Some(Admitted::Client(peer, slot)) => (peer, slot),
+        // The first master has lost its home and founded a new cluster, with the same id. The two logs must never mix.
+        Some(Admitted::Master) if shared.member.is_alone() => return Ok(()),
+        Some(Admitted::Master) => return transport::serve(stream, &shared.member.raft).await,
+        None => return Ok(()),
+    };
     buffer.limit_frames(REQUEST_BYTES_MAX);
+    let serving = async {
+        match service {
+            Some(service) => serve_as_leader(stream, buffer, peer, shared, service).await,
+            None => follower::serve(stream, buffer, peer.role, &shared.member).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = services.changed() => Ok(()),
+        served = serving => served,
+    }
+}
 
+async fn serve_as_leader(
+    mut stream: TcpStream,
+    mut buffer: FrameBuffer,
+    peer: Peer,
+    shared: &Arc<Shared>,
+    service: Arc<Service>,
+) -> io::Result<()> {
+    service.client_addresses.record(peer.client, stream.peer_addr()?.ip());
     let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);
-    let mut dispatcher = Dispatcher::new(peer, shared, reply_sender);
+    let mut dispatcher = Dispatcher::new(peer, shared, service, reply_sender);
     let mut idle_timer = IdleTimer::new(shared.idle_timeout);
     let mut longest_frame = 0;
     loop {
@@ -103,19 +133,33 @@ struct Peer {
     role: Role,
 }
 
+enum Admitted {
+    Client(Peer, ConnectionSlot),
+    /// It takes no slot: clients must not be able to cut masters off from each other.
+    Master,
+}
+
 /// Reads the hello and replies to it; `None` if the connection must be closed.
 async fn handshake(
     stream: &mut TcpStream,
     buffer: &mut FrameBuffer,
     shared: &Shared,
-) -> io::Result<Option<(Peer, ConnectionSlot)>> {
+    is_leader: bool,
+) -> io::Result<Option<Admitted>> {
     let mut out = Vec::new();
     let mut encoder = Encoder::default();
     let first_frame = timeout(HELLO_TIMEOUT, read_first_frame(stream, buffer)).await;
     let (request_id, result) = match first_frame {
         Ok(Ok(FirstFrame::Hello { request_id, hello })) => {
-            if let Some(role) = shared.token.role_of(&hello.token) {
-                (request_id, take_connection_slot(shared).map(|slot| (Peer { client: hello.client, role }, slot)))
+            let role = shared.token.role_of(&hello.token);
+            if role == Some(Role::Administrator) && hello.shard == MASTER_PEER_SHARD {
+                (request_id, Ok(Admitted::Master))
+            } else if let Some(role) = role {
+                (
+                    request_id,
+                    take_connection_slot(shared)
+                        .map(|slot| Admitted::Client(Peer { client: hello.client, role }, slot)),
+                )
             } else {
                 shared.counters.unauthenticated.fetch_add(1, Relaxed);
                 let message = "the token is not valid for this cluster: use the token file in the home of the master";
@@ -137,11 +181,14 @@ async fn handshake(
             (0, Err(Failure::new(Status::Unauthenticated, message)))
         }
     };
-    let (admitted, reply) = match result {
-        Ok(admitted) => (Some(admitted), Ok(shared.service.welcome())),
-        Err(failure) => (None, Err(failure)),
-    };
-    encoder.reply::<Hello>(&mut out, request_id, &reply);
+    if let Err(failure) = &result {
+        encoder.failure(&mut out, Kind::Hello, request_id, failure);
+    } else {
+        let (welcome, hint) = shared.member.welcome(is_leader);
+        encoder.encode(&mut out, Kind::Hello, Flags::REPLY, request_id, &welcome, hint.len());
+        out.extend(hint);
+    }
+    let admitted = result.ok();
     timeout(WRITE_TIMEOUT, stream.write_all(&out)).await??;
     if admitted.is_none() {
         drain_input(stream).await;
@@ -242,6 +289,7 @@ enum NextStep {
 struct Dispatcher<'a> {
     peer: Peer,
     shared: &'a Arc<Shared>,
+    service: Arc<Service>,
     replies: mpsc::Sender<ReplyFrame>,
     encoder: Encoder,
     /// Replies that are not written yet.
@@ -253,14 +301,23 @@ struct Dispatcher<'a> {
 }
 
 impl<'a> Dispatcher<'a> {
-    fn new(peer: Peer, shared: &'a Arc<Shared>, replies: mpsc::Sender<ReplyFrame>) -> Self {
-        Self { peer, shared, replies, encoder: Encoder::default(), out: Vec::new(), deferred: 0, results: Vec::new() }
+    fn new(peer: Peer, shared: &'a Arc<Shared>, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) -> Self {
+        Self {
+            peer,
+            shared,
+            service,
+            replies,
+            encoder: Encoder::default(),
+            out: Vec::new(),
+            deferred: 0,
+            results: Vec::new(),
+        }
     }
 
     /// Answers the buffered frames, as far as the limits allow.
     fn answer(&mut self, buffer: &mut FrameBuffer, longest_frame: &mut usize) -> NextStep {
-        let now_ms = self.shared.service.now_ms();
-        let mut requests = self.shared.service.answer_stats(buffer, &mut self.out, &mut self.encoder, now_ms);
+        let now_ms = self.service.now_ms();
+        let mut requests = self.service.answer_stats(buffer, &mut self.out, &mut self.encoder, now_ms);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
                 break NextStep::SendReplies;
@@ -329,12 +386,9 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         self.results.clear();
-        if !self.shared.service.try_answer(batch, now_ms, &mut self.results) {
+        if !self.service.try_answer(batch, now_ms, &mut self.results) {
             let batch = head.read::<Batch>()?;
-            if self.peer.role == Role::Client && batch.operations.iter().any(Operation::is_administrative) {
-                let message =
-                    "a client token does not change mounts or quotas: use the file token in the home of the master";
-                let failure = Failure::new(Status::PermissionDenied, message);
+            if let Err(failure) = super::check_role(self.peer.role, &batch.operations) {
                 self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);
             } else {
                 self.defer(request_id, DeferredRequest::Batch(self.peer.client, batch));
@@ -352,7 +406,7 @@ impl<'a> Dispatcher<'a> {
     fn defer(&mut self, request_id: u64, request: DeferredRequest) {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
-        let task = request.run(request_id, Arc::clone(&self.shared.service), self.replies.clone());
+        let task = request.run(request_id, Arc::clone(&self.service), self.replies.clone());
         self.shared.background.spawn(task);
     }
 

@@ -13,12 +13,15 @@
 
 mod connection;
 mod deferred;
+mod follower;
 mod server;
 mod slow;
 
 pub(crate) use server::{RpcCounters, RpcServer, Shared};
 
 use std::time::Duration;
+
+use citius_wire::{Failure, Operation, Role, Status};
 
 /// How long a peer may take to send its hello.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,3 +37,13 @@ pub(crate) const DEFERRED_REQUESTS_MAX: usize = 64;
 pub(crate) const REPLY_FRAMES_QUEUED_MAX: usize = 4;
 /// Largest number of RPC threads.
 pub(crate) const THREADS_MAX: usize = 4;
+
+/// Refuses a batch with an operation that the role does not allow.
+fn check_role(role: Role, operations: &[Operation]) -> Result<(), Failure> {
+    if role == Role::Client && operations.iter().any(Operation::is_administrative) {
+        let message = "a client token does not change mounts or quotas, or administer the cluster: use the file token in the \
+                       home of the master";
+        return Err(Failure::new(Status::PermissionDenied, message));
+    }
+    Ok(())
+}

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
 use super::{THREADS_MAX, connection};
-use crate::service::Service;
+use crate::member::Member;
 
 /// How long the acceptor waits after an error that only time resolves, such as too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -65,7 +65,7 @@ impl RpcCounters {
 
 /// Shared by all connections.
 pub(crate) struct Shared {
-    pub(crate) service: Arc<Service>,
+    pub(crate) member: Arc<Member>,
     pub(crate) token: Token,
     pub(crate) counters: Arc<RpcCounters>,
     /// Limit of authenticated connections. Beyond it, new ones get `Busy` and are closed.

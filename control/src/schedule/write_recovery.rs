@@ -152,7 +152,9 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>) {
         let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };
         let key_prefix = service.key_prefix();
         let is_known = |FileId(id)| {
-            !id.starts_with(&key_prefix)
+            // Without the lease, the state may lack the files of a successor.
+            service.check_read_lease().is_err()
+                || !id.starts_with(&key_prefix)
                 || service.is_attempt(FileKey(id))
                 || service.state(|state| state.file(FileKey(id)).is_some())
         };

@@ -116,7 +116,7 @@ impl Service {
     /// Executes a batch. Each operation has its own result.
     pub(crate) async fn batch(self: &Arc<Self>, client: ClientId, batch: Batch) -> Result<BatchReply, Failure> {
         // `Cluster` is answered also without a lease, from the last known state: its warnings say what is wrong.
-        if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster)) {
+        if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.check_read_lease()?;
         }
         let first = batch.first.0;

@@ -14,6 +14,8 @@ pub(crate) fn of_log(error: &raft::Error) -> Failure {
         // Not `Unavailable`, which clients retry until their deadline: only a restart of the master helps.
         raft::Error::Failed { .. } | raft::Error::Unsupported { .. } => Status::LogStopped,
         raft::Error::Uncertain | raft::Error::Closed | raft::Error::NotReady { .. } => Status::Unavailable,
+        raft::Error::Membership { is_temporary: true, .. } => Status::Busy,
+        raft::Error::Membership { .. } => Status::InvalidArgument,
         _ => Status::Internal,
     };
     Failure::new(status, error.to_string())

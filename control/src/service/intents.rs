@@ -253,7 +253,7 @@ impl Service {
     /// Waits until the store tells what became of an interrupted intent, and logs that. The caller holds its locks.
     async fn settle(&self, id: IntentId) {
         let mut backoff = RETRY_BACKOFF;
-        loop {
+        while !self.has_ended() {
             match self.execute(id, Progress::Interrupted).await {
                 Attempt::Finished(result) => {
                     if let Err(failure) = &result {
@@ -309,6 +309,8 @@ impl Service {
     async fn execute(&self, id: IntentId, progress: Progress) -> Attempt {
         let Some(intent) = self.state(|state| state.intent(id).cloned()) else { return Attempt::Finished(Ok(())) };
         let target = async {
+            // A successor may already have concluded that this intent did not happen.
+            self.check_read_lease()?;
             let mounted = self.mounts.find(intent.mount)?;
             let store = Arc::clone(mounted.store()?);
             let parse = |path: &str| StorePath::parse(path).map_err(|error| failure::of_mount(&error));

@@ -43,6 +43,7 @@ mod jobs;
 mod join;
 mod listing;
 mod locks;
+pub(crate) mod masters;
 mod mount_changes;
 mod mounts;
 mod pending_intents;
@@ -71,14 +72,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use citius_understore::{Registry, Staged, UnderStore};
-use citius_wire::{ClusterId, Failure, MountId, NamespacePath, Ring, Status, Welcome, Work, WorkerId};
+use citius_wire::{ClusterId, Failure, MountId, NamespacePath, Ring, Status, Work};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::raft::Raft;
-use crate::rpc::RpcCounters;
 use crate::state::{Applied, Caller, Change, Command, Effect, IntentId, Reply, State};
 use crate::sync::MetadataCache;
 use backlog::Persisting;
@@ -129,7 +129,7 @@ pub(crate) struct Service {
     pub(crate) raft: Raft<StateMachine>,
     pub(crate) config: ServiceConfig,
     pub(crate) addresses: Addresses,
-    pub(crate) rpc: Arc<RpcCounters>,
+    term: u64,
     pub(crate) client_addresses: ClientAddresses,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
     pub(crate) recovery_needed: Notify,
@@ -147,17 +147,18 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Creates the service over an open log. Its mounts are opened by [`Service::open_mounts`].
+    /// Creates the service of a term in which this master leads. Its mounts are opened by [`Service::open_mounts`].
     pub(crate) fn new(
-        raft: Raft<StateMachine>,
+        raft: &Raft<StateMachine>,
+        term: u64,
         config: ServiceConfig,
         addresses: Addresses,
         runtime: Handle,
     ) -> Arc<Self> {
         Arc::new(Self {
-            raft,
+            raft: raft.for_term(term),
             addresses,
-            rpc: Arc::default(),
+            term,
             client_addresses: ClientAddresses::new(),
             recovery_needed: Notify::new(),
             started: Instant::now(),
@@ -192,10 +193,9 @@ impl Service {
         self.raft.read_lease().map_err(|error| failure::of_log(&error))
     }
 
-    /// The reply to a hello.
-    pub(crate) fn welcome(&self) -> Welcome {
-        let epoch = self.state(|state| state.ring().epoch);
-        Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }
+    /// Whether the term of this service is over. Its successor takes up all unfinished work.
+    pub(crate) fn has_ended(&self) -> bool {
+        *self.raft.leadership().borrow() != Some(self.term)
     }
 
     /// Logs one change and applies its effects.

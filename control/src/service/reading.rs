@@ -173,6 +173,9 @@ impl Service {
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
             Operation::PersistedKey { file } => self.persisted_key(*file),
+            Operation::Masters(operation) => {
+                Box::pin(super::masters::execute(&self.raft, &self.config, operation)).await
+            }
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),

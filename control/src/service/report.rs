@@ -89,6 +89,7 @@ impl Service {
         if let Err(failure) = self.check_read_lease() {
             warnings.push(failure.message);
         }
+        warnings.extend(super::masters::warnings(&super::masters::infos(&self.raft)));
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }

@@ -52,7 +52,7 @@ impl Client {
     /// Receives the next reply; `None` if the connection is closed.
     pub(crate) fn receive<R: Request>(&mut self) -> Option<(u64, bool, Result<R::Reply, Failure>)> {
         loop {
-            if let Some(head) = self.buffer.next_head().unwrap() {
+            if let Some((head, _)) = self.buffer.next_frame().unwrap() {
                 let more = head.prelude.flags.has(Flags::MORE);
                 let reply = if head.prelude.flags.has(Flags::FAILED) {
                     Err(head.read::<Failure>().unwrap())

@@ -1,27 +1,41 @@
-//! The agent's client for the metadata RPC of the master. It reconnects after a lost connection.
+//! The agent's client for the metadata RPC of the masters. It follows the leader.
 
 use crate::agent::rpc::RpcConnection;
 use citius_wire::{
-    Batch, ClientId, Failure, FileKey, Hello, Incarnation, Operation, Outcome, Request, Serial, Status, Token, WorkerId,
+    Batch, ClientId, Failure, FileKey, Hello, Incarnation, KnownMasters, LEADER_PROBE_INTERVAL, Operation, Outcome,
+    Request, Serial, Status, Token, WorkerId,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Time limit for one request. After that the connection counts as broken.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the first retry; each further one doubles it, up to [`RETRY_BACKOFF_MAX`].
 const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(20);
-const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// The connection of a worker to its master.
 pub(crate) struct MasterClient {
     address: String,
     hello: Hello,
     serial: AtomicU64,
-    connection: Mutex<Option<Arc<RpcConnection>>>,
+    masters: Mutex<Masters>,
+}
+
+struct Masters {
+    known: KnownMasters,
+    leader: Option<Arc<Leader>>,
+}
+
+/// A connection that was made while its master led.
+struct Leader {
+    address: String,
+    /// The payload of its welcome, which tells one master with two names from two masters.
+    hint: Vec<u8>,
+    connection: RpcConnection,
 }
 
 impl MasterClient {
@@ -32,27 +46,68 @@ impl MasterClient {
         client[..8].copy_from_slice(&worker.0.to_le_bytes());
         client[8..].copy_from_slice(&incarnation.0.to_le_bytes());
         let hello = Hello { token, client: ClientId(client), shard: 0 };
-        Self { address, hello, serial: AtomicU64::new(1), connection: Mutex::new(None) }
+        let masters = Mutex::new(Masters { known: KnownMasters::new(&address), leader: None });
+        Self { address, hello, serial: AtomicU64::new(1), masters }
     }
 
-    /// `HOST:PORT` of the master.
+    /// The configured addresses of masters.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
     /// Sends one request, and connects first if necessary.
     pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Reply, Failure> {
-        let connection = {
-            let mut slot = self.connection.lock().await;
-            match slot.as_ref().filter(|connection| !connection.is_closed()) {
-                Some(connection) => Arc::clone(connection),
+        let leader = {
+            let mut masters = self.masters.lock().await;
+            match masters.leader.clone().filter(|leader| !leader.connection.is_closed()) {
+                Some(leader) => leader,
                 None => {
-                    let (connection, _) = RpcConnection::connect(&self.address, &self.hello).await?;
-                    Arc::clone(slot.insert(Arc::new(connection)))
+                    let found = self.find_leader(&mut masters.known, Vec::new()).await?;
+                    Arc::clone(masters.leader.insert(found))
                 }
             }
         };
-        connection.call(request, CALL_TIMEOUT).await
+        tokio::select! {
+            reply = leader.connection.call(request, CALL_TIMEOUT) => reply,
+            () = Box::pin(self.wait_until_replaced(&leader)) => {
+                Err(Failure::new(Status::NotLeader, format!("{} no longer leads", leader.address)))
+            }
+        }
+    }
+
+    /// Asks each master once, except those in `tried`.
+    async fn find_leader(&self, known: &mut KnownMasters, mut tried: Vec<String>) -> Result<Arc<Leader>, Failure> {
+        let mut failure = Failure::new(Status::Unavailable, "no master answers");
+        while let Some(address) = known.next(&tried) {
+            tried.push(address.clone());
+            known.demote(&address);
+            let allowed = if known.addresses().len() > 1 { LEADER_PROBE_INTERVAL } else { CALL_TIMEOUT };
+            let Ok(connected) = timeout(allowed, RpcConnection::connect(&address, &self.hello)).await else { continue };
+            match connected.and_then(|(connection, hint)| known.learn(&address, &hint).map(|()| (connection, hint))) {
+                Ok((connection, hint)) => return Ok(Arc::new(Leader { address, hint, connection })),
+                Err(latest) if failure.status == Status::Unavailable || latest.status == Status::NotLeader => {
+                    failure = latest
+                }
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    /// A leader that has lost its power or its network closes no connection. Its successor would take this worker for dead
+    /// long before a call times out.
+    async fn wait_until_replaced(&self, silent: &Arc<Leader>) {
+        loop {
+            sleep(LEADER_PROBE_INTERVAL).await;
+            // Searches with a copy, so that other calls to a leader that is only slow do not wait.
+            let mut known = self.masters.lock().await.known.clone();
+            if let Ok(other) = self.find_leader(&mut known, vec![silent.address.clone()]).await
+                && other.hint != silent.hint
+            {
+                *self.masters.lock().await = Masters { known, leader: Some(other) };
+                return;
+            }
+        }
     }
 
     /// Executes an operation. Retries with the same serial number until `timeout` has passed, if the master cannot be

@@ -3,7 +3,7 @@
 //! One task writes and one reads; replies find their callers by request id. When either task ends, the connection is
 //! closed and every caller gets a failure. Reads of clients do not use it.
 
-use citius_wire::{Encoder, Failure, Head, Hello, PRELUDE_BYTES, Prelude, Request, Status, Welcome};
+use citius_wire::{Encoder, Failure, Head, Hello, PRELUDE_BYTES, Prelude, Request, Status};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,8 +39,8 @@ pub(crate) struct RpcConnection {
 }
 
 impl RpcConnection {
-    /// Connects and sends the hello.
-    pub(crate) async fn connect(address: &str, hello: &Hello) -> Result<(Self, Welcome), Failure> {
+    /// Connects and sends the hello. Also returns the payload of the welcome.
+    pub(crate) async fn connect(address: &str, hello: &Hello) -> Result<(Self, Vec<u8>), Failure> {
         let unavailable =
             |why: String| Failure::new(Status::Unavailable, format!("cannot connect to {address}: {why}"));
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
@@ -72,8 +72,9 @@ impl RpcConnection {
             drop(lock(&callers).take());
         });
         let connection = Self { address: address.to_owned(), outgoing, pending, next_request: AtomicU64::new(1) };
-        let welcome = connection.call(hello, CONNECT_TIMEOUT).await?;
-        Ok((connection, welcome))
+        let welcome = connection.call_with_payload(hello, CONNECT_TIMEOUT).await?;
+        welcome.head().read_reply::<Hello>()?;
+        Ok((connection, welcome.payload))
     }
 
     /// Whether the connection is closed.

@@ -35,7 +35,7 @@ pub struct Hello {
     pub token: Token,
     /// The client that connects.
     pub client: ClientId,
-    /// The shard to connect to; a master ignores it.
+    /// The shard to connect to; a master knows only [`MASTER_PEER_SHARD`](crate::MASTER_PEER_SHARD).
     pub shard: u16,
 }
 

@@ -41,6 +41,7 @@ mod handshake;
 mod hex;
 mod ids;
 mod jobs;
+mod masters;
 mod meta;
 mod path;
 mod ring;
@@ -77,6 +78,10 @@ pub use ids::{BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation,
 pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
     TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo,
+};
+pub use masters::{
+    ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTER_PEER_SHARD, MASTERS_MAX, MasterInfo,
+    MastersOperation, MastersOutcome, StateDigest, is_address,
 };
 pub use meta::{
     Batch, BatchReply, ClusterInfo, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo,

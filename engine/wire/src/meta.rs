@@ -14,6 +14,7 @@ use crate::codec::Request;
 use crate::frame::Kind;
 use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
 use crate::jobs::{JobOperation, JobOutcome};
+use crate::masters::{MastersOperation, MastersOutcome};
 use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
@@ -255,6 +256,8 @@ pub enum Operation {
     },
     /// Asks for files to persist. Returns [`Outcome::PersistOrders`].
     PersistReport(Box<PersistReport>),
+    /// Lists, changes or compares the masters. Returns [`Outcome::Masters`].
+    Masters(Box<MastersOperation>),
     /// Lists files that are being written. Returns [`Outcome::Writers`].
     Writers {
         /// Only files at and below this path are listed.
@@ -277,6 +280,7 @@ impl Operation {
                 | Self::MountList
                 | Self::CacheRules
                 | Self::MountCheck { .. }
+                | Self::Masters(_)
                 | Self::Cluster
                 | Self::Ring { .. }
                 | Self::Backlog { .. }
@@ -289,6 +293,9 @@ impl Operation {
     pub const fn is_administrative(&self) -> bool {
         if let Self::Job(operation) = self {
             return operation.is_administrative();
+        }
+        if let Self::Masters(operation) = self {
+            return !matches!(**operation, MastersOperation::List);
         }
         matches!(
             self,
@@ -329,6 +336,7 @@ impl fmt::Debug for Operation {
             Self::SetQuota { path, .. } => ("SetQuota", path),
             Self::CacheRules => return f.write_str("CacheRules"),
             Self::MountList => return f.write_str("MountList"),
+            Self::Masters(operation) => ("Masters", operation),
             Self::Cluster => return f.write_str("Cluster"),
             Self::Ring { epoch } => ("Ring", epoch),
             Self::StageStarted { file, .. } => ("StageStarted", file),
@@ -384,6 +392,8 @@ pub enum Outcome {
     Backlog(Box<BacklogInfo>),
     /// The attempts that a worker must start and cancel.
     PersistOrders(Box<PersistOrders>),
+    /// The result of an operation on the masters.
+    Masters(Box<MastersOutcome>),
     /// At most [`WRITERS_LISTED_MAX`] files that are being written, sorted by path.
     Writers(Vec<WriterInfo>),
     /// The result of an operation on jobs or TTLs.

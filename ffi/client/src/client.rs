@@ -8,6 +8,7 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::file_map::FileMaps;
 use crate::lease::LeaseRenewer;
+use crate::masters::Masters;
 use crate::peer::{Dialer, Peer, Peers, Usage};
 use crate::readahead::Readahead;
 use crate::recall::RecallListeners;
@@ -15,7 +16,6 @@ use crate::retry::Retry;
 use crate::routes::{Rings, Routes};
 use crate::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats, add};
-use crate::stream::Address;
 use citius_wire::{Batch, ClientId, Epoch, Failure, MountId, Operation, Outcome, Owner, Request, Ring, Serial, Status};
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +45,7 @@ pub(crate) struct ClientInner {
     pub(crate) leases: Arc<LeaseRenewer>,
     pub(crate) readahead: Arc<Readahead>,
     pub(crate) recall_listeners: RecallListeners,
-    master: Arc<Peer>,
+    pub(crate) masters: Masters,
     host: String,
     serial_next: AtomicU64,
 }
@@ -53,7 +53,7 @@ pub(crate) struct ClientInner {
 impl Client {
     /// Connects to the master and authenticates.
     ///
-    /// Makes a single attempt and blocks for at most [`Config::connect_timeout`], so that a wrong address is reported
+    /// Asks each master once and blocks for at most [`Config::connect_timeout`], so that a wrong address is reported
     /// at once. Workers are connected to when they are first needed.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ impl Client {
         };
         let peers = Peers::default();
         let shared = ClientInner {
-            master: peers.get(Address::Tcp(endpoint.master), 0),
+            masters: Masters::new(&endpoint.master, &peers),
             blocks: BlockCache::new(config.mapped_blocks_max.max(1)),
             file_maps: FileMaps::default(),
             leases: LeaseRenewer::new(),
@@ -88,12 +88,12 @@ impl Client {
             peers,
         };
         let deadline = Deadline::after(shared.config.timeout);
-        shared
-            .master
-            .checkout(&shared.dialer, Usage::Call, deadline)
-            .map_err(|fault| Error::from_fault(fault, shared.master.name()))?
-            .release(&shared.dialer);
-        add(&shared.stats.connects, 1);
+        match shared.checkout_leader(Usage::Call, deadline) {
+            Ok(leader) => leader.release(&shared.dialer),
+            // The first call waits for the election.
+            Err(fault) if fault.status() == Status::NotLeader => {}
+            Err(fault) => return Err(Error::from_fault(fault, &endpoint.master)),
+        }
         Ok(Self(Arc::new(shared)))
     }
 
@@ -107,9 +107,9 @@ impl Client {
         self.0.stats.snapshot()
     }
 
-    /// `HOST:PORT` of the master.
-    pub fn master(&self) -> &str {
-        self.0.master.name()
+    /// `HOST:PORT` of the master that led at the last call.
+    pub fn master(&self) -> String {
+        self.0.masters.leader().name().to_owned()
     }
 
     /// The configuration that was passed to [`Client::connect`].
@@ -135,11 +135,6 @@ impl ClientInner {
         Deadline::after(self.config.transfer_timeout.max(self.config.timeout))
     }
 
-    /// The master's connection pool, for callers that hold a connection themselves.
-    pub(crate) fn master(&self) -> &Arc<Peer> {
-        &self.master
-    }
-
     /// Reserves consecutive serials for `count` operations and returns the first.
     pub(crate) fn reserve_serials(&self, count: usize) -> Serial {
         Serial(self.serial_next.fetch_add(count as u64, Ordering::Relaxed))
@@ -149,8 +144,8 @@ impl ClientInner {
     pub(crate) fn call_master<R: Request>(&self, request: &R, deadline: Deadline) -> Result<R::Reply, Error> {
         let mut retry = Retry::new(deadline, self);
         loop {
-            let (fault, was_idle) = match self.checkout(&self.master, Usage::Call, deadline) {
-                Ok(mut master) => match master.call(request, deadline) {
+            let (fault, was_idle) = match self.checkout_leader(Usage::Call, deadline) {
+                Ok(mut master) => match self.call_leader(&mut master, request, deadline) {
                     Ok(reply) => {
                         master.release(&self.dialer);
                         return Ok(reply);
@@ -165,7 +160,7 @@ impl ClientInner {
                 },
                 Err(fault) => (fault, false),
             };
-            retry.wait_after(fault, &self.master, was_idle)?;
+            retry.wait_after(fault, &self.masters.leader(), was_idle)?;
         }
     }
 
@@ -241,7 +236,7 @@ impl ClientInner {
 
     /// The error for a reply of the master that does not match the request.
     pub(crate) fn protocol_error(&self, what: &'static str) -> Error {
-        Error::from_fault(Fault::Unexpected(what), self.master.name())
+        Error::from_fault(Fault::Unexpected(what), self.masters.leader().name())
     }
 }
 

@@ -92,6 +92,7 @@ impl Fault {
 pub struct Connection {
     stream: Stream,
     welcome: Welcome,
+    welcome_payload: Vec<u8>,
     encoder: HiddenInDebug<Encoder>,
     out: Vec<u8>,
     frames: FrameBuffer,
@@ -125,6 +126,7 @@ impl Connection {
                 shards: 0,
                 release: String::new(),
             },
+            welcome_payload: Vec::new(),
             encoder: HiddenInDebug(Encoder::default()),
             out: Vec::new(),
             frames: FrameBuffer::new(RECEIVE_BYTES),
@@ -135,12 +137,20 @@ impl Connection {
             handles: Handles::default(),
         };
         connection.welcome = connection.call(hello, deadline)?;
+        let mut payload = vec![0; connection.payload_left];
+        connection.read_payload(&mut payload, deadline, |_| {})?;
+        connection.welcome_payload = payload;
         Ok(connection)
     }
 
     /// The properties that the peer reported when it accepted the connection.
     pub fn welcome(&self) -> &Welcome {
         &self.welcome
+    }
+
+    /// The [`LeaderHint`](citius_wire::LeaderHint) of a master, encoded.
+    pub(crate) fn welcome_payload(&self) -> &[u8] {
+        &self.welcome_payload
     }
 
     /// Whether this is a Unix socket, over which blocks can be mapped.

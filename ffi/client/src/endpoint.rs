@@ -1,7 +1,7 @@
 //! The master's address and the token to authenticate with.
 
 use crate::error::Error;
-use citius_wire::{Status, Token};
+use citius_wire::{Status, Token, is_address};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, io};
@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 4096;
 /// Address of a master and the token of its cluster.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// `HOST:PORT` of the master's RPC listener.
+    /// `HOST:PORT` of a master's RPC listener, or several with commas between them. One that runs is enough.
     pub master: String,
     /// The shared secret of the cluster.
     pub token: Token,
@@ -29,7 +29,7 @@ pub struct Endpoint {
 pub struct Location {
     /// Home of a Citius on this machine, or of a token for `master`.
     pub home: Option<PathBuf>,
-    /// `HOST:PORT` of the master.
+    /// `HOST:PORT` of a master, or several with commas between them.
     pub master: Option<String>,
     /// File with the token.
     pub token_file: Option<PathBuf>,
@@ -80,7 +80,7 @@ impl Location {
             let endpoint = Endpoint::from_home(home()?)?;
             return Ok(Endpoint { token: token.unwrap_or(endpoint.token), ..endpoint });
         };
-        if !is_address(&master) {
+        if !master.split(',').all(is_address) {
             let message = format!("{master:?} is not an address: expected HOST:PORT, such as 127.0.0.1:7700");
             return Err(Error::new(Status::InvalidArgument, message));
         }
@@ -116,7 +116,7 @@ impl Endpoint {
             _ => unreadable(&home.join(ENDPOINT_FILE), &error),
         })?;
         let master = text.trim().to_owned();
-        if !is_address(&master) {
+        if !master.split(',').all(is_address) {
             return Err(Error::new(
                 Status::InvalidArgument,
                 format!("{shown}/{ENDPOINT_FILE} contains {master:?} instead of HOST:PORT: restart Citius there"),
@@ -154,10 +154,6 @@ fn default_home(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<PathBuf> {
 /// Whether a folder contains files, and none of a home.
 fn is_other_folder(folder: &Path) -> bool {
     !folder.join(VERSION_FILE).exists() && folder.read_dir().is_ok_and(|mut entries| entries.next().is_some())
-}
-
-fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
 fn read(path: &Path) -> io::Result<String> {

@@ -66,6 +66,7 @@ mod listing;
 mod loader;
 mod mapped_reads;
 mod mapping;
+mod masters;
 mod namespace;
 mod peer;
 mod persist;
@@ -103,9 +104,10 @@ pub use writer::{CreateOptions, Writer, Written};
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
-    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MEMORY_TIER, MountCheckup, MountInfo, MountTraffic,
-    NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret, Status, StepResult,
-    Tally, TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType, WriterInfo,
+    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MEMORY_TIER, MasterInfo, MountCheckup, MountInfo,
+    MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret,
+    StateDigest, Status, StepResult, Tally, TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType,
+    WriterInfo,
     units::{block_count, block_length},
 };
 

@@ -56,7 +56,7 @@ impl Listing {
                     Ok(()) => continue,
                     Err(fault) => (fault, false),
                 },
-                PageStream::Requested(mut master) => match receive_page(&mut master, deadline) {
+                PageStream::Requested(mut master) => match receive_page(&client, &mut master, deadline) {
                     Ok((page, more)) => {
                         self.unnameable = page.unnameable;
                         if let Some(last) = page.entries.last() {
@@ -79,14 +79,14 @@ impl Listing {
                     }
                 },
             };
-            retry.wait_after(fault, client.master(), was_idle).map_err(|error| error.with_path(&self.path))?;
+            retry.wait_after(fault, &client.masters.leader(), was_idle).map_err(|error| error.with_path(&self.path))?;
             self.stream = PageStream::NotRequested;
         }
     }
 
     fn send_request(&mut self, deadline: Deadline) -> Result<(), Fault> {
         let list = List { path: self.path.to_string(), after: self.after.clone(), limit: self.remaining.unwrap_or(0) };
-        let mut master = self.client.checkout(self.client.master(), Usage::LongLived, deadline)?;
+        let mut master = self.client.checkout_leader(Usage::LongLived, deadline)?;
         master.queue(&list);
         master.flush(deadline)?;
         self.stream = PageStream::Requested(Box::new(master));
@@ -94,8 +94,8 @@ impl Listing {
     }
 }
 
-fn receive_page(master: &mut Checkout, deadline: Deadline) -> Result<(ListPage, bool), Fault> {
-    let prelude = master.receive(0, deadline)?;
+fn receive_page(client: &ClientInner, master: &mut Checkout, deadline: Deadline) -> Result<(ListPage, bool), Fault> {
+    let prelude = client.receive_from_leader(master, deadline)?;
     Ok((master.reply::<List>()?, prelude.flags.has(Flags::MORE)))
 }
 

@@ -1,17 +1,21 @@
 //! Routes that describe the cluster.
 
-use super::extract::Caller;
+use super::extract::{Caller, Params};
 use super::{Reply, Routes};
 use crate::monitor::Event;
-use crate::{Cluster, Sample, Setting, Tier, Worker};
+use crate::{Cluster, Master, Sample, Setting, Tier, Worker};
 use axum::Json;
+use axum::http::StatusCode;
 use axum::response::sse::{self, Sse};
 use futures::{Stream, StreamExt, stream};
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(status))
+        .routes(routes!(masters, remove_master))
         .routes(routes!(workers))
         .routes(routes!(tiers))
         .routes(routes!(metrics))
@@ -23,6 +27,26 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/status", tag = "cluster", responses((status = OK, body = Cluster)))]
 async fn status(caller: Caller) -> Reply<Json<Cluster>> {
     caller.query(crate::status).await
+}
+
+/// All masters with their roles.
+#[utoipa::path(get, path = "/masters", tag = "cluster", responses((status = OK, body = [Master])))]
+async fn masters(caller: Caller) -> Reply<Json<Vec<Master>>> {
+    caller.query(crate::masters).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct MasterParams {
+    /// Its address or id.
+    master: String,
+}
+
+/// Removes a master from the cluster. For administrators.
+#[utoipa::path(delete, path = "/masters", tag = "cluster", params(MasterParams), responses((status = NO_CONTENT)))]
+async fn remove_master(caller: Caller, Params(params): Params<MasterParams>) -> Reply<StatusCode> {
+    caller.change(move |client| crate::remove_master(client, &params.master)).await
 }
 
 /// Live workers and recently lost ones, with their devices.

@@ -1,6 +1,6 @@
 //! The cluster, its workers and their tiers.
 
-use super::{Health, Mount};
+use super::{Health, Master, Mount};
 use citius_client::{BacklogInfo, ClusterInfo, DeviceUsage, MEMORY_TIER, TierUsage, WorkerInfo};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ pub struct Cluster {
     pub time_ms: u64,
     /// The epoch of the ring. It grows when a worker joins or leaves.
     pub epoch: u64,
-    /// The addresses of the master.
+    /// The addresses of the leader.
     pub endpoints: Endpoints,
-    /// Time since the master started.
+    /// Time since the leader took over.
     pub uptime_ms: u64,
     /// Number of applied log entries.
     pub applied_index: u64,
@@ -33,6 +33,8 @@ pub struct Cluster {
     pub tiers: Vec<Tier>,
     /// Files that wait to be persisted.
     pub backlog: Backlog,
+    /// All masters.
+    pub masters: Vec<Master>,
     /// Live workers and recently lost ones.
     pub workers: Vec<Worker>,
     /// All mounts.
@@ -157,8 +159,8 @@ pub struct Device {
     pub failure: Option<String>,
 }
 
-impl From<ClusterInfo> for Cluster {
-    fn from(info: ClusterInfo) -> Self {
+impl Cluster {
+    pub(crate) fn new(info: ClusterInfo, masters: Vec<Master>) -> Self {
         let tiers = sum_tiers(&info.workers);
         let workers: Vec<Worker> = info.workers.into_iter().map(Worker::from).collect();
         let live = || workers.iter().filter(|worker| worker.live);
@@ -175,14 +177,13 @@ impl From<ClusterInfo> for Cluster {
             totals: Totals::new(|name| live().map(|worker| worker.counter(name)).sum()),
             tiers,
             backlog: info.backlog.into(),
+            masters,
             workers,
             mounts: info.mounts.into_iter().map(Mount::from).collect(),
             warnings: info.warnings,
         }
     }
-}
 
-impl Cluster {
     /// The memory of all live workers, in bytes.
     pub fn memory_bytes(&self) -> u64 {
         self.tiers.first().map_or(0, |memory| memory.capacity_bytes)

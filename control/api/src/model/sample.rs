@@ -40,8 +40,14 @@ impl Sample {
 
     fn new(earlier: &Cluster, later: &Cluster, is_chosen: impl Fn(&Worker) -> bool, persisted_bytes: u64) -> Self {
         let chosen = || later.workers.iter().filter(|worker| worker.live && is_chosen(worker));
-        let before =
-            |now: &Worker| earlier.workers.iter().find(|then| then.id == now.id && then.incarnation == now.incarnation);
+        // A new leader shows zeros until the first heartbeat, which would make all earlier traffic look new.
+        let has_reported = |worker: &Worker| worker.seen_ms_ago + 1 < earlier.uptime_ms;
+        let before = |now: &Worker| {
+            earlier
+                .workers
+                .iter()
+                .find(|then| then.id == now.id && then.incarnation == now.incarnation && has_reported(then))
+        };
         let pairs: Vec<_> = chosen().filter_map(|now| Some((before(now)?, now))).collect();
         let growth = Totals::new(|name| {
             pairs.iter().map(|(then, now)| now.counter(name).saturating_sub(then.counter(name))).sum()

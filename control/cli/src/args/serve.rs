@@ -59,7 +59,8 @@ pub(crate) struct MasterFlags {
     /// Address to listen on for metadata requests; port 0 picks free ports for all listeners.
     #[arg(long, env = "CITIUS_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:7700")]
     pub(crate) listen: String,
-    /// Address to listen on for the web UI, the HTTP API and metrics [default: 127.0.0.1:7702].
+    /// Address to listen on for the web UI, the HTTP API and metrics [default: 127.0.0.1:7702; a free port for a master
+    /// that joins and does not listen on port 7700].
     #[arg(long, env = "CITIUS_HTTP_LISTEN", value_name = "HOST:PORT")]
     pub(crate) http_listen: Option<String>,
     /// Host name by which HTTP clients reach this master, besides its own and localhost. Can be repeated.
@@ -109,9 +110,16 @@ pub(crate) struct KeeperArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius master --home ./m --listen 127.0.0.1:7700 --mount /data=./some/folder")]
+#[command(before_help = "Examples:
+  citius master --home ./m --listen 127.0.0.1:7700 --mount /data=./some/folder
+  citius master --home ./m2 --listen 127.0.0.1:0 --join 127.0.0.1:7700 --token-file ./m/token")]
 pub(crate) struct MasterArgs {
+    /// Master of a cluster to join, or several with commas between them. Needs --token-file at the first start.
+    #[arg(long, env = "CITIUS_JOIN", value_name = "HOST:PORT")]
+    pub(crate) join: Option<String>,
+    /// Address at which others reach --listen, if it differs [default: for 0.0.0.0, the name of this host].
+    #[arg(long, env = "CITIUS_ADVERTISE", value_name = "HOST:PORT")]
+    pub(crate) advertise: Option<String>,
     #[command(flatten)]
     config: ConfigFlag,
     #[command(flatten)]

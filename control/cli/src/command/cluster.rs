@@ -40,6 +40,9 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
     for warning in &cluster.warnings {
         writeln!(out, "warning: {}", escape_unprintable(warning))?;
     }
+    if cluster.masters.len() > 1 {
+        write!(out, "\n{}", super::masters::as_table(&cluster.masters))?;
+    }
     let workers = cluster.workers.iter().map(|worker| {
         let memory = &worker.tiers[MEMORY_TIER];
         vec![

@@ -159,7 +159,7 @@ fn check_source(client: &Client, args: &CpArgs, from: CopyPath, to: CopyPath) ->
         return Err(CliError::usage(format!("{from} is a directory: use --recursive to copy it")));
     }
     // Mounted folders can be compared with local paths only if the master runs on this machine.
-    let mounts = if is_dir && is_this_machine(client.master()) { client.mounts()? } else { Vec::new() };
+    let mounts = if is_dir && is_this_machine(&client.master()) { client.mounts()? } else { Vec::new() };
     if is_dir && to.is_in(&from, &mounts) {
         return Err(CliError::usage(format!("cannot copy {from} into itself as {to}: choose another destination")));
     }

@@ -13,6 +13,7 @@ mod interrupt;
 mod job;
 mod list;
 mod manual;
+mod masters;
 mod mount;
 mod namespace;
 mod persist;
@@ -53,7 +54,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
     };
     let client = connect(global, Config { timeout: global.timeout, read_type, ..Config::default() })?;
     match &cli.command {
-        Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Keeper(_) => {
+        Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Playground(_) | Command::Keeper(_) => {
             unreachable!("main runs these")
         }
         Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => {
@@ -81,6 +82,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Job(command) => job::run(&client, global, command),
         Command::Ttl(command) => ttl::run(&client, global, command),
         Command::Ui { path } => ui::run(&client, global, path.as_deref()),
+        Command::Masters(command) => masters::run(&client, global, command),
         Command::Cluster => cluster::run(&client, global),
         Command::Top(args) => top::run(client, global, args),
         Command::Bench(args) => bench::run(&client, global, args),

@@ -10,7 +10,8 @@ use std::io::{self, Write};
 pub(crate) fn run(client: &Client, global: &GlobalArgs, path: Option<&str>) -> Result<(), CliError> {
     let path = path.map(|path| client.stat(path)).transpose()?.map(|info| info.path);
     let cluster = citius_api::status(client)?;
-    let (host, _) = client.master().rsplit_once(':').unwrap_or_default();
+    let master = client.master();
+    let (host, _) = master.rsplit_once(':').unwrap_or_default();
     let url = citius_api::sign_in_link(&cluster, &crate::endpoint(global)?.token, host, path.as_deref())?;
     let mut out = io::stdout().lock();
     if global.json { json_line(&mut out, &serde_json::json!({ "url": url })) } else { writeln!(out, "{url}") }?;

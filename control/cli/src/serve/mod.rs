@@ -8,6 +8,7 @@
 mod cores;
 mod executor;
 pub(crate) mod mounts;
+pub(crate) mod playground;
 mod processes;
 pub(crate) mod tiers;
 pub(crate) mod warm_restart;
@@ -38,6 +39,7 @@ fn raise_open_files_limit() {
 
 fn runtime(cores: &Cores) -> Result<Runtime, CliError> {
     raise_open_files_limit();
+    playground::stop_with_playground();
     let cores = cores.clone();
     Builder::new_multi_thread()
         .worker_threads(cores.runtime.len().clamp(2, RUNTIME_THREADS_MAX))

@@ -46,6 +46,11 @@ pub(crate) fn from_args(args: &MountArgs, matches: &ArgMatches) -> Result<Vec<St
     Ok(mounts.into_iter().map(|(_, mount)| mount).collect())
 }
 
+/// The path that a user most likely wants to see first.
+pub(super) fn first_path(mounts: &[StartupMount]) -> Option<&str> {
+    mounts.iter().map(|mount| mount.path.as_str()).find(|path| *path != "/")
+}
+
 /// Parses the options of one mount.
 pub(crate) fn parse_options(texts: &[String]) -> Result<Vec<(String, Secret)>, CliError> {
     let mut options = Vec::new();

@@ -17,7 +17,6 @@ use citius_control::{Master, MasterConfig, RootSpec};
 use citius_engine::{Worker, WorkerConfig};
 use clap::ArgMatches;
 use mounts::{GivenOptions, StartupMount};
-use std::io::Write;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -30,6 +29,7 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
 /// Pause between two attempts of a starting worker to reach its master.
 const MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const MASTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a stopping ephemeral cluster looks at its backlog.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which shutdown is aborted.
@@ -51,7 +51,9 @@ pub(crate) fn run_local(
     show_worker_defaults(&mut settings, &home, &args.listen.listen, shards);
     let runtime = runtime(&cores)?;
     runtime.block_on(async {
-        let master = start_master(&home, &token, &args.listen, &mounts, settings).await?;
+        let master =
+            start_master(&home, MasterConfig::new(home.state(), token.clone()), &args.listen, &mounts, settings)
+                .await?;
         let worker = start_worker(
             &home,
             &token,
@@ -70,7 +72,7 @@ pub(crate) fn run_local(
         notify_ready();
         if !global.quiet {
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
-            print_link(web::link(&client, &token, first_path(&mounts), true));
+            web::print_link(&client, &token, &mounts, true);
         }
         wait_for_shutdown_signal().await?;
         drop(executor);
@@ -96,20 +98,34 @@ pub(crate) fn run_master(
     let started = Instant::now();
     let mounts = mounts::from_args(&args.mounts, matches)?;
     let home = Home::lock(&home_dir(global)?, false)?;
+    args.advertise.iter().try_for_each(|address| crate::check_address("--advertise", address))?;
+    if let Some(masters) = &args.join {
+        crate::check_address("--join", masters)?;
+        if global.token_file.is_none() && !home.dir().join("token").exists() {
+            return Err(CliError::usage("--join needs --token-file with the file token from the home of a master"));
+        }
+    }
     let token = master_token(global, &home)?;
     home.write_client_token(&token)?;
     let (cores, _) = Cores::divide(Some(1));
     let all = Cores { runtime: cores.runtime.iter().chain(&cores.shards).copied().collect(), shards: Vec::new() };
     let runtime = runtime(&all)?;
     runtime.block_on(async {
-        let master = start_master(&home, &token, &args.listen, &mounts, settings).await?;
+        let mut config = MasterConfig::new(home.state(), token.clone());
+        (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
+        let master = start_master(&home, config, &args.listen, &mounts, settings).await?;
         let endpoint = master.rpc_address().to_string();
-        let client = mount_all(&endpoint, &token, &mounts, &home).await?;
+        let client = if master.ready() {
+            Some(mount_all(&endpoint, &token, &mounts, &home).await?)
+        } else {
+            mount_after_election(&endpoint, &token, &mounts, &home);
+            None
+        };
         home.write_endpoint(&endpoint)?;
         notify_ready();
         if !global.quiet {
             print_ready(&home, global, &master, None, &mounts, false, started);
-            print_link(web::link(&client, &token, first_path(&mounts), false));
+            client.inspect(|client| web::print_link(client, &token, &mounts, false));
         }
         wait_for_shutdown_signal().await?;
         shut_down(master.shutdown()).await;
@@ -156,9 +172,11 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
 /// Waits until something listens at the master's address, because services of one machine or cluster start in any order.
 async fn wait_for_master(master: &str) {
     let mut is_reported = false;
-    while let Err(error) = tokio::net::TcpStream::connect(master).await {
+    for address in master.split(',').cycle() {
+        let connected = tokio::time::timeout(MASTER_CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;
+        let Err(error) = connected.unwrap_or_else(|elapsed| Err(elapsed.into())) else { return };
         if !std::mem::replace(&mut is_reported, true) {
-            eprint_line!("waiting for the master at {master}: {error}");
+            eprint_line!("waiting for the master at {address}: {error}");
         }
         tokio::time::sleep(MASTER_RETRY_INTERVAL).await;
     }
@@ -194,13 +212,15 @@ fn default_journal(home: &Home) -> PathBuf {
 
 async fn start_master(
     home: &Home,
-    token: &Token,
+    mut config: MasterConfig,
     listen: &MasterFlags,
     mounts: &[StartupMount],
     mut settings: Vec<Setting>,
 ) -> Result<Master, CliError> {
-    let http = listen.http_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, HTTP_LISTEN_DEFAULT));
-    let mut config = MasterConfig::new(home.state(), token.clone());
+    // Such a master probably shares its machine with the first one.
+    let is_beside_another = config.join.is_some() && !listen.listen.ends_with(":7700");
+    let http_default = if is_beside_another { "127.0.0.1:0" } else { HTTP_LISTEN_DEFAULT };
+    let http = listen.http_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, http_default));
     config.rpc_listen = resolve("--listen", &listen.listen)?;
     config.http_listen = resolve("--http-listen", &http)?;
     config.under_stores = UNDER_STORES;
@@ -210,7 +230,7 @@ async fn start_master(
     show_default(&mut settings, "http-listen", &http);
     show_default(&mut settings, "backlog-limit", &human_bytes(config.backlog_bytes_max));
     home.write_settings(&settings)?;
-    config.http_application = web::application(token.clone(), settings);
+    config.http_application = web::application(config.token.clone(), settings);
     config.root = mounts.iter().find(|mount| mount.path == "/").map(|mount| RootSpec {
         uri: mount.uri.clone(),
         options: mount.options.clone(),
@@ -322,6 +342,21 @@ async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home:
     .map_err(|error| CliError::failure(format!("mounting was interrupted: {error}")))?
 }
 
+/// Mounts in the background. One of several masters must stay up without a leader, because the others need its vote.
+fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) {
+    let (given, mounts) = (GivenOptions::new(home.state(), token), mounts.to_vec());
+    let endpoint = Endpoint { master: endpoint.to_owned(), token: token.clone() };
+    let mount = move || {
+        let client = Client::connect(endpoint, Config::default())?;
+        while let Err(error) = client.mounts() {
+            tracing::warn!("waiting for a leader: {error}");
+            std::thread::sleep(MASTER_RETRY_INTERVAL);
+        }
+        mounts::ensure(&client, &mounts, &given)
+    };
+    std::thread::spawn(|| mount().inspect_err(|error| tracing::error!("{}", error.message())));
+}
+
 /// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
 async fn drain_backlog(master: &Master) -> Result<(), CliError> {
     let files = master.backlog_files();
@@ -400,23 +435,12 @@ fn print_ready(
         Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),
         _ => String::new(),
     };
-    let path = first_path(mounts).unwrap_or("/");
+    let path = mounts::first_path(mounts).unwrap_or("/");
     eprint_line!("Next commands:");
     eprint_line!("  citius{home_flag} ls {path}");
     eprint_line!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/'));
     eprint_line!("  citius{home_flag} cluster");
     eprint_line!("  citius{home_flag} ui");
-}
-
-fn first_path(mounts: &[StartupMount]) -> Option<&str> {
-    mounts.iter().map(|mount| mount.path.as_str()).find(|path| *path != "/")
-}
-
-/// The link is a credential, so it goes to standard output and not with the log.
-fn print_link(link: Option<String>) {
-    if let Some(link) = link {
-        let _ = writeln!(std::io::stdout(), "Web UI: {link}");
-    }
 }
 
 #[cfg(test)]

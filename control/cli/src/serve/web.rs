@@ -1,9 +1,10 @@
 //! Connects the HTTP API and the web UI to a master.
 
+use super::mounts::{self, StartupMount};
 use citius_api::{Api, ApiConfig, Setting};
 use citius_client::{Client, Token};
 use citius_control::{HttpApplication, HttpApplicationFactory};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 
 pub(super) fn application(token: Token, settings: Vec<Setting>) -> HttpApplicationFactory {
@@ -22,9 +23,14 @@ pub(super) fn application(token: Token, settings: Vec<Setting>) -> HttpApplicati
     }))
 }
 
-/// The sign-in link for standard output, unless that is probably a log: a master's is, if it is no terminal.
-pub(super) fn link(client: &Client, token: &Token, path: Option<&str>, is_local: bool) -> Option<String> {
+/// Prints a sign-in link. It is a credential, so it goes to standard output, and not even there if that is probably a log: a
+/// master's is, if it is no terminal.
+pub(super) fn print_link(client: &Client, token: &Token, mounts: &[StartupMount], is_local: bool) {
     let is_for_person = std::io::stdout().is_terminal() || (is_local && std::env::var_os("JOURNAL_STREAM").is_none());
-    let cluster = is_for_person.then(|| citius_api::status(client))?.ok()?;
-    citius_api::sign_in_link(&cluster, token, &super::host_name(), path).ok()
+    if is_for_person
+        && let Ok(cluster) = citius_api::status(client)
+        && let Ok(link) = citius_api::sign_in_link(&cluster, token, &super::host_name(), mounts::first_path(mounts))
+    {
+        let _ = writeln!(std::io::stdout(), "Web UI: {link}");
+    }
 }

@@ -22,6 +22,7 @@ mod kill_loop;
 mod large;
 mod load;
 mod manual;
+mod masters;
 mod metrics;
 mod mount_check;
 mod outage;

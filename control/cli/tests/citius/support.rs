@@ -16,7 +16,10 @@ pub(crate) const MEMORY: &str = "512MiB";
 /// Returns a `citius` command that ignores the environment and home of the user who runs the tests.
 pub(crate) fn citius() -> Command {
     let program = std::env::var_os("CITIUS_TEST_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_citius").into());
-    let mut command = Command::new(program);
+    isolated(Command::new(program))
+}
+
+fn isolated(mut command: Command) -> Command {
     for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG"] {
         command.env_remove(name);
     }
@@ -49,6 +52,8 @@ fn limited(command: &Command) -> Command {
 /// A `citius local`, `master` or `worker` process with its home.
 pub(crate) struct Process {
     pub(crate) home: PathBuf,
+    /// Another build to run at the next start.
+    pub(crate) program: Option<String>,
     arguments: Vec<String>,
     environment: Vec<(&'static str, &'static str)>,
     /// Whether a write past the file size limit fails instead of killing the process.
@@ -94,10 +99,19 @@ impl Process {
         process
     }
 
+    /// Like [`Process::start`], optionally with another build.
+    pub(crate) fn start_program(program: Option<&str>, arguments: &[&str]) -> Self {
+        let mut process = Self::prepare(&[], arguments);
+        process.program = program.map(str::to_owned);
+        process.restart();
+        process
+    }
+
     fn prepare(environment: &[(&'static str, &'static str)], arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self {
             home: dir.path().join("home"),
+            program: None,
             arguments: arguments.iter().map(|&argument| argument.to_owned()).collect(),
             environment: environment.to_vec(),
             is_limited: false,
@@ -111,7 +125,8 @@ impl Process {
     pub(crate) fn restart(&mut self) {
         assert!(self.child.is_none(), "the process is still running");
         let log = std::fs::File::options().create(true).append(true).open(&self.log).unwrap();
-        let mut command = if self.is_limited { limited(&citius()) } else { citius() };
+        let command = self.program.as_ref().map(Command::new).map_or_else(citius, isolated);
+        let mut command = if self.is_limited { limited(&command) } else { command };
         let child = command
             .args(&self.arguments)
             .envs(self.environment.iter().copied())

@@ -23,6 +23,17 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusLogStopped"}', value: 1 }]
 
+  - name: CitiusNoLeader
+    interval: 1m
+    input_series:
+      - { series: 'citius_master_leader{instance="a"}', values: 1x29 0x30 }
+      - { series: 'citius_master_leader{instance="b"}', values: 0x60 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusNoLeader"}', value: 1 }]
+
   - name: CitiusNoWorkers
     interval: 1m
     input_series:

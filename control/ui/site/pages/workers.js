@@ -1,4 +1,4 @@
-// The workers, and the devices of their disk tiers.
+// The workers, the devices of their disk tiers, and the masters.
 
 import { Badge, Empty, PageHeader, Pending, Usage, seriesColor } from "../components/elements.js";
 import { Table } from "../components/table.js";
@@ -65,8 +65,24 @@ const DEVICE_COLUMNS = [
   { title: "Written", class: "number", value: (device) => device.written_bytes, show: bytes },
 ];
 
+const ROLE_TONES = { leader: "good", unreachable: "danger" };
+
+const MASTER_COLUMNS = [
+  {
+    title: "Master",
+    value: (master) => master.address,
+    show: (address, { id }) => html`<strong>${address}</strong><small>${id}</small>`,
+  },
+  {
+    title: "Role",
+    value: ({ role }) => role[0].toUpperCase() + role.slice(1),
+    show: (name, { role }) => html`<${Badge} tone=${ROLE_TONES[role] ?? "neutral"}>${name}<//>`,
+  },
+  { title: "Log entries behind", class: "number", value: (master) => master.lag_entries ?? "unknown" },
+];
+
 export function Workers() {
-  const workers = useCluster()?.workers;
+  const { workers, masters } = useCluster() ?? {};
   if (!workers) return html`<${Pending} />`;
   const devices = workers.flatMap((worker) => worker.devices.map((device) => ({ ...device, worker })));
   const noWorkers = html`<${Empty} icon="Server" title="No workers">Start one with <code>citius worker</code>.<//>`;
@@ -77,5 +93,6 @@ export function Workers() {
   return html`
     <${PageHeader} title="Workers" subtitle="The processes that cache data and serve it" />
     <${Table} title=${plural(workers.length, "worker")} columns=${WORKER_COLUMNS} rows=${workers} empty=${noWorkers} />
-    <${Table} title="Devices" columns=${DEVICE_COLUMNS} rows=${devices} empty=${noDevices} />`;
+    <${Table} title="Devices" columns=${DEVICE_COLUMNS} rows=${devices} empty=${noDevices} />
+    <${Table} title=${plural(masters.length, "master")} columns=${MASTER_COLUMNS} rows=${masters} />`;
 }

@@ -151,6 +151,7 @@ fn master_samples(s: &mut Samples) {
     );
     s.ask("batch.jobs", &jobs::batch(), &[]);
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
+    members_and_writers(s);
     s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10 }, &[]);
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);
@@ -436,6 +437,38 @@ fn mount_info() -> MountInfo {
         sync_interval_ms: -1,
         traffic: Box::new(traffic()),
     }
+}
+
+fn members_and_writers(s: &mut Samples) {
+    let (address, path) = (|| "node2:7700".to_owned(), || "/data/a".to_owned());
+    let join = MastersOperation::Join { id: 7, address: address(), cluster: Some(ClusterId([3; 16])) };
+    let asked = [MastersOperation::List, MastersOperation::Digest, join, MastersOperation::Remove { id: 7 }];
+    let operations =
+        asked.into_iter().map(Box::new).map(Operation::Masters).chain([Operation::Writers { path: path() }]);
+    s.ask("batch.members", &Batch { first: Serial(1), operations: operations.collect() }, &[]);
+
+    let master = MasterInfo {
+        id: 7,
+        address: address(),
+        is_leader: false,
+        is_voter: true,
+        lag_entries: Some(2),
+        is_reachable: None,
+    };
+    let writer = WriterInfo {
+        path: path(),
+        client: ClientId([4; 16]),
+        address: Some("::1".into()),
+        write_type: WriteType::Through,
+        started_ms: NOW_MS,
+        is_publishing: true,
+    };
+    let outcomes = [
+        Outcome::Masters(Box::new(MastersOutcome::List { masters: vec![master], home_root: Some(path()) })),
+        Outcome::Masters(Box::new(MastersOutcome::Digest(StateDigest { applied_index: 9, hash: [5; 32] }))),
+        Outcome::Writers(vec![writer]),
+    ];
+    s.answer::<Batch>("batch.members", Ok(BatchReply { results: outcomes.map(Ok).into() }), &[]);
 }
 
 fn backlog() -> BacklogInfo {

@@ -1,0 +1,52 @@
+//! The master's small files in its home. The caller locks the home.
+//!
+//! ```text
+//!  raft/          the log
+//!    format       the name of its format
+//!    listen       with several masters: the last listen address
+//!    home-root    in a master that has joined: the URI of root/ in the home of the first master; may be empty
+//!  root/          the default under-store of /
+//! ```
+
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+
+use crate::error::Error;
+use crate::raft::private;
+
+/// The format of the home that this release reads and writes.
+const FORMAT: &str = "citius-master 1";
+
+/// Checks the format of the home, or writes it at the first start.
+pub(crate) fn check_format(raft_dir: &Path) -> Result<(), Error> {
+    private::create_dir(raft_dir).map_err(Error::home("create", raft_dir))?;
+    let path = raft_dir.join("format");
+    match read(&path)? {
+        Some(found) if found == FORMAT => Ok(()),
+        Some(found) => Err(Error::OtherVersion { path, found: found.chars().take(80).collect(), known: FORMAT }),
+        None => write(&path, FORMAT),
+    }
+}
+
+/// The line in a file; `None` if there is no such file.
+pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text.trim_end().to_owned())),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(Error::home("read", path)(error)),
+    }
+}
+
+/// Replaces a file by one line, atomically and durably.
+pub(crate) fn write(path: &Path, line: &str) -> Result<(), Error> {
+    let temporary = path.with_extension("new");
+    let replace = || {
+        let mut file = private::create_file(&temporary)?;
+        writeln!(file, "{line}")?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        fs::File::open(path.with_file_name("."))?.sync_all()
+    };
+    replace().map_err(Error::home("write", path))
+}

@@ -1,0 +1,93 @@
+//! Joins a cluster, or tells it a new address. Both wait for as long as it has no leader: machines start in any order.
+
+use std::time::{Duration, Instant};
+
+use citius_wire::{
+    Batch, Failure, KnownMasters, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Status, Token,
+};
+use tokio::time::{sleep, timeout};
+
+use super::{MEMBERS_POLL_INTERVAL, Member, transport};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the reason for waiting is logged.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Asks a cluster for the URI of its root, if that is a folder in the home of its first master.
+pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<String>, Failure> {
+    match ask_leader(&mut KnownMasters::new(masters), token, Operation::Masters(Box::new(MastersOperation::List)))
+        .await?
+    {
+        Outcome::Masters(ref outcome) if let MastersOutcome::List { home_root, .. } = &**outcome => {
+            Ok(home_root.clone())
+        }
+        _ => Err(unexpected_reply()),
+    }
+}
+
+impl Member {
+    /// Makes sure that this master is a voter at `address`. Without `seeds`, only a member's address is corrected.
+    pub(crate) async fn join(&self, seeds: Option<&str>, address: &str, token: &Token) -> Result<(), Failure> {
+        let id = self.raft.id();
+        let (own, others): (Vec<_>, Vec<_>) = self.raft.members().into_iter().partition(|member| member.id == id);
+        match own.first() {
+            Some(own) if others.is_empty() || (own.is_voter && own.address == address) => return Ok(()),
+            None if seeds.is_none() => {
+                let message = "this master was removed, or never finished joining: start it with --join HOST:PORT";
+                return Err(Failure::new(Status::InvalidArgument, message));
+            }
+            _ => {}
+        }
+        // This master may be elected meanwhile.
+        let all: Vec<&str> =
+            seeds.into_iter().chain(others.iter().map(|other| &*other.address)).chain([address]).collect();
+        let mut known = KnownMasters::new(&all.join(","));
+        let cluster = self.raft.with_state(|machine| machine.state.cluster());
+        let join = MastersOperation::Join { id, address: address.to_owned(), cluster };
+        ask_leader(&mut known, token, Operation::Masters(Box::new(join))).await?;
+        // This master can replace the leader only when the workers know it, which they do after their next heartbeat.
+        let has_workers = self.raft.with_state(|machine| !machine.state.ring().members.is_empty());
+        let heartbeat = Duration::from_millis(if has_workers { self.config.heartbeat_ms.into() } else { 0 });
+        sleep(heartbeat + 2 * MEMBERS_POLL_INTERVAL).await;
+        Ok(())
+    }
+}
+
+/// Repeats an operation until the leader has accepted or refused it.
+async fn ask_leader(known: &mut KnownMasters, token: &Token, operation: Operation) -> Result<Outcome, Failure> {
+    let batch = Batch { first: Serial(0), operations: vec![operation] };
+    let mut reported = Instant::now();
+    loop {
+        let address = known.addresses()[0].clone();
+        let silent = |_| Failure::new(Status::Unavailable, format!("{address} does not answer"));
+        known.demote(&address);
+        let attempt = async {
+            let (mut stream, hint) =
+                timeout(CONNECT_TIMEOUT, transport::connect(&address, token, 0)).await.map_err(silent)??;
+            known.learn(&address, &hint)?;
+            let (mut reply, _) =
+                timeout(REPLY_TIMEOUT, transport::request(&mut stream, &batch)).await.map_err(silent)??;
+            reply.results.pop().ok_or_else(unexpected_reply)?
+        };
+        match attempt.await {
+            Err(failure) if failure.status.is_retryable() => {
+                if reported.elapsed() >= REPORT_INTERVAL {
+                    tracing::warn!("waiting to join the cluster: {failure}");
+                    reported = Instant::now();
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+            Err(failure) if failure.status == Status::Protocol => return Err(unexpected_reply()),
+            result => return result,
+        }
+    }
+}
+
+fn unexpected_reply() -> Failure {
+    Failure::new(
+        Status::Protocol,
+        "the address is not that of a master that takes members: check it, or upgrade that master first",
+    )
+}

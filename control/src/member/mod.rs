@@ -1,0 +1,130 @@
+//! A master as a member of its cluster: it follows the log, and serves while it leads.
+//!
+//! ```text
+//!             elected: new Service, open mounts, start background tasks
+//!  follower ────────────────────────────────────────────────────────────▶ leader
+//!           ◀────────────────────────────────────────────────────────────
+//!             term ended: stop the tasks, close all connections, drop the Service
+//! ```
+//! **A new leader is a restarted master.** Locks, caches and queues belong to the [`Service`] of one term, whose handle of the
+//! log works in no other term. So a failover needs no recovery of its own: it takes the path that every start takes.
+
+pub(crate) mod join;
+pub(crate) mod transport;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use citius_wire::{LeaderHint, Welcome, WorkerId};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::raft::Raft;
+use crate::rpc::RpcCounters;
+use crate::schedule;
+use crate::service::{Addresses, RELEASE, Service, ServiceConfig, StateMachine};
+
+/// How often the members are compared with those that clients were told of.
+const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The part of a master that outlives its terms.
+pub(crate) struct Member {
+    pub(crate) raft: Raft<StateMachine>,
+    pub(crate) config: ServiceConfig,
+    pub(crate) rpc: Arc<RpcCounters>,
+    pub(crate) started: Instant,
+    addresses: Addresses,
+    /// The service while this master leads. Connections close at every change, and their clients get a new hint.
+    serving: watch::Sender<Option<Arc<Service>>>,
+}
+
+/// The background tasks of one term. They stop when this is dropped.
+pub(crate) struct Term {
+    service: Arc<Service>,
+    _stop: watch::Sender<bool>,
+}
+
+impl Member {
+    pub(crate) fn new(raft: Raft<StateMachine>, config: ServiceConfig, addresses: Addresses) -> Arc<Self> {
+        Arc::new(Self {
+            raft,
+            config,
+            rpc: Arc::default(),
+            started: Instant::now(),
+            addresses,
+            serving: watch::Sender::new(None),
+        })
+    }
+
+    pub(crate) fn service(&self) -> Option<Arc<Service>> {
+        self.serving.borrow().clone()
+    }
+
+    pub(crate) fn watch_service(&self) -> watch::Receiver<Option<Arc<Service>>> {
+        self.serving.subscribe()
+    }
+
+    /// Whether this master is the only one of its cluster.
+    pub(crate) fn is_alone(&self) -> bool {
+        matches!(&self.raft.members()[..], [only] if only.id == self.raft.id())
+    }
+
+    /// The reply to a hello, and its payload.
+    pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
+        // A follower's state may be locked for seconds, while it restores a snapshot.
+        let epoch = is_leader.then(|| self.raft.with_state(|machine| machine.state.ring().epoch));
+        let epoch = epoch.unwrap_or(citius_wire::Epoch(0));
+        let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters: self.master_addresses() };
+        (Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }, hint.encode())
+    }
+
+    fn master_addresses(&self) -> Vec<String> {
+        self.raft.members().into_iter().map(|member| member.address).collect()
+    }
+
+    /// Creates a service for the current term, if this master leads.
+    pub(crate) fn new_service(&self) -> Option<Arc<Service>> {
+        let term = (*self.raft.leadership().borrow())?;
+        Some(Service::new(&self.raft, term, self.config.clone(), self.addresses.clone(), Handle::current()))
+    }
+
+    /// Starts to serve.
+    pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
+        service.open_mounts().await;
+        let (stop, stopped) = watch::channel(false);
+        schedule::start(&service, &Handle::current(), &stopped);
+        self.serving.send_replace(Some(Arc::clone(&service)));
+        Term { service, _stop: stop }
+    }
+
+    /// Begins and ends terms as the log elects, for ever. Once there are several masters, the listen address is kept in
+    /// `listen_file`: the others must find this one there after a restart, even if the port was picked at random.
+    pub(crate) async fn run(&self, mut term: Option<Term>, listen_file: PathBuf) {
+        let (mut leadership, mut members) = (self.raft.leadership(), self.master_addresses());
+        loop {
+            // If the log of the only master stops, its service stays to tell clients why.
+            let is_last_resort = || self.raft.stopped_by().is_some() && members.len() == 1;
+            if term.take_if(|term| term.service.has_ended() && !is_last_resort()).is_some() {
+                tracing::warn!("this master no longer leads");
+                self.serving.send_replace(None);
+            }
+            if let Some(service) = term.is_none().then(|| self.new_service()).flatten() {
+                tracing::warn!("this master has become the leader");
+                term = Some(self.begin(service).await);
+            }
+            if std::mem::replace(&mut members, self.master_addresses()) != members {
+                self.serving.send_modify(|_| {});
+                if members.len() > 1
+                    && let Err(error) = crate::home::write(&listen_file, &self.addresses.rpc)
+                {
+                    tracing::warn!(%error, "cannot record the listen address; name it with --listen at the next start");
+                }
+            }
+            tokio::select! {
+                Ok(()) = leadership.changed() => {}
+                () = tokio::time::sleep(MEMBERS_POLL_INTERVAL) => {}
+            }
+        }
+    }
+}

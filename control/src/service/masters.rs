@@ -1,0 +1,102 @@
+//! Lists, adds, removes and compares masters. It needs only the log, so followers use it too.
+
+use citius_wire::{
+    ClusterId, Failure, MASTERS_MAX, MasterInfo, MastersOperation, MastersOutcome, NamespacePath, Outcome, StateDigest,
+    Status, is_address,
+};
+
+use super::{HOME_ROOT, ServiceConfig, StateMachine, failure};
+use crate::raft::{Machine, Raft};
+
+/// A master that has been silent for longer counts as unreachable.
+const SILENT_MS_MAX: u64 = 3000;
+
+/// Executes an operation on the masters.
+pub(crate) async fn execute(
+    raft: &Raft<StateMachine>,
+    config: &ServiceConfig,
+    operation: &MastersOperation,
+) -> Result<Outcome, Failure> {
+    let changed = match operation {
+        MastersOperation::Digest => {
+            return Ok(Outcome::Masters(Box::new(MastersOutcome::Digest(digest(raft.clone()).await?))));
+        }
+        MastersOperation::Join { id, address, cluster } => {
+            check_join(raft, *id, address, *cluster)?;
+            raft.add_member(*id, address.clone()).await
+        }
+        MastersOperation::Remove { id } if raft.members().iter().any(|member| member.id == *id) => {
+            raft.remove_member(*id).await
+        }
+        // A removal closes all connections, so its request often comes again.
+        MastersOperation::Remove { .. } => raft.read_lease(),
+        MastersOperation::List => Ok(()),
+    };
+    changed.map_err(|error| failure::of_log(&error))?;
+    let is_in_home = raft
+        .with_state(|machine| machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT));
+    let home_root = is_in_home.then(|| config.home_root.clone());
+    Ok(Outcome::Masters(Box::new(MastersOutcome::List { masters: infos(raft), home_root })))
+}
+
+/// All masters, as this one sees them.
+pub(crate) fn infos(raft: &Raft<StateMachine>) -> Vec<MasterInfo> {
+    let log = raft.metrics();
+    let infos = raft.members().into_iter().map(|member| MasterInfo {
+        lag_entries: member.matched_next_index.map(|matched| log.next_index.saturating_sub(matched)),
+        is_reachable: log.leads.then(|| member.is_leader || member.silent_ms.is_some_and(|ms| ms <= SILENT_MS_MAX)),
+        id: member.id,
+        address: member.address,
+        is_leader: member.is_leader,
+        is_voter: member.is_voter,
+    });
+    infos.collect()
+}
+
+/// Problems of the masters, for the warnings of the cluster.
+pub(super) fn warnings(masters: &[MasterInfo]) -> impl Iterator<Item = String> {
+    let silent = masters.iter().filter(|master| master.is_reachable == Some(false)).map(|MasterInfo { address, .. }| {
+        format!("the master at {address} does not answer; start it again, or remove it with `citius masters rm {address}`")
+    });
+    let two = "there are two masters, so the cluster stops if either fails; add a third with `citius master --join`";
+    silent.chain((masters.len() == 2).then(|| two.to_owned()))
+}
+
+fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option<ClusterId>) -> Result<(), Failure> {
+    let (known, others): (Vec<_>, Vec<_>) = infos(raft).into_iter().partition(|master| master.id == id);
+    let refusal = if !is_address(address) {
+        format!("{address:?} is not HOST:PORT: correct --advertise")
+    } else if cluster.is_some() && cluster != raft.with_state(|machine| machine.state.cluster()) {
+        "its home belongs to another cluster: join with an empty home".to_owned()
+    } else if others.iter().any(|other| other.address == address) {
+        format!(
+            "another master has the address {address}: if its home is lost, first run `citius masters rm {address}`"
+        )
+    } else if others.len() >= MASTERS_MAX {
+        format!("there are {MASTERS_MAX} masters, which is the limit: remove one with `citius masters rm`")
+    } else if let Some(twin) =
+        known.iter().find(|twin| twin.address != address && !twin.is_leader && twin.is_reachable == Some(true))
+    {
+        // Two processes with one id would vote twice. A master that has only moved is silent at its old address soon.
+        let message =
+            format!("a master with this home still answers at {}: never start the copy of a home", twin.address);
+        return Err(Failure::new(Status::Busy, message));
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(Status::InvalidArgument, refusal))
+}
+
+async fn digest(raft: Raft<StateMachine>) -> Result<StateDigest, Failure> {
+    let hashed = tokio::task::spawn_blocking(move || {
+        let applied_index = raft.metrics().applied_next_index;
+        let snapshot = raft.with_state(Machine::snapshot);
+        if raft.metrics().applied_next_index != applied_index {
+            return Err(Failure::new(Status::Busy, "the state is changing: try again"));
+        }
+        let mut hasher = blake3::Hasher::new();
+        snapshot(&mut hasher).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+        Ok(StateDigest { applied_index, hash: hasher.finalize().into() })
+    });
+    hashed.await.map_err(|error| Failure::new(Status::Internal, error.to_string()))?
+}

@@ -1,0 +1,50 @@
+//! A master that joins late.
+
+use crate::client::Client;
+use crate::rig::{Rig, TOKEN, register};
+use citius_control::{Master, MasterConfig};
+use citius_wire::{MastersOperation, Operation, Outcome, Status};
+use std::time::{Duration, Instant};
+
+fn digest(master: &Master) -> Option<Outcome> {
+    Client::connect(master.rpc_address(), &TOKEN, 9)
+        .unwrap()
+        .one(Operation::Masters(Box::new(MastersOperation::Digest)))
+        .ok()
+}
+
+#[test]
+fn a_newcomer_gets_a_snapshot_and_then_holds_the_same_state() {
+    let rig = Rig::with(|config| config.snapshot_log_bytes = Some(4096));
+    let mut client = rig.client();
+    register(&mut client, 5, 1);
+    let churn = |client: &mut Client, round: &str, files: u64| {
+        for i in 0..files {
+            client.memory_file(&format!("/{round}{i}"), i);
+        }
+        (0..files).step_by(3).for_each(|i| client.delete(&format!("/{round}{i}"), false).unwrap());
+    };
+    churn(&mut client, "before", 600);
+
+    let (home, runtime) = (tempfile::tempdir().unwrap(), rig.runtime.as_ref().unwrap());
+    let mut config = MasterConfig::new(home.path(), TOKEN);
+    config.join = Some(rig.master().rpc_address().to_string());
+    let newcomer = runtime.block_on(Master::start(config)).unwrap();
+    assert!(
+        home.path().join("raft/snapshots").read_dir().unwrap().next().is_some(),
+        "it takes none of its own this early"
+    );
+    let refusal = Client::connect(newcomer.rpc_address(), &TOKEN, 2).unwrap().list("/").unwrap_err();
+    assert_eq!(refusal.status, Status::NotLeader);
+
+    let hash = |master| format!("{:?}", digest(master)).split_once("hash").map(|(_, hash)| hash.to_owned());
+    let before = hash(rig.master());
+    churn(&mut rig.client_as(3), "after", 5);
+    assert_ne!(hash(rig.master()), before);
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while hash(&newcomer) != hash(rig.master()) {
+        assert!(Instant::now() < deadline, "{:?} and {:?}", digest(&newcomer), digest(rig.master()));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    runtime.block_on(newcomer.shutdown());
+}

@@ -1,0 +1,209 @@
+//! Several masters: their membership, and how clients and workers find the leader.
+//!
+//! A master that is not alone sends a [`LeaderHint`] as the payload of its [`Welcome`](crate::Welcome), and closes all
+//! connections when leader or members change. So a connection is either to the leader or about to break, and no request
+//! needs to know about leaders. Earlier releases skip the payload.
+
+use crate::ids::ClusterId;
+use crate::status::{Failure, Status};
+use core::time::Duration;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The most masters of a cluster. Every further one slows down each change.
+pub const MASTERS_MAX: usize = 9;
+/// The longest `HOST:PORT` of a master.
+pub const ADDRESS_BYTES_MAX: usize = 260;
+/// With several masters: how long one may be silent before the others are asked who leads.
+pub const LEADER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The [`Hello::shard`](crate::Hello::shard) of a master that connects to another, to send messages of the log.
+pub const MASTER_PEER_SHARD: u16 = u16::MAX;
+
+/// An operation on the masters. All are idempotent, and followers answer the first two as well.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum MastersOperation {
+    /// Returns [`MastersOutcome::List`].
+    List,
+    /// Hashes the state of the master that is asked. Returns [`MastersOutcome::Digest`].
+    Digest,
+    /// Adds a master, or changes its address. Returns [`MastersOutcome::List`] once it votes.
+    Join {
+        /// The id in its home.
+        id: u64,
+        /// `HOST:PORT` at which others reach it.
+        address: String,
+        /// The cluster of its state, if it has one.
+        cluster: Option<ClusterId>,
+    },
+    /// Removes a master. Returns [`MastersOutcome::List`].
+    Remove {
+        /// Its id.
+        id: u64,
+    },
+}
+
+/// The result of a [`MastersOperation`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum MastersOutcome {
+    /// The members.
+    List {
+        /// All masters, by id.
+        masters: Vec<MasterInfo>,
+        /// The URI of the root, if that is a folder in the home of the first master.
+        home_root: Option<String>,
+    },
+    /// The state of one master.
+    Digest(StateDigest),
+}
+
+/// A master, as another one sees it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct MasterInfo {
+    /// Its id.
+    pub id: u64,
+    /// `HOST:PORT` of its metadata RPC.
+    pub address: String,
+    /// Whether it leads.
+    pub is_leader: bool,
+    /// Whether it votes. A new master does so when it has caught up.
+    pub is_voter: bool,
+    /// The entries of the log that it lacks. Only the leader knows.
+    pub lag_entries: Option<u64>,
+    /// Whether it has answered lately. Only the leader knows.
+    pub is_reachable: Option<bool>,
+}
+
+/// Masters that have applied the same entries have the same hash.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateDigest {
+    /// Number of applied log entries.
+    pub applied_index: u64,
+    /// BLAKE3 of a snapshot.
+    pub hash: [u8; 32],
+}
+
+/// A master's knowledge of its cluster. As a payload it is three lines: role, leader, and all masters with commas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaderHint {
+    /// Whether the sender serves requests.
+    pub is_leader: bool,
+    /// The last leader that it knew of.
+    pub leader: Option<String>,
+    /// The addresses of all masters.
+    pub masters: Vec<String>,
+}
+
+impl LeaderHint {
+    /// The payload. It is empty for a leader that is alone.
+    pub fn encode(&self) -> Vec<u8> {
+        if self.is_leader && self.masters.len() <= 1 {
+            return Vec::new();
+        }
+        let role = if self.is_leader { "leader" } else { "follower" };
+        format!("{role}\n{}\n{}", self.leader.as_deref().unwrap_or_default(), self.masters.join(",")).into_bytes()
+    }
+
+    /// Reads a payload, and ignores all that it does not understand.
+    pub fn decode(payload: &[u8]) -> Self {
+        let mut lines = core::str::from_utf8(payload).unwrap_or_default().lines();
+        let is_leader = lines.next() != Some("follower");
+        let mut addresses =
+            || lines.next().unwrap_or_default().split(',').filter(|text| is_address(text)).map(str::to_owned);
+        Self { is_leader, leader: addresses().next(), masters: addresses().take(MASTERS_MAX).collect() }
+    }
+}
+
+/// Whether text has the form `HOST:PORT`.
+pub fn is_address(text: &str) -> bool {
+    let is_host = |host: &str| !host.is_empty() && !host.contains(|c: char| c == ',' || c.is_whitespace());
+    text.len() <= ADDRESS_BYTES_MAX
+        && text
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok_and(|port| port > 0))
+}
+
+/// The masters that a process knows, the most likely leader first. It is never empty.
+#[derive(Clone, Debug)]
+pub struct KnownMasters {
+    /// The configured addresses. They are never forgotten: they may be names that outlive every member.
+    seeds: Vec<String>,
+    order: Vec<String>,
+}
+
+impl KnownMasters {
+    /// Takes `HOST:PORT`, or several with commas between them.
+    pub fn new(list: &str) -> Self {
+        let seeds: Vec<String> = list.split(',').map(str::to_owned).collect();
+        Self { order: seeds.clone(), seeds }
+    }
+
+    /// All addresses, in the order in which to try them.
+    pub fn addresses(&self) -> &[String] {
+        &self.order
+    }
+
+    /// The next master to try in a search for the leader, which asks each one once.
+    pub fn next(&self, tried: &[String]) -> Option<String> {
+        self.order.iter().find(|address| !tried.contains(address)).cloned()
+    }
+
+    /// Records that a master did not answer, or does not lead.
+    pub fn demote(&mut self, address: &str) {
+        self.order.sort_by_key(|known| known == address);
+    }
+
+    /// Records the payload of a master's welcome.
+    ///
+    /// # Errors
+    /// `NotLeader` if that master does not lead. The message is for the case that no other does.
+    pub fn learn(&mut self, from: &str, payload: &[u8]) -> Result<(), Failure> {
+        let LeaderHint { is_leader, leader, masters } = LeaderHint::decode(payload);
+        // A follower may have missed changes, so only the leader makes a member forgotten.
+        if is_leader {
+            self.order.retain(|known| known == from || self.seeds.contains(known));
+        }
+        for address in masters {
+            if !self.order.contains(&address) && self.order.len() < self.seeds.len() + 2 * MASTERS_MAX {
+                self.order.push(address);
+            }
+        }
+        self.demote(from);
+        let first = if is_leader { Some(from) } else { leader.as_deref() };
+        self.order.sort_by_key(|known| Some(known.as_str()) != first);
+        if is_leader {
+            return Ok(());
+        }
+        let all = self.order.join(", ");
+        let message =
+            format!("found no leader among the masters {all}: more than half of them must run and reach each other");
+        Err(Failure::new(Status::NotLeader, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_have_a_stable_form() {
+        let hint = LeaderHint { is_leader: false, leader: None, masters: vec!["a:1".into(), "[::1]:2".into()] };
+        assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2");
+        assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\nlater additions"), hint);
+        assert!(LeaderHint::decode(b"").is_leader, "as the master of an earlier release");
+    }
+
+    #[test]
+    fn followers_with_a_stale_hint_do_not_hide_the_leader() {
+        let (mut known, mut tried) = (KnownMasters::new("b:1"), Vec::new());
+        while let Some(address) = known.next(&tried) {
+            match address.as_str() {
+                "dead:1" => known.demote(&address),
+                "e:1" => known.learn(&address, b"leader\ne:1\nc:1,e:1,f:1").unwrap(),
+                "f:1" => break,
+                _ => drop(known.learn(&address, b"follower\ndead:1\nb:1,c:1,dead:1,e:1").unwrap_err()),
+            }
+            tried.push(address);
+        }
+        assert_eq!(tried, ["b:1", "dead:1", "c:1", "e:1"]);
+        assert_eq!(known.addresses(), ["e:1", "b:1", "c:1", "f:1"], "the removed master is forgotten, the seed is not");
+    }
+}

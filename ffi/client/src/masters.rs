@@ -1,0 +1,162 @@
+//! Finds and follows the leader among the masters, and manages their membership.
+
+use crate::client::{Client, ClientInner};
+use crate::connection::{Connection, Fault};
+use crate::deadline::Deadline;
+use crate::error::Error;
+use crate::peer::{Checkout, Peer, Peers, Usage};
+use crate::stream::Address;
+use citius_wire::{
+    Batch, KnownMasters, LEADER_PROBE_INTERVAL, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome,
+    Prelude, Request, Serial, StateDigest, Status,
+};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The masters of a client's cluster.
+pub(crate) struct Masters {
+    known: Mutex<KnownMasters>,
+    /// The last leader. Pools hold only connections that were made while their master led.
+    leader: Mutex<Arc<Peer>>,
+}
+
+impl Masters {
+    pub(crate) fn new(list: &str, peers: &Peers) -> Self {
+        let known = KnownMasters::new(list);
+        Self { leader: Mutex::new(peers.get(Address::Tcp(known.addresses()[0].clone()), 0)), known: Mutex::new(known) }
+    }
+
+    pub(crate) fn leader(&self) -> Arc<Peer> {
+        self.leader.lock().clone()
+    }
+
+    /// The time that one master gets before others are asked.
+    fn attempt(&self, deadline: Deadline) -> Deadline {
+        if self.known.lock().addresses().len() > 1 { deadline.at_most(LEADER_PROBE_INTERVAL) } else { deadline }
+    }
+}
+
+impl ClientInner {
+    /// Takes a connection to the leader. If it has changed, each master is asked once.
+    pub(crate) fn checkout_leader(&self, usage: Usage, deadline: Deadline) -> Result<Checkout, Fault> {
+        let last = self.masters.leader();
+        self.checkout_if_leader(&last, usage, deadline)
+            .or_else(|fault| self.find_other_leader(&last, fault, usage, deadline))
+    }
+
+    /// Asks all masters but `last`, which has failed with `fault`.
+    fn find_other_leader(
+        &self,
+        last: &Peer,
+        mut fault: Fault,
+        usage: Usage,
+        deadline: Deadline,
+    ) -> Result<Checkout, Fault> {
+        let mut tried = vec![last.name().to_owned()];
+        loop {
+            let Some(address) = self.masters.known.lock().next(&tried) else { return Err(fault) };
+            let peer = self.peers.get(Address::Tcp(address.clone()), 0);
+            tried.push(address);
+            peer.close_idle();
+            match self.checkout_if_leader(&peer, usage, deadline) {
+                Ok(checkout) => {
+                    *self.masters.leader.lock() = peer;
+                    return Ok(checkout);
+                }
+                // An answer says more than silence, and a follower's says that the cluster is there.
+                Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn checkout_if_leader(&self, peer: &Arc<Peer>, usage: Usage, deadline: Deadline) -> Result<Checkout, Fault> {
+        let checkout = self.checkout(peer, usage, self.masters.attempt(deadline));
+        let checkout = checkout.inspect_err(|_| self.masters.known.lock().demote(peer.name()))?;
+        if !checkout.was_idle() {
+            self.masters.known.lock().learn(peer.name(), checkout.welcome_payload())?;
+        }
+        Ok(checkout)
+    }
+
+    /// Like [`Connection::call`], but gives up on a leader that was replaced.
+    pub(crate) fn call_leader<R: Request>(
+        &self,
+        leader: &mut Checkout,
+        request: &R,
+        deadline: Deadline,
+    ) -> Result<R::Reply, Fault> {
+        let id = leader.queue(request);
+        leader.flush(deadline)?;
+        if self.receive_from_leader(leader, deadline)?.request_id != id {
+            return Err(Fault::Unexpected("it sent a reply to an unknown request"));
+        }
+        leader.reply::<R>()
+    }
+
+    /// Waits for the next reply of the leader. A leader that has lost its power or its network closes no connection, so while
+    /// it is silent the others are asked whether they have replaced it.
+    pub(crate) fn receive_from_leader(&self, leader: &mut Checkout, deadline: Deadline) -> Result<Prelude, Fault> {
+        loop {
+            match leader.receive(0, self.masters.attempt(deadline)) {
+                Err(silence @ Fault::TimedOut(_)) if deadline.remaining().is_some() => {
+                    let other = self.find_other_leader(leader.peer(), silence, Usage::LongLived, deadline);
+                    // The same master may be known by two names.
+                    if other.is_ok_and(|other| other.welcome_payload() != leader.welcome_payload()) {
+                        return Err(Fault::Broken(std::io::Error::other("another master has become the leader")));
+                    }
+                }
+                received => return received,
+            }
+        }
+    }
+
+    /// Asks one master, whether it leads or not.
+    fn ask_master(&self, address: &str, operation: MastersOperation) -> Result<Outcome, Error> {
+        let batch = Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(operation))] };
+        let call = |mut connection: Connection| {
+            let result = connection.call(&batch, self.deadline())?.results.pop();
+            Ok(result.ok_or(Fault::Unexpected("its reply to one operation holds no result"))??)
+        };
+        let peer = self.peers.get(Address::Tcp(address.to_owned()), 0);
+        peer.connect(&self.dialer, self.deadline()).and_then(call).map_err(|fault| Error::from_fault(fault, address))
+    }
+}
+
+impl Client {
+    /// All masters, as the leader sees them.
+    ///
+    /// # Errors
+    /// `NotLeader` if there is no leader within [`Config::timeout`](crate::Config::timeout).
+    pub fn masters(&self) -> Result<Vec<MasterInfo>, Error> {
+        self.change_masters(MastersOperation::List)
+    }
+
+    /// Removes a master from the cluster, also the leader or one that no longer runs. Returns the remaining ones.
+    ///
+    /// # Errors
+    /// `PermissionDenied` with a client token; `InvalidArgument` if the rest could not elect a leader.
+    pub fn remove_master(&self, id: u64) -> Result<Vec<MasterInfo>, Error> {
+        self.change_masters(MastersOperation::Remove { id })
+    }
+
+    /// Hashes the replicated state of one master. This takes about as long as a snapshot.
+    ///
+    /// # Errors
+    /// `PermissionDenied` with a client token; `Unavailable` if that master does not run.
+    pub fn state_digest(&self, address: &str) -> Result<StateDigest, Error> {
+        match self.0.ask_master(address, MastersOperation::Digest)? {
+            Outcome::Masters(outcome) if let MastersOutcome::Digest(digest) = *outcome => Ok(digest),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    fn change_masters(&self, operation: MastersOperation) -> Result<Vec<MasterInfo>, Error> {
+        match self.0.execute(Operation::Masters(Box::new(operation)), self.0.deadline())? {
+            Outcome::Masters(ref outcome) if let MastersOutcome::List { masters, .. } = &**outcome => {
+                Ok(masters.clone())
+            }
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+}
