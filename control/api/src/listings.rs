@@ -116,7 +116,10 @@ impl Listings {
         };
         all.insert(0, Arc::clone(&listing));
         if all.len() > LISTINGS_MAX {
-            all.drain(LISTINGS_MAX..).for_each(|oldest| oldest.cancel());
+            // Open pages list small directories again and again, which must not push out a large one.
+            let is_cheap = |listing: &Arc<Listing>| listing.state.lock().scanned <= WAKE_ENTRIES;
+            let victim = all.iter().rposition(is_cheap).filter(|at| *at >= LISTINGS_MAX / 2);
+            all.remove(victim.unwrap_or(LISTINGS_MAX)).cancel();
         }
         Ok(listing)
     }

@@ -45,3 +45,7 @@ export function relativeTime(ms) {
   if (Math.abs(seconds) < 60) return "just now";
   return seconds > 0 ? `${duration(seconds)} ago` : `in ${duration(-seconds)}`;
 }
+
+/** Spells out the characters with which one name could pass for another. */
+export const visible = (name) =>
+  name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, (character) => `\\u{${character.codePointAt(0).toString(16)}}`);

@@ -257,9 +257,9 @@ impl File {
             deadline,
             |version| {
                 client.blocks.unmap_file(version.info.version);
-                let routes = version.routes(client, deadline)?;
+                let shards = version.live_shards(client, deadline)?;
                 let request = |(worker, shard)| Tracked::new(FreeRequest { worker, shard, freed_bytes: 0 });
-                let requests = dispatch(client, version, routes.shards().map(request).collect(), deadline)?;
+                let requests = dispatch(client, version, shards.into_iter().map(request).collect(), deadline)?;
                 Ok(requests.map(|request| request.freed_bytes).sum())
             },
             |_| false,
@@ -276,9 +276,9 @@ impl File {
         self.0.with_version(
             deadline,
             |version| {
-                let routes = version.routes(client, deadline)?;
+                let shards = version.live_shards(client, deadline)?;
                 let request = |(worker, shard)| Tracked::new(ResidentRequest { worker, shard, blocks: Vec::new() });
-                let requests = dispatch(client, version, routes.shards().map(request).collect(), deadline)?;
+                let requests = dispatch(client, version, shards.into_iter().map(request).collect(), deadline)?;
                 let mut blocks: Vec<_> = requests
                     .flat_map(|request| {
                         let (worker, shard) = (request.worker, request.shard);

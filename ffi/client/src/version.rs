@@ -9,7 +9,7 @@ use crate::stats::add;
 use citius_wire::units::{block_count, block_length, is_block_bytes};
 use citius_wire::{
     EntryKind, Epoch, FileInfo, FileKey, NamespacePath, Opened, Operation, Outcome, Persistence, Place, ReadType,
-    Status,
+    Status, WorkerId,
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
@@ -112,6 +112,15 @@ impl Version {
             _ => client.routes_of_epoch(epoch, deadline),
         };
         routes.map_err(|error| error.with_path(&self.path))
+    }
+
+    /// The shards that may hold blocks of it. A file in memory keeps the ring of its write, whose other workers may be gone.
+    pub(crate) fn live_shards(&self, client: &ClientInner, deadline: Deadline) -> Result<Vec<(WorkerId, u16)>, Error> {
+        let routes = self.routes(client, deadline)?;
+        let is_in_memory = self.info.persistence == Persistence::MemoryOnly;
+        let newest = if is_in_memory { client.fetch_ring(Epoch(0), deadline)? } else { routes.clone() };
+        let live = routes.ring().members.iter().filter(|member| newest.ring().members.contains(member));
+        Ok(live.flat_map(|member| (0..member.shards).map(|shard| (member.worker, shard))).collect())
     }
 
     /// Opens the same content under the key that it got when it was persisted. `None` if it was not, or if the path has

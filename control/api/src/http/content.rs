@@ -132,7 +132,25 @@ fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
 /// Writes a file. It appears when the whole body has arrived, or not at all.
 #[utoipa::path(put, path = "/content", tag = "files", params(UploadParams),
     request_body(content_type = "application/octet-stream"), responses((status = OK, body = Uploaded)))]
-async fn upload(caller: Caller, Params(params): Params<UploadParams>, body: axum::body::Body) -> Reply<Json<Uploaded>> {
+async fn upload(
+    caller: Caller,
+    Params(params): Params<UploadParams>,
+    headers: HeaderMap,
+    body: axum::body::Body,
+) -> Reply<Json<Uploaded>> {
+    // Ignoring them would store a fragment as the whole file, or replace a file that the caller wants to keep.
+    let unsupported = [
+        header::CONTENT_RANGE,
+        header::CONTENT_ENCODING,
+        header::IF_MATCH,
+        header::IF_NONE_MATCH,
+        header::IF_UNMODIFIED_SINCE,
+    ];
+    if let Some(name) = unsupported.iter().find(|name| headers.contains_key(*name)) {
+        return Err(ApiError::invalid(format!(
+            "an upload cannot have the header {name}: send the whole file as it is"
+        )));
+    }
     let create = move |client: &citius_client::Client| {
         let write_type = params.write_type.as_deref().map(str::parse).transpose()?.unwrap_or_default();
         let options =

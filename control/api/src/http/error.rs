@@ -39,7 +39,7 @@ impl ApiError {
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
-        let converted = Self::new(error.status(), error.to_string());
+        let converted = Self::new(error.status(), error.to_string().replace(" --force", " `overwrite`"));
         // The caller is authenticated, so another credential was refused. A 401 would sign the caller out.
         if error.status() == Status::Unauthenticated { converted.with_code(StatusCode::FORBIDDEN) } else { converted }
     }

@@ -52,7 +52,9 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Cp(args) => args.read.read_type,
         _ => None,
     };
-    let client = connect(global, Config { timeout: global.timeout, read_type, ..Config::default() })?;
+    let timeout =
+        if matches!(cli.command, Command::Top(_)) { global.timeout.min(top::STATUS_TIMEOUT) } else { global.timeout };
+    let client = connect(global, Config { timeout, read_type, ..Config::default() })?;
     match &cli.command {
         Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Playground(_) | Command::Keeper(_) => {
             unreachable!("main runs these")

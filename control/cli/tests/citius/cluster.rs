@@ -494,3 +494,15 @@ fn suspended_worker_rejoins_with_its_files() {
     write(&client, "/data/cut", &noise(LENGTH, 3), WriteType::CacheThrough);
     assert!(read(&client, "/data/cut") == noise(LENGTH, 3));
 }
+
+/// Asking where such a file is cached once waited for the dead worker, until the timeout.
+#[test]
+fn a_file_in_memory_is_located_after_another_worker_has_left() {
+    let mut cluster = Cluster::start(2);
+    let (client, paths) = (cluster.client(Local::Never), (0..32).map(|i| format!("/data/{i}")));
+    paths.clone().for_each(|path| write(&client, &path, b"x", WriteType::MustCache));
+    cluster.workers[0].terminate();
+    cluster.wait_live(1);
+    let survivor = paths.into_iter().find(|path| client.stat(path).unwrap().persistence != Persistence::Lost).unwrap();
+    assert_eq!(client.open(&survivor).unwrap().resident().unwrap().len(), 1);
+}

@@ -44,8 +44,14 @@ fn missing_workers_wrong_addresses_and_dead_masters_are_errors() {
     let (address, token) = (master.endpoint(), master.home.join("token"));
     let join = ["worker", "--master", &address, "--token-file", token.to_str().unwrap(), "--memory", MEMORY];
     let listen = ["--shards", "1", "--data-listen", "127.0.0.1:0", "--advertise", "127.0.0.1:1"];
-    let _worker = Process::start(&[&join[..], &listen].concat());
+    let worker = Process::start(&[&join[..], &listen].concat());
     expect(&master, "worker", "error: 127.0.0.1:1: this machine cannot connect");
+    expect(&worker, "cluster", "ok: master");
+
+    let folder = tempfile::tempdir().unwrap();
+    master.run(&["mount", "add", "/gone", folder.path().to_str().unwrap()]);
+    drop(folder);
+    expect(&master, "mount", "`citius mount check '/gone'`");
 
     master.kill();
     expect(&master, "cluster", "error: cannot be used");

@@ -152,6 +152,9 @@ fn files_are_uploaded_read_in_ranges_renamed_and_deleted() {
     assert!(std::fs::read(data.path().join("new/<b>\".html")).unwrap() == bytes);
     assert_eq!(api.expect(409, &format!("PUT /content?{path}"), &Value::Null)["error"], "AlreadyExists");
 
+    for header in ["Content-Range: bytes 6-9/10", "If-Match: \"older\""] {
+        api.with(header).expect(400, &format!("PUT /content?{path}&overwrite=true"), &json!(1234));
+    }
     let get = format!("GET /content?{path}");
     let whole = api.send(&get, b"");
     assert!(whole.body == bytes);

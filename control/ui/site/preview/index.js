@@ -23,7 +23,8 @@ const readDelimited = (delimiter) => async (file, signal) => {
   const [head, { dsvFormat }] = await Promise.all([readText(file, signal), import("../vendor/dsv.js")]);
   const [names, ...records] = dsvFormat(delimiter).parseRows(head.text ?? "");
   if (head.isCut) records.pop();
-  if (records.length === 0) return head;
+  // A table would hide the fields that have no heading.
+  if (records.length === 0 || records.some((record) => record.length > names.length)) return head;
   const rows = records.slice(0, TABLE_MAX.rows);
   const columns = names.slice(0, TABLE_MAX.columns);
   const first = head.isCut || rows.length < records.length ? "First " : "";

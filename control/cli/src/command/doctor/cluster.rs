@@ -22,11 +22,13 @@ pub(super) enum Contact {
         cluster: Box<Cluster>,
         /// Addresses of live workers to which this machine cannot connect.
         unreachable: Vec<String>,
+        /// Mount points that cannot be listed, with the errors.
+        unlistable: Vec<(String, String)>,
     },
 }
 
 pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
-    let (cluster, unreachable) = match contact {
+    let (cluster, unreachable, unlistable) = match contact {
         Contact::NoCluster => {
             let fix = "start one with `citius local`, or name one with `--master HOST:PORT --token-file FILE`";
             return vec![Finding::new("cluster", "none runs in this home").problem(Note, "not checked", fix)];
@@ -35,7 +37,7 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
             let fix = "start the master, or correct `--master` and `--token-file`";
             return vec![Finding::new("cluster", "cannot be used").problem(Error, error, fix)];
         }
-        Contact::Reached { cluster, unreachable } => (cluster, unreachable),
+        Contact::Reached { cluster, unreachable, unlistable } => (cluster, unreachable, unlistable),
     };
     let live = || cluster.workers.iter().filter(|worker| worker.live);
     let (workers, mounts) = (counted(live().count() as u64, "worker"), counted(cluster.mounts.len() as u64, "mount"));
@@ -50,6 +52,9 @@ pub(super) fn diagnose(contact: &Contact) -> Vec<Finding> {
     findings.extend(unreachable.iter().map(|address| {
         let fix = "open its port in the firewall, or correct its `--data-listen` and `--advertise`";
         Finding::new("worker", address).problem(Error, "this machine cannot connect to it", fix)
+    }));
+    findings.extend(unlistable.iter().map(|(path, error)| {
+        Finding::new("mount", path).problem(Error, error, format!("`citius mount check {}`", shell_quoted(path)))
     }));
     findings.extend(live().flat_map(worker));
     findings.extend(cluster.mounts.iter().flat_map(mount));

@@ -78,16 +78,30 @@ pub(super) fn cluster(global: &GlobalArgs, home: Option<&Path>) -> Contact {
     if global.master.is_none() && !home.is_some_and(|home| home.join("endpoint").exists()) {
         return Contact::NoCluster;
     }
+    // The home of a worker has no token, but its settings name the file.
+    let settings =
+        home.filter(|home| !home.join("token").exists()).and_then(|home| crate::home::read_settings(home).ok());
+    let of_worker = settings
+        .into_iter()
+        .flatten()
+        .filter(|setting| setting.name == "token-file")
+        .flat_map(|setting| setting.values)
+        .next();
+    let global = &GlobalArgs { token_file: global.token_file.clone().or(of_worker.map(Into::into)), ..global.clone() };
     contact(global).unwrap_or_else(|error| Contact::Failed(error.message().to_owned()))
 }
 
 fn contact(global: &GlobalArgs) -> Result<Contact, CliError> {
     let timeout = global.timeout.min(CONTACT_TIMEOUT);
-    let cluster = citius_api::status(&crate::connect(global, Config { timeout, ..Config::default() })?)?;
+    let client = crate::connect(global, Config { timeout, ..Config::default() })?;
+    let cluster = citius_api::status(&client)?;
+    let list =
+        |path: &String| Some((path.clone(), client.list_from(path, "", Some(1)).ok()?.next()?.err()?.to_string()));
+    let unlistable = cluster.mounts.iter().filter_map(|mount| list(&mount.path)).collect();
     let live = cluster.workers.iter().filter(|worker| worker.live);
     let addresses: Vec<_> = live.map(|worker| worker.data.as_str()).collect();
     let unreachable = addresses.chunks(PARALLEL_CONNECTS_MAX).flat_map(|some| unreachable(some, timeout)).collect();
-    Ok(Contact::Reached { cluster: Box::new(cluster), unreachable })
+    Ok(Contact::Reached { cluster: Box::new(cluster), unreachable, unlistable })
 }
 
 /// The addresses that accept no connection.

@@ -12,6 +12,9 @@ use serde_json::json;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+/// Older figures must not look current.
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Shows the traffic of the cluster until the user quits, or `--count` intervals have passed.
 pub(crate) fn run(client: Client, global: &GlobalArgs, args: &TopArgs) -> Result<(), CliError> {
     let first = citius_api::status(&client)?;

@@ -15,7 +15,7 @@ import {
 } from "../../components/elements.js";
 import { SortHeader } from "../../components/table.js";
 import { VirtualGrid } from "../../components/virtual-grid.js";
-import { NONE, bytes, count, plural, relativeTime } from "../../format.js";
+import { NONE, bytes, count, plural, relativeTime, visible } from "../../format.js";
 import { join, parent } from "../../path.js";
 import { fileIcon } from "../../preview/index.js";
 import { fileLink, navigate, useRemembered } from "../../router.js";
@@ -46,7 +46,7 @@ function Cells({ entry, isActive }) {
     <div role="gridcell" class="entry-name">
       <a class="entry-link is-${entry.kind}" href=${fileLink(entry.path)} tabindex="-1">
         <${Icon} name=${isFile ? fileIcon(entry.name) : "Folder"} />
-        <span class="ellipsis">${entry.name}</span>
+        <span class="ellipsis">${visible(entry.name)}</span>
         ${entry.is_mount && html`<${Badge}>Mount<//>`}
         ${entry.state !== "persisted" && html`<${State} state=${entry.state} />`}
       </a>
