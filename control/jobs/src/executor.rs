@@ -90,15 +90,15 @@ impl Poller {
         if let Some(JobOutcome::Offer(Some(offer))) = client.job_operation(poll, Duration::ZERO)?
             && !self.is_stopped.load(Ordering::Relaxed)
         {
-            self.spawn(*offer);
+            self.spawn(client.endpoint(), *offer);
         }
         Ok(())
     }
 
     /// If anything fails before the claim, the master offers the task again.
-    fn spawn(&mut self, offer: TaskOffer) {
+    fn spawn(&mut self, endpoint: Endpoint, offer: TaskOffer) {
         let (config, is_stopped) = (Arc::clone(&self.config), Arc::clone(&self.is_stopped));
-        let run = move || match Attempt::claim(config.endpoint.clone(), config.worker, offer, is_stopped) {
+        let run = move || match Attempt::claim(endpoint, config.worker, offer, is_stopped) {
             Ok(attempt) => attempt.run(|| execute(&attempt, &config)),
             Err(error) => tracing::debug!(%error, "cannot claim a task"),
         };

@@ -3,6 +3,7 @@
 use crate::client::{Client, ClientInner};
 use crate::connection::{Connection, Fault};
 use crate::deadline::Deadline;
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::peer::{Checkout, Peer, Peers, Usage};
 use crate::stream::Address;
@@ -124,6 +125,11 @@ impl ClientInner {
 }
 
 impl Client {
+    /// The endpoint for a further client, with all masters that this one has learnt of.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint { master: self.0.masters.known.lock().addresses().join(","), token: self.0.dialer.token.clone() }
+    }
+
     /// All masters, as the leader sees them.
     ///
     /// # Errors

@@ -65,6 +65,11 @@ impl Routes {
         (shard < self.ring.members[member].shards).then_some(Owner { member, shard })
     }
 
+    /// All shards of the ring.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = (WorkerId, u16)> + '_ {
+        self.ring.members.iter().flat_map(|member| (0..member.shards).map(|shard| (member.worker, shard)))
+    }
+
     /// Whether requests to the owner use its Unix socket.
     pub(crate) fn is_local(&self, owner: Owner) -> bool {
         self.members[owner.member].is_local.load(Ordering::Relaxed)

@@ -12,7 +12,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, path: Option<&str>) -> R
     let cluster = citius_api::status(client)?;
     let master = client.master();
     let (host, _) = master.rsplit_once(':').unwrap_or_default();
-    let url = citius_api::sign_in_link(&cluster, &crate::endpoint(global)?.token, host, path.as_deref())?;
+    let url = citius_api::sign_in_link(&cluster, &client.endpoint().token, host, path.as_deref())?;
     let mut out = io::stdout().lock();
     if global.json { json_line(&mut out, &serde_json::json!({ "url": url })) } else { writeln!(out, "{url}") }?;
     Ok(())

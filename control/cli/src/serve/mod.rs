@@ -19,7 +19,7 @@ pub(crate) use processes::{run_local, run_master, run_worker};
 use crate::error::CliError;
 use cores::Cores;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Limit on the threads of the tokio runtime.
@@ -27,6 +27,8 @@ const RUNTIME_THREADS_MAX: usize = 4;
 /// Limit on the threads for blocking calls, such as stat and open of local under-stores. They start when they are needed. A
 /// folder whose server does not answer blocks up to 32 of them in a master and 32 in a worker, and others must still get one.
 const BLOCKING_THREADS_MAX: usize = 1024;
+/// How long the exit waits for blocking calls. Those of the HTTP API would keep trying to reach the master that has stopped.
+const BLOCKING_CALLS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Raises the limit of open files as far as this process may. Connections, mapped blocks and files of under-stores need a
 /// descriptor each, and the usual soft limit of 1,024 is meant for programs that call `select`.
@@ -37,18 +39,22 @@ fn raise_open_files_limit() {
     }
 }
 
-fn runtime(cores: &Cores) -> Result<Runtime, CliError> {
+/// Runs the services of this process on a new runtime.
+fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
     raise_open_files_limit();
     playground::stop_with_playground();
     let cores = cores.clone();
-    Builder::new_multi_thread()
+    let runtime = Builder::new_multi_thread()
         .worker_threads(cores.runtime.len().clamp(2, RUNTIME_THREADS_MAX))
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .thread_name("citius-runtime")
         .on_thread_start(move || cores.pin_runtime_thread())
         .enable_all()
         .build()
-        .map_err(|error| CliError::failure(format!("cannot start the tokio runtime: {error}")))
+        .map_err(|error| CliError::failure(format!("cannot start the tokio runtime: {error}")))?;
+    let result = runtime.block_on(services);
+    runtime.shutdown_timeout(BLOCKING_CALLS_TIMEOUT);
+    result
 }
 
 /// Waits for SIGINT or SIGTERM.

@@ -1,7 +1,7 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
 use super::{
-    Cores, executor, host_name, incarnation, mounts, notify_ready, runtime, tiers, wait_for_shutdown_signal,
+    Cores, executor, host_name, incarnation, mounts, notify_ready, run_on, tiers, wait_for_shutdown_signal,
     warm_restart, web,
 };
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
@@ -49,8 +49,7 @@ pub(crate) fn run_local(
     home.write_client_token(&token)?;
     let (cores, shards) = Cores::divide(args.worker.shards);
     show_worker_defaults(&mut settings, &home, &args.listen.listen, shards);
-    let runtime = runtime(&cores)?;
-    runtime.block_on(async {
+    run_on(&cores, async {
         let master =
             start_master(&home, MasterConfig::new(home.state(), token.clone()), &args.listen, &mounts, settings)
                 .await?;
@@ -109,8 +108,7 @@ pub(crate) fn run_master(
     home.write_client_token(&token)?;
     let (cores, _) = Cores::divide(Some(1));
     let all = Cores { runtime: cores.runtime.iter().chain(&cores.shards).copied().collect(), shards: Vec::new() };
-    let runtime = runtime(&all)?;
-    runtime.block_on(async {
+    run_on(&all, async {
         let mut config = MasterConfig::new(home.state(), token.clone());
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
         let master = start_master(&home, config, &args.listen, &mounts, settings).await?;
@@ -147,8 +145,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
     let token = Endpoint::token_from_file(file)?;
     let home = Home::lock(&home_dir(global)?, false)?;
     let (cores, shards) = Cores::divide(args.worker.shards);
-    let runtime = runtime(&cores)?;
-    runtime.block_on(async {
+    run_on(&cores, async {
         wait_for_master(&master).await;
         show_worker_defaults(&mut settings, &home, &master, shards);
         home.write_settings(&settings)?;

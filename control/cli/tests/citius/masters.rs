@@ -170,6 +170,20 @@ fn clients_and_workers_leave_a_leader_that_hangs() {
 }
 
 #[test]
+fn the_next_leader_runs_a_job_of_the_dead_one() {
+    let mut cluster = Cluster::start();
+    let (client, bytes) = (cluster.masters[0].client(), noise(1 << 20, 1));
+    write(&client, "/from", &bytes, WriteType::Through).unwrap();
+    cluster.workers[0].signal("STOP");
+    let job = cluster.masters[0].text(&["cp", "--detach", "/from", "/to"]);
+    let leader = cluster.leader(&client);
+    cluster.masters[leader].kill();
+    cluster.workers[0].signal("CONT");
+    cluster.masters[(leader + 1) % 3].run(&["job", "watch", job.trim()]);
+    assert!(read(&client, "/to") == bytes);
+}
+
+#[test]
 fn all_masters_are_replaced_while_clients_work() {
     let mut cluster = Cluster::start();
     cluster.under_load(&[WriteType::CacheThrough, WriteType::MustCache], |cluster, load| {
