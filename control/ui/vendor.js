@@ -9,7 +9,7 @@ export const VENDOR_FOLDER = join(import.meta.dirname, "site/vendor");
 
 const ICONS = `ArrowDown ArrowUp ChevronRight CircleCheck CircleX Database Download Eraser File FileImage
   FileText Folder FolderPlus Gauge Info LogOut Moon Pencil Pin PinOff Plus RefreshCw Search Server SlidersHorizontal
-  Stethoscope Sun Table2 Trash2 TriangleAlert Upload X Zap`.split(/\s+/);
+  Stethoscope Sun Table2 Trash2 TriangleAlert Upload Workflow X Zap`.split(/\s+/);
 
 const MODULES = {
   "preact.js": `

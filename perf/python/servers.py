@@ -37,7 +37,7 @@ class Citius:
         """Runs a command of the `citius` program."""
         subprocess.run([self.program, "--home", self.home, "--quiet", *arguments], check=True, stdout=subprocess.DEVNULL)
 
-    def mount(self, path: str, bucket: Bucket) -> None:
+    def mount(self, path: str, bucket: Bucket, **more_options: str) -> None:
         """Mounts a bucket that nobody else changes, so its metadata stays cached."""
         options = {
             "aws_endpoint": bucket.endpoint,
@@ -45,18 +45,19 @@ class Citius:
             "aws_access_key_id": bucket.key,
             "aws_secret_access_key": bucket.secret,
             "aws_allow_http": "true",
+            **more_options,
         }
         flags = [f"--option={name}={value}" for name, value in options.items()]
         self.run("mount", "add", path, f"s3://{bucket.name}", "--sync-interval=1h", *flags)
 
 
 @contextlib.contextmanager
-def citius_local(folder: Path, memory_mib: int) -> Iterator[Citius]:
+def citius_local(folder: Path, memory_mib: int, *flags: str) -> Iterator[Citius]:
     """Runs the program that CITIUS_BIN names, and sets CITIUS_HOME for this process and its children."""
     program = os.path.abspath(os.environ.get("CITIUS_BIN") or sys.exit("set CITIUS_BIN to the program to measure"))
     home = folder / "home"
     os.environ["CITIUS_HOME"] = str(home)
-    command = [program, "local", "--listen=127.0.0.1:0", f"--memory={memory_mib}MiB", "--keep-memory=0"]
+    command = [program, "local", "--listen=127.0.0.1:0", f"--memory={memory_mib}MiB", "--keep-memory=0", *flags]
     with _running(command, folder / "citius.log", (home / "endpoint").exists):
         yield Citius(program, home)
 

@@ -2,6 +2,7 @@
 
 mod cache_control;
 mod jobs;
+mod lineage;
 mod masters;
 mod operate;
 mod serve;
@@ -9,6 +10,7 @@ mod tree;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
+pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{MastersCommand, PlaygroundArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
@@ -108,6 +110,11 @@ pub(crate) enum Command {
     /// A worker starts this process by itself: see --keep-memory.
     #[command(hide = true)]
     Keeper(KeeperArgs),
+    /// Run a program until it exits or standard input ends.
+    ///
+    /// A worker starts this process by itself, so that the commands of lineage records end with it: see --runner.
+    #[command(hide = true)]
+    Supervise(SuperviseArgs),
     /// List directories.
     ///
     /// With --long, the state of a file says where its content is: persisted (complete in the under-store),
@@ -197,6 +204,14 @@ pub(crate) enum Command {
   citius quota set /data/logs 20GiB
   citius quota ls")]
     Quota(QuotaCommand),
+    /// Run commands whose outputs are recomputed when they are lost.
+    ///
+    /// They can write must-cache files at memory speed, which are persisted in the background. See docs/lineage.md.
+    #[command(subcommand)]
+    #[command(before_help = "Examples:
+  citius lineage create --input /data/raw --output /data/clean -- /opt/jobs/clean {input} {output}
+  citius lineage ls")]
+    Lineage(LineageCommand),
     /// Drop files from the cache, in all tiers.
     ///
     /// The files stay in their under-store and are fetched again when they are read. Pinned files, and data that exists

@@ -70,6 +70,7 @@ fn main() -> ExitCode {
         (Command::Master(args), Some((_, matches))) => serve::run_master(&cli.global, args, matches, settings),
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),
         (Command::Playground(args), Some((_, matches))) => serve::playground::run(&cli.global, args, matches),
+        (Command::Supervise(args), _) => serve::runners::supervise(args),
         (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
         _ => command::run(&cli),
     };

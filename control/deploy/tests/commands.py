@@ -50,6 +50,18 @@ def examples(guide, heading):
     return re.findall(r"^```\w*\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
+@contextmanager
+def local_with_runner(folder, runner, **options):
+    """Yields a client of a `citius local` that offers a runner, and kills the server at the end."""
+    home = folder / "local"
+    flags = ["--home", home, "--memory=256MiB", "--shards=1", "--keep-memory=0", "--runner", runner]
+    with background(CITIUS, "local", *flags, **options) as server:
+        wait_until((home / "endpoint").exists, server)
+        yield Client("127.0.0.1", (home / "client-token").read_text(), folder)
+        server.kill()
+    (home / "endpoint").unlink()
+
+
 class Client:
     """The command line, on a host that is not part of the cluster."""
 

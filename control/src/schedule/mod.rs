@@ -6,6 +6,7 @@
 //! | expire writer leases, dead workers, silent tasks and TTLs | every second |
 //! | settle publications whose worker is gone; clean up aborted writes | at start, when notified, and every few seconds |
 //! | delete orphaned temporary files and uploads | at start, and after the ring has changed |
+//! | start recomputations and checkpoints | when a lost file is read, and several times a second |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -33,10 +34,11 @@ const CONCURRENT_INTENTS_MAX: usize = 16;
 
 /// Starts all tasks on `runtime`. They end when `stop` is set.
 pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Receiver<bool>) {
-    let tasks: [(&str, futures::future::BoxFuture<'static, ()>); 4] = [
+    let tasks: [(&str, futures::future::BoxFuture<'static, ()>); _] = [
         ("intents", Box::pin(conclude_intents(Arc::clone(service)))),
         ("expiry", Box::pin(run_expiry(Arc::clone(service)))),
         ("recovery", Box::pin(run_recovery(Arc::clone(service)))),
+        ("lineage", Box::pin(Arc::clone(service).run_lineage())),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {

@@ -210,10 +210,14 @@ impl Service {
         info
     }
 
-    /// The key that a written file got when it was persisted.
+    /// The key that a written file got when it was last recomputed or persisted.
     pub(super) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
-        match self.state(|state| state.write_outcome(file)) {
-            Some(WriteOutcome::Persisted(file)) => Ok(Outcome::Persisted { file }),
+        let next = |key: &FileKey| match self.state(|state| state.write_outcome(*key))? {
+            WriteOutcome::Persisted(next) | WriteOutcome::Recomputed(next) => Some(next),
+            WriteOutcome::Aborted(_) => None,
+        };
+        match std::iter::successors(next(&file), next).last() {
+            Some(file) => Ok(Outcome::Persisted { file }),
             _ => Err(Failure::new(Status::NotFound, format!("file {file} was not persisted recently"))),
         }
     }

@@ -361,6 +361,7 @@ impl Service {
             Operation::Job(operation) => {
                 return Box::pin(self.prepare_job_operation(operation, &lock_requests[0].path)).await;
             }
+            Operation::Lineage(operation) => Box::pin(self.prepare_lineage(operation)).await,
             other => self.prepare_file(other),
         };
         prepared.map(Some)

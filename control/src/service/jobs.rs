@@ -128,7 +128,7 @@ impl Service {
         })
     }
 
-    fn with_board<T>(&self, work: impl FnOnce(&mut TaskBoard, &State, u64) -> T) -> T {
+    pub(super) fn with_board<T>(&self, work: impl FnOnce(&mut TaskBoard, &State, u64) -> T) -> T {
         let now_ms = self.now_ms();
         self.state(|state| work(&mut self.dispatch.board.lock(), state, now_ms))
     }

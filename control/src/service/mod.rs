@@ -17,6 +17,7 @@
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
+//! | `lineage` | lineage records, readers of lost outputs, checkpoints |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
 //! | `pending_intents` | intents that wait for their under-store, and why |
 //! | `workers`, `registry` | registration and heartbeats; the worker registry with its task queues |
@@ -41,6 +42,7 @@ mod intents;
 mod job_checks;
 mod jobs;
 mod join;
+mod lineage;
 mod listing;
 mod locks;
 pub(crate) mod masters;
@@ -141,6 +143,7 @@ pub(crate) struct Service {
     pending_intents: PendingIntents,
     persisting: Persisting,
     dispatch: Dispatch,
+    output_readers: lineage::OutputReaders,
     /// Small files that are staged, by the intent that will publish them.
     staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
     registry: WorkerRegistry,
@@ -169,6 +172,7 @@ impl Service {
             pending_intents: PendingIntents::default(),
             persisting: Persisting::default(),
             dispatch: Dispatch::default(),
+            output_readers: lineage::OutputReaders::default(),
             staged_files: Mutex::default(),
             registry: WorkerRegistry::default(),
             config,

@@ -176,6 +176,7 @@ impl Service {
             Operation::Masters(operation) => {
                 Box::pin(super::masters::execute(&self.raft, &self.config, operation)).await
             }
+            Operation::Lineage(operation) => self.read_lineage(operation),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),
@@ -200,6 +201,9 @@ impl Service {
         let info = self.resolved_info(resolved, path)?;
         let mount = resolved.mounted.id;
         let store_path = resolved.store_path(path);
+        if let PathEntry::MemoryFile(file) = &resolved.entry {
+            self.open_output(file, path)?;
+        }
         let (origin, place, epoch) = match &resolved.entry {
             PathEntry::StoredFile(file) => {
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };

@@ -2,7 +2,7 @@
 //!
 //! Nothing here is logged: a new leader learns it again from the next polls and reports.
 
-use citius_wire::{ClientId, JobInfo, JobState, Tally, TaskId, TaskOffer, WorkerId};
+use citius_wire::{ClientId, JobInfo, JobKind, JobState, LineageId, Tally, TaskId, TaskOffer, WorkerId};
 use hashbrown::HashMap;
 
 use crate::state::{Job, State, Task};
@@ -13,6 +13,8 @@ const OFFER_MS: u64 = 1000;
 const SILENCE_MS_MAX: u64 = 30_000;
 /// Tasks of one job on one worker: one can list its files while the other works.
 const TASKS_PER_WORKER_MAX: u16 = 2;
+/// Commands of lineage records on one worker: half of its tasks, because a command may wait for a job of its own.
+const COMMANDS_PER_WORKER_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct TaskBoard {
@@ -41,12 +43,20 @@ impl TaskBoard {
             let held = job.tasks.iter().filter(|task| self.holder(task, now_ms) == Some(worker)).count();
             held < usize::from(job.spec.parallelism.clamp(1, TASKS_PER_WORKER_MAX))
         };
+        let commands = state.active_jobs().filter(|job| matches!(job.spec.kind, JobKind::Recompute(_)));
+        let commands =
+            commands.flat_map(|job| &job.tasks).filter(|task| self.holder(task, now_ms) == Some(worker)).count();
+        let may_start = |job: &Job| match job.spec.kind {
+            JobKind::Recompute(id) => commands < COMMANDS_PER_WORKER_MAX && !state.is_lineage_blocked(LineageId(id)),
+            _ => true,
+        };
         let is_due = |task: &&Task| task.due_ms <= now_ms && self.holder(task, now_ms).is_none();
         let (job, task) = state
             .active_jobs()
             .filter(|job| self.can_run(worker, job))
             .filter(has_room)
             .filter_map(|job| Some((job, job.tasks.iter().find(is_due)?)))
+            .filter(|(job, _)| may_start(job))
             .min_by_key(|(job, _)| job.attempts().count())?;
         self.offers.insert((task.id, task.spec.retries), (worker, now_ms + OFFER_MS));
         Some(TaskOffer { id: task.id, job: job.spec.clone() })
@@ -65,6 +75,13 @@ impl TaskBoard {
         info.lacks_worker = info.state == JobState::Waiting
             && !state.ring().members.iter().any(|member| self.can_run(member.worker, job));
         info
+    }
+
+    /// Whether a worker has an ability; `None` if none has, but some have not polled yet.
+    pub(super) fn has_ability(&self, state: &State, ability: &str) -> Option<bool> {
+        let known: Vec<_> = state.ring().members.iter().map(|member| self.abilities.get(&member.worker)).collect();
+        let has_it = known.iter().flatten().any(|abilities| abilities.iter().any(|it| it == ability));
+        (has_it || !known.is_empty() && !known.contains(&None)).then_some(has_it)
     }
 
     /// Forgets what has ended, and returns the attempts that have been silent for too long.

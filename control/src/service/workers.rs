@@ -123,6 +123,6 @@ fn work_for_dirty_file(state: &State, file: FileKey) -> Option<Work> {
     }
     Some(match state.write_outcome(file) {
         Some(WriteOutcome::Persisted(to)) => Work::Rekey { from: file, to },
-        Some(WriteOutcome::Aborted(_)) | None => Work::Drop { file },
+        Some(WriteOutcome::Aborted(_) | WriteOutcome::Recomputed(_)) | None => Work::Drop { file },
     })
 }

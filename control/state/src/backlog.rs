@@ -150,7 +150,7 @@ impl State {
     }
 
     /// Whether another operation may be changing the path of a complete file in the under-store.
-    fn is_changing(&self, file: WrittenFile) -> bool {
+    pub(super) fn is_changing(&self, file: WrittenFile) -> bool {
         let links = self.namespace.links(file.inode);
         links.claim.is_some()
             || links.writer.is_some_and(|writer| self.files.get(writer).is_unsettled())

@@ -69,6 +69,7 @@ impl State {
             self.remove_rules(outer, self.store_path(outer, &path), effects);
             self.ttls.remove_tree(outer, self.store_path(outer, &path));
         }
+        self.lineage.path_changed(|| path.clone());
         Ok(Reply::Mount(self.insert_mount(path, spec, effects)))
     }
 
@@ -128,6 +129,7 @@ impl State {
         }
         self.mounts.by_id.remove(&id);
         self.attributes.remove_mount(id);
+        self.lineage.path_changed(|| path.clone());
         self.remove_rules(id, "", effects);
         self.ttls.remove_tree(id, "");
         self.namespace.relink(inode, |links| links.mount = None);

@@ -12,9 +12,10 @@ use super::create_many::CreateMany;
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
 use super::jobs::JobChange;
+use super::lineage::LineageChange;
 use citius_wire::{
-    Attributes, ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, JobId, MacKey, Member, MountId, Place, Ring,
-    Secret, Serial, Status, WorkerId, WriteType,
+    Attributes, ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, JobId, LineageId, MacKey, Member, MountId,
+    Place, Ring, Secret, Serial, Status, WorkerId, WriteType,
 };
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -220,6 +221,8 @@ pub enum Change {
     CreateMany(Box<CreateMany>),
     /// Changes jobs or TTLs.
     Job(Box<JobChange>),
+    /// Changes lineage records.
+    Lineage(Box<LineageChange>),
 }
 
 /// The parameters of a new write.
@@ -351,6 +354,8 @@ pub enum Reply {
     },
     /// The job is recorded.
     Job(JobId),
+    /// The id of a new lineage record.
+    Lineage(LineageId),
 }
 
 /// A consequence of a change for workers, writers or under-stores. Effects are not part of the state. If the leader

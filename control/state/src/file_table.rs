@@ -251,7 +251,7 @@ impl Files {
         self.write_index.add(file, write);
     }
 
-    /// Replaces a write with its complete file, and returns the slot of that.
+    /// Replaces a write or a file with a complete file of the same key, and returns the slot of that.
     pub(super) fn complete(&mut self, slot: FileSlot, file: WrittenFile) -> FileSlot {
         assert_eq!(self.take(slot).key, file.key);
         assert!(!file.write_type.is_persisted_at_close(), "a complete file in the state is in no under-store");

@@ -199,6 +199,8 @@ pub enum WriteOutcome {
     Persisted(FileKey),
     /// The write was aborted.
     Aborted(AbortReason),
+    /// The file was lost, and the file with this key has the same bytes.
+    Recomputed(FileKey),
 }
 
 /// The outcomes of the last [`WRITE_OUTCOMES_MAX`] writes, for callers that missed the reply and ask again.

@@ -525,6 +525,7 @@ impl State {
         }
         if job.tasks.is_empty() {
             self.job_ended(id, now_ms);
+            self.lineage_job_ended(id, now_ms, effects);
         }
     }
 

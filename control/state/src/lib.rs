@@ -11,6 +11,7 @@
 //! | `attributes` | owner, mode and times that users set |
 //! | `cache_rules` | pins and quotas |
 //! | `jobs`, `ttls` | jobs with their tasks; times to live, which start jobs |
+//! | `lineage/` | commands from which lost files are recomputed; checkpointing |
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
@@ -44,6 +45,7 @@ mod files;
 mod frozen;
 mod intents;
 mod jobs;
+mod lineage;
 mod mounts;
 mod name_changes;
 mod names;
@@ -72,6 +74,7 @@ pub use files::{
 pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
+pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use read::{Overlay, Resolution};
@@ -115,6 +118,7 @@ pub struct State {
     rules: RuleTable,
     jobs: Jobs,
     ttls: TtlTable,
+    lineage: lineage::Records,
     sessions: Sessions,
     view_version: u64,
 }
@@ -142,6 +146,7 @@ impl State {
             rules: RuleTable::default(),
             jobs: Jobs::default(),
             ttls: TtlTable::default(),
+            lineage: lineage::Records::default(),
             sessions: Sessions::new(),
             view_version: 0,
         }
@@ -221,6 +226,7 @@ impl State {
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
             Change::Job(change) => self.change_jobs(change, command.caller, now_ms, out)?,
+            Change::Lineage(change) => self.change_lineage(change, now_ms, out)?,
         };
         Ok(Applied { reply, effects })
     }
@@ -239,6 +245,7 @@ impl State {
         self.attributes.validate();
         self.rules.validate();
         self.jobs.validate();
+        self.lineage.validate();
         self.validate_ttls();
         self.sessions.validate();
         self.validate_links();

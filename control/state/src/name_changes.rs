@@ -313,6 +313,7 @@ impl State {
         if result.is_ok() {
             self.update_rules(&intent, effects);
             self.update_ttls(&intent);
+            self.lineage.names_changed(&intent.action, &paths);
             match intent.action {
                 Action::Mkdir { .. } => {}
                 Action::Put { .. } => self.attributes.content_changed(intent.mount, &intent.store_path),

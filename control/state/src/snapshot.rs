@@ -21,12 +21,13 @@ use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
 use super::intents::{Intent, IntentId, Intents};
 use super::jobs::JobRecord;
+use super::lineage::Record;
 use super::mounts::{Mount, Mounts};
 use super::sessions::{Answer, Session};
 use super::tree_snapshot::{self, SlotNode, TreeLoader, TreeSection};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
-use citius_wire::{ClientId, ClusterId, FileKey, MacKey, MountId, NamespacePath, Ring, Serial};
+use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -75,6 +76,10 @@ enum Section {
     Tree(TreeSection),
     /// Jobs and TTLs; since version 6.
     Jobs(Vec<JobRecord>),
+    /// The id of the newest lineage record; since version 6.
+    LastLineage(LineageId),
+    /// Since version 6.
+    Lineage(Vec<Record>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -170,6 +175,11 @@ impl State {
         write_all(to, rules, |(_, path, _)| path.len(), Section::Rules)?;
         let (jobs, ttls) = (self.jobs.clone(), self.ttls.clone());
         to.defer(move |to| write_all(to, jobs.records().chain(ttls.records()), JobRecord::bytes, Section::Jobs));
+        if self.lineage.last != LineageId(0) {
+            write_section(to, &Section::LastLineage(self.lineage.last))?;
+        }
+        let records = self.lineage.by_id.clone().into_values().map(Arc::unwrap_or_clone);
+        to.defer(move |to| write_all(to, records, Record::stored_bytes, Section::Lineage));
         let attributes = self.attributes.clone();
         to.defer(move |to| {
             let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
@@ -236,6 +246,7 @@ struct Contents {
     attributes: Vec<(MountId, String, AttributeEntry)>,
     rules: Vec<(MountId, String, Rule)>,
     jobs: Vec<JobRecord>,
+    lineage: super::lineage::Records,
     sessions: Vec<SessionRecord>,
 }
 
@@ -264,6 +275,8 @@ impl Contents {
             Section::Rules(items) => self.rules.extend(items),
             Section::Jobs(items) => self.jobs.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
+            Section::LastLineage(id) => self.lineage.last = id,
+            Section::Lineage(items) => items.into_iter().for_each(|record| self.lineage.insert(record)),
             Section::End => return Ok(false),
         }
         Ok(true)
@@ -274,6 +287,7 @@ impl Contents {
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
         state.view_version = scalars.view_version;
+        state.lineage = self.lineage;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
             next: scalars.mount_next,

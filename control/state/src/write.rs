@@ -186,6 +186,7 @@ impl State {
         }
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms: now_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
+        self.lineage.path_changed(|| self.namespace.path(inode));
         if is_async {
             self.backlog.add(self.files.get(slot), since_ms);
         }
@@ -316,6 +317,7 @@ impl State {
         let to = FileKey::of_version(file.mount, store_path, token);
 
         self.attributes.content_changed(file.mount, store_path);
+        self.lineage.path_changed(|| path.clone());
         let (inode, write_type) = (file.inode, file.write_type);
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
@@ -391,7 +393,7 @@ impl State {
             Some(WriteOutcome::Persisted(to)) => {
                 Failure::new(Status::InvalidArgument, format!("the file is already persisted, as {to}"))
             }
-            None => Failure::new(
+            Some(WriteOutcome::Recomputed(_)) | None => Failure::new(
                 Status::Aborted,
                 format!("no file {key} is being written: the write was aborted or the file deleted; write it again"),
             ),

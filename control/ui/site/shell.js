@@ -17,6 +17,7 @@ const PAGES = [
   { name: "jobs", title: "Jobs", icon: "Zap", module: "./pages/jobs.js" },
   { name: "workers", title: "Workers", icon: "Server", module: "./pages/workers.js" },
   { name: "mounts", title: "Mounts", icon: "Database", module: "./pages/mounts.js" },
+  { name: "lineage", title: "Lineage", icon: "Workflow", module: "./pages/lineage/index.js" },
   { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", module: "./pages/configuration.js" },
 ];
 

@@ -37,6 +37,7 @@ const VIEWS = [
   { name: "add-job", button: "New job", texts: ["Start a job"] },
   { name: "workers", hash: "#/workers", texts: [workers[0].id, server.path("ssd")] },
   { name: "configuration", hash: "#/configuration", texts: ["3GiB"] },
+  { name: "no-lineage", hash: "#/lineage", texts: ["No lineage yet"] },
   { name: "mounts", hash: "#/mounts", texts: [server.path("data")] },
   { name: "add-mount", button: "Add mount", texts: ["Add a mount"] },
   { name: "check-mount", button: "Check /data", texts: ["The under-store works"] },

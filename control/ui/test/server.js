@@ -10,7 +10,7 @@ import { createInterface } from "node:readline";
 import { promisify } from "node:util";
 
 const COMMAND_TIMEOUT_MS = 60_000;
-const BINARY = process.env.CITIUS_BIN ?? join(import.meta.dirname, "../../../target/debug/citius");
+export const BINARY = process.env.CITIUS_BIN ?? join(import.meta.dirname, "../../../target/debug/citius");
 
 // Signals would end the process without its exit handlers, which stop the servers.
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));

@@ -109,6 +109,10 @@ id_number! {
     Epoch(u64)
 }
 id_number! {
+    /// Identifies a lineage record. Numbers begin at 1 and are never reused.
+    LineageId(u64)
+}
+id_number! {
     /// The number that a client gives to one of its operations. Numbers increase, and the state machine ignores
     /// duplicates.
     Serial(u64)

@@ -21,6 +21,7 @@
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `cache` | read types, pins and quotas, and the use of disk tiers |
 //! | `jobs` | jobs, their tasks, and TTLs |
+//! | `lineage` | lineage records and their runs |
 //! | `traffic` | requests, latencies and failures of the under-store of each mount |
 //! | `checkup` | results of `citius mount check` |
 //!
@@ -41,6 +42,7 @@ mod handshake;
 mod hex;
 mod ids;
 mod jobs;
+mod lineage;
 mod masters;
 mod meta;
 mod path;
@@ -74,10 +76,16 @@ pub use frame::{
     PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PROTOCOL_VERSION, Prelude,
 };
 pub use handshake::{HandshakeLimiter, HandshakeSlot};
-pub use ids::{BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, MountId, Place, Serial, WorkerId};
+pub use ids::{
+    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, WorkerId,
+};
 pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
     TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo,
+};
+pub use lineage::{
+    LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,
+    LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,
 };
 pub use masters::{
     ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTER_PEER_SHARD, MASTERS_MAX, MasterInfo,

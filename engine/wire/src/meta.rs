@@ -14,6 +14,7 @@ use crate::codec::Request;
 use crate::frame::Kind;
 use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
 use crate::jobs::{JobOperation, JobOutcome};
+use crate::lineage::{LineageInfo, LineageOperation};
 use crate::masters::{MastersOperation, MastersOutcome};
 use crate::ring::Ring;
 use crate::secret::Secret;
@@ -249,7 +250,7 @@ pub enum Operation {
         /// Only files that entered the backlog until this time count; see [`BacklogInfo::now_ms`].
         until_ms: u64,
     },
-    /// Looks up the new key of a file that was persisted recently. Returns [`Outcome::Persisted`].
+    /// Looks up the new key of a file that was persisted or recomputed recently. Returns [`Outcome::Persisted`].
     PersistedKey {
         /// The key that it was written under.
         file: FileKey,
@@ -265,11 +266,16 @@ pub enum Operation {
     },
     /// An operation on jobs or TTLs.
     Job(Box<JobOperation>),
+    /// An operation on lineage records.
+    Lineage(Box<LineageOperation>),
 }
 
 impl Operation {
     /// Whether it changes the namespace, and therefore needs a serial and a log entry.
     pub const fn is_mutation(&self) -> bool {
+        if let Self::Lineage(operation) = self {
+            return operation.is_mutation();
+        }
         if let Self::Job(operation) = self {
             return operation.is_mutation();
         }
@@ -291,6 +297,9 @@ impl Operation {
 
     /// Whether it needs the role of an administrator: it changes mounts or quotas, or reports what a worker has published.
     pub const fn is_administrative(&self) -> bool {
+        if let Self::Lineage(operation) = self {
+            return operation.is_administrative();
+        }
         if let Self::Job(operation) = self {
             return operation.is_administrative();
         }
@@ -335,6 +344,7 @@ impl fmt::Debug for Operation {
             Self::SetPinned { path, .. } => ("SetPinned", path),
             Self::SetQuota { path, .. } => ("SetQuota", path),
             Self::CacheRules => return f.write_str("CacheRules"),
+            Self::Lineage(_) => return f.write_str("Lineage"),
             Self::MountList => return f.write_str("MountList"),
             Self::Masters(operation) => ("Masters", operation),
             Self::Cluster => return f.write_str("Cluster"),
@@ -398,6 +408,8 @@ pub enum Outcome {
     Writers(Vec<WriterInfo>),
     /// The result of an operation on jobs or TTLs.
     Job(Box<JobOutcome>),
+    /// Lineage records.
+    Lineage(Vec<LineageInfo>),
 }
 
 /// The type of a directory entry.

@@ -402,8 +402,8 @@ impl FileState {
         is_current
     }
 
-    /// Continues with the persisted version of a file, if that is why reading `version` failed. The bytes are the same,
-    /// so a pinned version is replaced too.
+    /// Continues with the persisted or recomputed version of a file, if that is why reading `version` failed. The bytes are
+    /// the same, so a pinned version is replaced too.
     fn follow_persisted(&self, version: &Version, error: &Error, deadline: Deadline) -> bool {
         let is_missing = matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound);
         if !is_missing || version.info.persistence == Persistence::Persisted {
@@ -458,6 +458,7 @@ impl FileState {
                 Ok(())
             }
             Ok(next) if next.key() != version.key() => Err(version_changed(&version.path)),
+            Err(recomputing) if recomputing.status() == Status::Busy => Err(recomputing),
             Err(gone) if gone.status() == Status::NotFound => {
                 Err(if is_pinned { version_changed(&version.path) } else { gone })
             }

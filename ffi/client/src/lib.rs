@@ -25,6 +25,7 @@
 //! | `namespace`, `listing` | stat, mkdir, delete, rename, mounts, batches; directory listings, page by page |
 //! | `cache_rules` | pins and quotas |
 //! | `jobs` | jobs and TTLs |
+//! | `lineage` | commands whose outputs are recomputed when they are lost |
 //! | `file`, `version` | an open file; one version of it, with the capability to read it |
 //! | `file_map` | a whole file as one piece of memory |
 //! | `mapped_reads`, `mapping`, `copy`, `blocks`, `view` | reads through shared memory: when to map, the mapping, copying out of it, the cache of mapped blocks, zero-copy views |
@@ -62,6 +63,7 @@ mod file_map;
 mod job_pool;
 mod jobs;
 mod lease;
+mod lineage;
 mod listing;
 mod loader;
 mod mapped_reads;
@@ -104,10 +106,10 @@ pub use writer::{CreateOptions, Writer, Written};
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
-    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MEMORY_TIER, MasterInfo, MountCheckup, MountInfo,
-    MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, Secret,
-    StateDigest, Status, StepResult, Tally, TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType,
-    WriterInfo,
+    FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageInfo, LineageSpec, LineageState,
+    MEMORY_TIER, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
+    Persistence, ReadType, ResidentBlock, RunInfo, Secret, StateDigest, Status, StepResult, Tally, TierUsage, Token,
+    Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

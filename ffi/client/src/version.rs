@@ -123,15 +123,16 @@ impl Version {
         Ok(live.flat_map(|member| (0..member.shards).map(|shard| (member.worker, shard))).collect())
     }
 
-    /// Opens the same content under the key that it got when it was persisted. `None` if it was not, or if the path has
-    /// other content by now.
+    /// Opens the path again, and returns the result if it is this file after it was persisted or recomputed.
     pub(crate) fn open_persisted(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
-        match client.execute(Operation::PersistedKey { file: self.key() }, deadline) {
-            Ok(Outcome::Persisted { file }) => {
-                Self::open(client, &self.path, deadline).ok().filter(|next| next.key() == file)
-            }
+        let latest_key = |file| match client.execute(Operation::PersistedKey { file }, deadline) {
+            Ok(Outcome::Persisted { file }) => Some(file),
             _ => None,
-        }
+        };
+        // First, because this waits for a recomputation. The recomputed file may then be persisted at any moment.
+        let next = Self::open(client, &self.path, deadline).ok().filter(|next| next.key() != self.key())?;
+        let latest = latest_key(self.key())?;
+        (latest == next.key() || Some(latest) == latest_key(next.key())).then_some(next)
     }
 
     /// Opens the path again to replace `used`, unless another reader has done so.

@@ -7,7 +7,7 @@ use jni::objects::{JClass, JString};
 use jni::{Env, EnvUnowned, jni_mangle};
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 3;
+const VERSION: i32 = 4;
 
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn version<'local>(_env: EnvUnowned<'local>, _class: JClass<'local>) -> i32 {

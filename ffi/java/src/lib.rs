@@ -10,6 +10,7 @@
 //! | `namespace` | stat, listings, mkdirs, delete, rename |
 //! | `file` | open files: reads, block locations |
 //! | `writer` | files being written |
+//! | `lineage` | lineage records |
 //! | `handles` | the table of objects that Java refers to |
 //! | `record` | metadata as bytes that Java decodes |
 //! | `error` | errors and panics, which become Java exceptions |
@@ -22,6 +23,7 @@ mod client;
 mod error;
 mod file;
 mod handles;
+mod lineage;
 mod namespace;
 mod record;
 mod writer;

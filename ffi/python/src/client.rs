@@ -3,14 +3,17 @@
 use crate::call::call;
 use crate::connection::Connection;
 use crate::file_info::FileInfo;
+use crate::lineage::{Lineage, duration_ms};
 use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
-    Attributes, Config, CreateOptions, EntryKind, Error, Location, NamespacePath, Status, Token, WriteType,
+    Attributes, Config, CreateOptions, EntryKind, Error, LineageId, LineageSpec, Location, NamespacePath, Status,
+    Token, WriteType,
 };
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +21,8 @@ use std::time::Duration;
 const LOAD_BLOCKS_MAX: usize = 64;
 /// Bytes of each read when a file is copied by this process.
 const COPY_BYTES: usize = 4 << 20;
+/// How often a call that waits for a command lets Python handle signals.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A connection to a Citius cluster, for any number of threads. A forked process connects by itself.
 #[pyclass(frozen, subclass, module = "citius._citius")]
@@ -133,6 +138,59 @@ impl Client {
         self.call(py, |client| client.persist(path))
     }
 
+    /// Has a worker run a command whose outputs are recomputed when they are lost, and waits for them.
+    #[pyo3(signature = (command, *, outputs, inputs=None, env=None, runner=None, deterministic=true, recovery_bound=None,
+        time_limit=None, checkpoint_delay=None))]
+    #[allow(clippy::too_many_arguments, reason = "they are keywords in Python")]
+    fn lineage_create(
+        &self,
+        py: Python<'_>,
+        command: Vec<String>,
+        outputs: Vec<String>,
+        inputs: Option<Vec<String>>,
+        env: Option<BTreeMap<String, String>>,
+        runner: Option<String>,
+        deterministic: bool,
+        recovery_bound: Option<f64>,
+        time_limit: Option<f64>,
+        checkpoint_delay: Option<f64>,
+    ) -> PyResult<Lineage> {
+        let default = LineageSpec::default();
+        let spec = LineageSpec {
+            command,
+            environment: env.into_iter().flatten().collect(),
+            inputs: inputs.unwrap_or_default(),
+            outputs,
+            runner: runner.unwrap_or(default.runner),
+            is_deterministic: deterministic,
+            recovery_bound_ms: duration_ms(recovery_bound, default.recovery_bound_ms)?,
+            time_limit_ms: duration_ms(time_limit, default.time_limit_ms)?,
+            checkpoint_delay_ms: duration_ms(checkpoint_delay, default.checkpoint_delay_ms)?,
+        };
+        self.wait_for_outputs(py, self.call(py, |client| client.lineage_submit(&spec))?.id)
+    }
+
+    /// A lineage record.
+    fn lineage(&self, py: Python<'_>, id: u64) -> PyResult<Lineage> {
+        self.call(py, |client| client.lineage(LineageId(id))).map(Lineage::from)
+    }
+
+    /// All lineage records.
+    fn lineages(&self, py: Python<'_>) -> PyResult<Vec<Lineage>> {
+        Ok(self.call(py, citius_client::Client::lineages)?.into_iter().map(Lineage::from).collect())
+    }
+
+    /// Recomputes the lost outputs of a record, and waits for them.
+    fn lineage_recompute(&self, py: Python<'_>, id: u64) -> PyResult<Lineage> {
+        self.call(py, |client| client.lineage_start_recompute(LineageId(id)))?;
+        self.wait_for_outputs(py, LineageId(id))
+    }
+
+    /// Removes a lineage record.
+    fn lineage_remove(&self, py: Python<'_>, id: u64) -> PyResult<()> {
+        self.call(py, |client| client.lineage_remove(LineageId(id)))
+    }
+
     /// The contents of whole files, which share their round trips.
     #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot borrow a list")]
     fn read_files<'py>(&self, py: Python<'py>, paths: Vec<String>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
@@ -157,6 +215,15 @@ impl Client {
 }
 
 impl Client {
+    fn wait_for_outputs(&self, py: Python<'_>, id: LineageId) -> PyResult<Lineage> {
+        loop {
+            if let Some(record) = self.call(py, |client| client.lineage_wait_for(id, SIGNAL_INTERVAL))? {
+                return Ok(record.into());
+            }
+            py.check_signals()?;
+        }
+    }
+
     fn call<T: Send>(
         &self,
         py: Python<'_>,

@@ -9,6 +9,7 @@
 //! | `reader`, `writer` | a file open for reading; a file being written |
 //! | `memory` | `MappedFile`: a whole file as a read-only buffer |
 //! | `file_info` | `FileInfo`: metadata |
+//! | `lineage` | `Lineage`: a lineage record |
 //! | `connection` | the connection of a `Client`, which is made anew in a forked process |
 //! | `process` | values that only the process may use that created them |
 //! | `buffer` | the bytes of Python objects as slices |
@@ -21,6 +22,7 @@ mod call;
 mod client;
 mod connection;
 mod file_info;
+mod lineage;
 mod memory;
 mod process;
 mod reader;
@@ -33,6 +35,8 @@ mod _citius {
     use super::client::Client;
     #[pymodule_export]
     use super::file_info::FileInfo;
+    #[pymodule_export]
+    use super::lineage::Lineage;
     #[pymodule_export]
     use super::memory::MappedFile;
     #[pymodule_export]

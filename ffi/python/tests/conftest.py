@@ -23,7 +23,7 @@ class Server:
         arguments = ["--listen", address, "--memory", "512MiB", "--shards", "1", "--keep-memory", "0", "--home", self.home]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
-                [os.environ["CITIUS_BIN"], "local", *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         deadline = time.monotonic() + START_TIMEOUT
         while not self._is_ready():

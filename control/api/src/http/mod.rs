@@ -10,6 +10,7 @@ mod error;
 mod extract;
 mod files;
 mod jobs;
+mod lineage;
 mod mounts;
 mod sessions;
 mod site;
@@ -157,8 +158,15 @@ type Call<T> = Box<dyn FnOnce(&Client) -> Result<T, Error> + Send>;
 struct Document;
 
 fn routes() -> Routes {
-    let groups =
-        [cluster::routes(), files::routes(), content::routes(), cache::routes(), jobs::routes(), mounts::routes()];
+    let groups = [
+        cluster::routes(),
+        files::routes(),
+        content::routes(),
+        cache::routes(),
+        jobs::routes(),
+        mounts::routes(),
+        lineage::routes(),
+    ];
     Routes::with_openapi(Document::openapi()).nest(PREFIX, groups.into_iter().fold(sessions::routes(), Routes::merge))
 }
 

@@ -6,6 +6,7 @@ mod cluster;
 mod file;
 mod health;
 mod job;
+mod lineage;
 mod master;
 mod mount;
 mod sample;
@@ -15,6 +16,7 @@ pub use cluster::{Backlog, Cluster, Device, Endpoints, Tier, Totals, Worker, Wor
 pub use file::{Block, BlockCopy, BlockPage, File, FileState, Kind, Metadata, Pin, Quota, Writer};
 pub use health::{Health, HealthState, Problem};
 pub use job::{Expiry, Job, PathTtl};
+pub use lineage::Lineage;
 pub use master::{Master, MasterRole};
 pub use mount::{Ability, Checkup, Latency, Mount, Step, Traffic};
 pub use sample::Sample;

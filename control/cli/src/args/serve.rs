@@ -89,6 +89,11 @@ pub(crate) struct WorkerFlags {
     /// Eviction policy of all tiers, or of one, such as mem=lru: lru, lrfu or s3-fifo [default: s3-fifo].
     #[arg(long, value_name = "[TIER=]POLICY", value_parser = parse_eviction)]
     pub(crate) eviction: Vec<EvictionArg>,
+    /// Let clients run commands of lineage records here: local, spark, spark-yarn, yarn=JAR or kubernetes=FILE. Can be repeated.
+    ///
+    /// With the first three, every holder of a token can run programs as the user of this process. See docs/lineage.md.
+    #[arg(long = "runner", value_name = "[NAME:]KIND[=WORDS]")]
+    pub(crate) runners: Vec<citius_lineage::Runner>,
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, env = "CITIUS_SHARDS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,

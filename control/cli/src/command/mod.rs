@@ -11,6 +11,7 @@ mod df;
 mod doctor;
 mod interrupt;
 mod job;
+mod lineage;
 mod list;
 mod manual;
 mod masters;
@@ -56,7 +57,12 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         if matches!(cli.command, Command::Top(_)) { global.timeout.min(top::STATUS_TIMEOUT) } else { global.timeout };
     let client = connect(global, Config { timeout, read_type, ..Config::default() })?;
     match &cli.command {
-        Command::Local(_) | Command::Master(_) | Command::Worker(_) | Command::Playground(_) | Command::Keeper(_) => {
+        Command::Local(_)
+        | Command::Master(_)
+        | Command::Worker(_)
+        | Command::Playground(_)
+        | Command::Keeper(_)
+        | Command::Supervise(_) => {
             unreachable!("main runs these")
         }
         Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => {
@@ -78,6 +84,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Mount(command) => mount::run(&client, global, command),
         Command::Pin(args) => cache::pin(&client, global, args),
         Command::Unpin(args) => cache::unpin(&client, args),
+        Command::Lineage(command) => lineage::run(&client, global, command),
         Command::Quota(command) => quota::run(&client, global, command),
         Command::Load(args) => cache::load(&client, global, args),
         Command::Free(args) => cache::free(&client, global, args),

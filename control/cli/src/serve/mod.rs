@@ -10,6 +10,7 @@ mod executor;
 pub(crate) mod mounts;
 pub(crate) mod playground;
 mod processes;
+pub(crate) mod runners;
 pub(crate) mod tiers;
 pub(crate) mod warm_restart;
 mod web;

@@ -66,7 +66,7 @@ pub(crate) fn run_local(
         .await?;
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
-        let executor = executor::start(&home, &endpoint, &token)?;
+        let executor = executor::start(&home, &args.worker, &endpoint, &token)?;
         home.write_endpoint(&endpoint)?;
         notify_ready();
         if !global.quiet {
@@ -152,7 +152,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         let worker =
             start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &master, args.advertise.clone())
                 .await?;
-        let executor = executor::start(&home, &master, &token)?;
+        let executor = executor::start(&home, &args.worker, &master, &token)?;
         home.write_endpoint(&master)?;
         notify_ready();
         if !global.quiet {

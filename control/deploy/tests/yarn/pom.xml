@@ -1,4 +1,4 @@
-<!-- Hadoop's mini cluster, YARN's service framework, and the ZooKeeper that its registry needs. -->
+<!-- Hadoop's mini cluster, YARN's distributed shell and service framework, and the ZooKeeper that its registry needs. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
     <modelVersion>4.0.0</modelVersion>
     <groupId>org.citius.tests</groupId>
@@ -18,6 +18,11 @@
         <dependency>
             <groupId>org.apache.hadoop</groupId>
             <artifactId>hadoop-yarn-services-api</artifactId>
+            <version>${project.version}</version>
+        </dependency>
+        <dependency>
+            <groupId>org.apache.hadoop</groupId>
+            <artifactId>hadoop-yarn-applications-distributedshell</artifactId>
             <version>${project.version}</version>
         </dependency>
         <dependency>

@@ -1,22 +1,24 @@
-"""Workers as a YARN service on Hadoop's mini cluster, by the commands of docs/deploy/yarn.md."""
+"""Workers as a YARN service on Hadoop's mini cluster, by the commands of docs/deploy/yarn.md; and the lineage runner `yarn`."""
 
 import os
 import shutil
 from pathlib import Path
 
 import pytest
-from commands import CITIUS, DEPLOY, Client, background, examples, run, wait_until
+from commands import CITIUS, DEPLOY, Client, background, examples, local_with_runner, run, wait_until
 
 # Hadoop's scripts are not in its jars. These are the classes that they start.
 LAUNCHERS = """
 hdfs() { java org.apache.hadoop.fs.FsShell "${@:2}"; }
-yarn() { java org.apache.hadoop.yarn.client.cli.ApplicationCLI "$@"; }
+yarn() {
+    if [ "$1" = jar ]; then java org.apache.hadoop.util.RunJar "${@:2}"; else java org.apache.hadoop.yarn.client.cli.ApplicationCLI "$@"; fi
+}
 """
 
 
 @pytest.fixture
-def hadoop(tmp_path):
-    """A function that runs a script with the commands `hdfs` and `yarn`."""
+def environment(tmp_path):
+    """The variables with which programs reach a running mini cluster."""
     libraries, conf = Path(os.environ["HADOOP_LIBRARIES"]), tmp_path / "conf"
     conf.mkdir()
     shutil.copy(libraries / "log4j.properties", conf)
@@ -31,9 +33,15 @@ def hadoop(tmp_path):
     }
     with background("java", Path(__file__).with_name("MiniCluster.java"), cwd=tmp_path, env=environment) as cluster:
         wait_until((conf / "core-site.xml").exists, cluster)
-        yield lambda script: run("bash", "-ec", LAUNCHERS + script, cwd=tmp_path, env=environment)
+        yield environment
         for log in tmp_path.glob("target/**/*logDir*/*/container_*/*.txt"):
             print(log, log.read_text()[-2000:])
+
+
+@pytest.fixture
+def hadoop(environment, tmp_path):
+    """A function that runs a script with the commands `hdfs` and `yarn`."""
+    return lambda script: run("bash", "-ec", LAUNCHERS + script, cwd=tmp_path, env=environment)
 
 
 @pytest.fixture
@@ -72,3 +80,30 @@ def test_service_starts_replaces_a_worker_grows_and_ends(hadoop, client, shared,
 
     hadoop(end)
     wait_until(lambda: not worker_processes())
+
+
+def test_lineage_attaches_to_its_application_and_kills_it(environment, hadoop, tmp_path):
+    (tmp_path / "yarn").write_text(f'#!/bin/bash{LAUNCHERS}yarn "$@"')
+    (tmp_path / "yarn").chmod(0o755)
+    (jar,) = Path(os.environ["HADOOP_LIBRARIES"]).glob("jars/*distributedshell*.jar")
+    runner = f"yarn={jar} -shell_env CITIUS_MASTER=127.0.0.1:7700 -shell_env CITIUS_TOKEN_FILE={tmp_path}/token"
+    variables = environment | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    runs, go = tmp_path / "runs", tmp_path / "go"
+    script = f"""echo run >>{runs}; until [ -e {go} ]; do sleep 0.2; done
+        echo "$WORD" | {CITIUS} cp --write-type must-cache file:/dev/stdin {{output}}"""
+    with local_with_runner(tmp_path, runner, env=variables) as client:
+        options = ["--detach", "--runner=yarn", "--output=/out", "--checkpoint-delay=1h", "--env=WORD=it's $HOME"]
+        client("lineage", "create", *options, "--", "sh", "-c", script)
+        wait_until(lambda: runs.exists() or "failed" in client("lineage", "ls"))
+        assert runs.exists(), client("lineage", "show", "1")
+    with local_with_runner(tmp_path, runner, env=variables) as client:
+        go.touch()
+        client("lineage", "recompute", "1")
+        assert (client("cat", "/out"), runs.read_text()) == ("it's $HOME", "run\n")
+    go.unlink()
+    with local_with_runner(tmp_path, runner, env=variables) as client:
+        client("lineage", "recompute", "--detach", "1")
+        wait_until(lambda: runs.read_text() == "run\nrun\n")
+        client("lineage", "rm", "1")
+        wait_until(lambda: not run("pgrep", "-f", "^sh -c echo run", status=None))
+        assert "citius-" in hadoop("yarn application -list -appStates KILLED")

@@ -42,6 +42,7 @@ enum Step {
     Unmount(usize),
     SetOptions(usize),
     Chmod(usize),
+    Lineage(u8, usize, usize),
     Pin(usize, bool),
     Quota(usize, Option<u64>),
     /// Submits a job, sets a TTL, or continues a task.
@@ -98,6 +99,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         3 => path().prop_map(Step::Unmount),
         1 => path().prop_map(Step::SetOptions),
         3 => path().prop_map(Step::Chmod),
+        14 => (any::<u8>(), path(), path()).prop_map(|(number, input, output)| Step::Lineage(number, input, output)),
         2 => (path(), any::<bool>()).prop_map(|(path, is_pinned)| Step::Pin(path, is_pinned)),
         2 => (path(), any::<Option<u64>>()).prop_map(|(path, bytes)| Step::Quota(path, bytes)),
         14 => (path(), 0_u8..14).prop_map(|(path, step)| Step::Job(path, step)),
@@ -209,6 +211,9 @@ impl Cluster {
             Step::Mount(at) => mount_add(PATHS[at]),
             Step::Unmount(at) => Change::MountRemove { path: PATHS[at].to_owned() },
             Step::SetOptions(at) => mount_set(PATHS[at], "x"),
+            Step::Lineage(number, input, output) => {
+                lineage::any_change(&self.one, number, [PATHS[input], PATHS[output]])
+            }
             Step::Chmod(at) => chmod(PATHS[at], 0o600),
             Step::Pin(at, is_pinned) => pin(PATHS[at], is_pinned),
             Step::Quota(at, bytes) => quota(PATHS[at], bytes),
@@ -362,6 +367,14 @@ impl Cluster {
                     self.seen.remove(path);
                 }
             }
+            Change::Lineage(_) => {
+                for (path, lost) in self.seen.clone() {
+                    if let Some(WriteOutcome::Recomputed(new)) = self.one.write_outcome(lost) {
+                        self.seen.retain(|_, file| *file != new);
+                        self.seen.insert(path, new);
+                    }
+                }
+            }
             Change::IntentDone { result: Ok(()), .. } => {
                 if let Some(Action::Delete { path: deleted, .. }) = finished {
                     self.seen.retain(|text, _| !path(text).is_under(&path(deleted)));
@@ -458,6 +471,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::MountSet { .. } => "MountSet",
         Change::SetAttributes { .. } => "SetAttributes",
         Change::SetPinned { .. } => "SetPinned",
+        Change::Lineage(_) => "Lineage",
         Change::SetQuota { .. } => "SetQuota",
         Change::Job(change) if matches!(**change, JobChange::Finish(..)) => "TaskFinish",
         Change::Job(_) => "Job",
@@ -520,6 +534,7 @@ fn random_commands_reach_every_change() {
         "SetAttributes",
         "SetPinned",
         "Job",
+        "Lineage",
         "SetQuota",
         "Create",
         "CreateMany",

@@ -6,6 +6,7 @@
 #![allow(dead_code, reason = "each file that includes this module uses only a part of it")]
 
 mod jobs;
+mod lineage;
 
 use citius_wire::*;
 
@@ -152,6 +153,8 @@ fn master_samples(s: &mut Samples) {
     s.ask("batch.jobs", &jobs::batch(), &[]);
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
+    s.ask("batch.lineage", &lineage::batch(), &[]);
+    s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
     s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10 }, &[]);
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);

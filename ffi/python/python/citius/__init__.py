@@ -8,8 +8,8 @@ Without arguments, `connect` finds the server that `citius local` started. fsspe
 dask, open `citius://` URLs once this package is installed.
 """
 
-from citius._citius import FileInfo, MappedFile
+from citius._citius import FileInfo, Lineage, MappedFile
 from citius.client import Client, connect
 from citius.file import File
 
-__all__ = ["Client", "File", "FileInfo", "MappedFile", "connect"]
+__all__ = ["Client", "File", "FileInfo", "Lineage", "MappedFile", "connect"]

@@ -6,7 +6,7 @@ from typing import final
 
 from typing_extensions import Buffer, disjoint_base
 
-__all__ = ["Client", "FileInfo", "MappedFile", "Reader", "Writer"]
+__all__ = ["Client", "FileInfo", "Lineage", "MappedFile", "Reader", "Writer"]
 
 @disjoint_base
 class Client:
@@ -52,6 +52,36 @@ class Client:
 
     def persist(self, path: str) -> None:
         """Persists the must-cache files at and below a path, and waits for them and for the async-through files there."""
+
+    def lineage_create(
+        self,
+        command: Sequence[str],
+        *,
+        outputs: Sequence[str],
+        inputs: Sequence[str] | None = None,
+        env: dict[str, str] | None = None,
+        runner: str | None = None,
+        deterministic: bool = True,
+        recovery_bound: float | None = None,
+        time_limit: float | None = None,
+        checkpoint_delay: float | None = None,
+    ) -> Lineage:
+        """Has a worker run a command, and waits until its outputs are persisted or can be recomputed within the bound.
+
+        The options and their defaults are those of `citius lineage create`. Times are in seconds.
+        """
+
+    def lineage(self, id: int) -> Lineage:
+        """A lineage record, with the log of its latest run."""
+
+    def lineages(self) -> builtins.list[Lineage]:
+        """All lineage records without their logs, parents before their children."""
+
+    def lineage_recompute(self, id: int) -> Lineage:
+        """Recomputes the lost outputs of a record, also after a failure, and waits for them."""
+
+    def lineage_remove(self, id: int) -> None:
+        """Removes a record and cancels its run. Its outputs stay, and are persisted in the background."""
 
     def read_files(self, paths: Sequence[str]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
@@ -103,6 +133,42 @@ class FileInfo:
     @property
     def accessed(self) -> float | None:
         """Access time in seconds since 1970, if one was set. Reads do not change it."""
+
+@final
+class Lineage:
+    """A command whose outputs are recomputed when they are lost."""
+
+    @property
+    def id(self) -> int: ...
+    @property
+    def state(self) -> str:
+        """One of running, checkpointing, memory-only, persisted, lost, recomputing, failed and obsolete."""
+
+    @property
+    def failure(self) -> str | None: ...
+    @property
+    def command(self) -> list[str]: ...
+    @property
+    def runner(self) -> str: ...
+    @property
+    def inputs(self) -> list[str]: ...
+    @property
+    def outputs(self) -> list[str]: ...
+    @property
+    def parents(self) -> list[int]:
+        """The records that made the inputs."""
+
+    @property
+    def runs(self) -> int:
+        """How often the command was started."""
+
+    @property
+    def recovery_time(self) -> float | None:
+        """Seconds to recompute the outputs if all memory is lost; None if that may be impossible."""
+
+    @property
+    def log(self) -> str:
+        """The end of what the latest run printed."""
 
 @final
 class MappedFile(Buffer):

@@ -98,6 +98,11 @@ public class CitiusFileSystem extends FileSystem {
         return BLOCK_BYTES;
     }
 
+    /** The commands of this cluster whose outputs are recomputed when they are lost. */
+    public Lineages lineages() {
+        return new Lineages(client);
+    }
+
     // --- files
 
     @Override

@@ -14,7 +14,7 @@ import java.nio.file.StandardCopyOption;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 3;
+    private static final int VERSION = 4;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
@@ -130,4 +130,19 @@ final class Native {
 
     /** Completes a file, so that readers see it, and releases the writer. */
     static native void complete(long writer) throws IOException;
+
+    /** Adds a lineage record, starts its command, and returns its id. */
+    static native long lineageSubmit(long client, byte[] spec) throws IOException;
+
+    /** Returns a record once its outputs are safe, or no bytes after this time. */
+    static native byte[] lineageWait(long client, long id, long waitMs) throws IOException;
+
+    static native byte[] lineage(long client, long id) throws IOException;
+
+    static native byte[] lineages(long client) throws IOException;
+
+    /** Starts to recompute the lost outputs of a record. */
+    static native void lineageRecompute(long client, long id) throws IOException;
+
+    static native void lineageRemove(long client, long id) throws IOException;
 }

@@ -1,0 +1,33 @@
+//! Runs the commands of lineage records, as tasks of a worker. `control/state/src/lineage` decides when.
+//!
+//! | file | content |
+//! |---|---|
+//! | `run` | one run, from the checks of its inputs to the appearance of its outputs |
+//! | `runner` | the runners that an administrator can offer |
+//! | `launch` | a command with its real paths, its time limit and its log |
+//! | `process`, `supervisor` | local processes, which never outlive their worker |
+//! | `external`, `yarn`, `kubernetes` | commands in other systems, which do, and are found again by an id |
+
+mod external;
+mod kubernetes;
+mod launch;
+mod process;
+mod run;
+mod runner;
+mod supervisor;
+mod yarn;
+
+pub use run::Host;
+pub use runner::Runner;
+pub use supervisor::supervise;
+
+use citius_client::{Error, Status};
+
+fn error(status: Status, message: impl Into<String>) -> Error {
+    citius_wire::Failure::new(status, message).into()
+}
+
+/// An error after which the job is not repeated.
+fn failed(message: impl Into<String>) -> Error {
+    error(Status::Aborted, message)
+}

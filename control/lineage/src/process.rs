@@ -1,0 +1,119 @@
+//! Local processes. Their output is read while they run, so a full pipe never stops them.
+
+use crate::launch::Launch;
+use crate::{error, failed};
+use citius_client::{Error, Status};
+use std::io::{self, PipeReader, Read};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::{Duration, Instant};
+
+/// How often a silent process is checked for cancellation and its time limit.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long output is read after the exit: a daemon that has left the process group may keep the pipe open.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit of a query with `yarn` or `kubectl`.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Bytes that are kept of the answer to a query.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+const CHUNK_BYTES: usize = 64 << 10;
+/// All that a command inherits from its worker, whose environment may hold the keys of under-stores.
+const INHERITED: [&str; 8] =
+    ["PATH", "LANG", "JAVA_HOME", "SPARK_HOME", "SPARK_CONF_DIR", "HADOOP_HOME", "HADOOP_CONF_DIR", "YARN_CONF_DIR"];
+
+impl Launch<'_> {
+    /// Runs code of the record's author, with the client token and an empty working directory.
+    pub(crate) fn run_user_program(&self, words: &[String]) -> Result<(), Error> {
+        let endpoint = self.attempt.client.endpoint();
+        let token_file = self.write_file(".citius-client-token", &endpoint.token.for_clients().to_hex())?;
+        let mut command = self.supervised(words);
+        command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.env("CITIUS_MASTER", endpoint.master).env("CITIUS_TOKEN_FILE", token_file);
+        command.env("HOME", self.folder.path()).current_dir(self.folder.path());
+        self.run_logged(command)
+    }
+
+    /// Runs a program that the administrator has chosen, in the environment of the worker.
+    pub(crate) fn run_tool(&self, words: &[String]) -> Result<(), Error> {
+        self.run_logged(self.supervised(words))
+    }
+
+    /// Like [`Self::run_tool`], but returns what it prints, and works also after the time limit or a cancellation.
+    pub(crate) fn query(&self, words: &[String]) -> Result<String, Error> {
+        let unavailable = |reason: &str| error(Status::Unavailable, format!("`{}` failed: {reason}", words[0]));
+        let (started, mut answer) = (Instant::now(), Vec::new());
+        let code = execute(
+            self.supervised(words),
+            |chunk| answer.extend_from_slice(&chunk[..chunk.len().min(ANSWER_BYTES_MAX - answer.len())]),
+            || if started.elapsed() < QUERY_TIMEOUT { Ok(()) } else { Err(unavailable("it does not answer")) },
+        )?;
+        let answer = String::from_utf8_lossy(&answer).into_owned();
+        if code == 0 { Ok(answer) } else { Err(unavailable(answer.lines().last().unwrap_or_default())) }
+    }
+
+    fn run_logged(&self, command: Command) -> Result<(), Error> {
+        match execute(command, |chunk| self.append_log(chunk), || self.check())? {
+            0 => Ok(()),
+            code => Err(failed(format!("the command exited with code {code}"))),
+        }
+    }
+
+    fn supervised(&self, words: &[String]) -> Command {
+        let mut command = (self.host.supervisor)();
+        // In a group of its own, Ctrl-C in the worker's terminal does not kill it before it has done its work.
+        command.args(words).stdin(Stdio::piped()).process_group(0);
+        command
+    }
+}
+
+/// Runs a supervisor until it exits, or `check` fails. Returns its exit code.
+fn execute(
+    command: Command,
+    mut on_output: impl FnMut(&[u8]),
+    check: impl Fn() -> Result<(), Error>,
+) -> Result<i32, Error> {
+    let os_error = |cause: io::Error| failed(format!("the worker cannot run a process: {cause}"));
+    let (mut child, output) = spawn(command).map_err(os_error)?;
+    let mut checked = Ok(());
+    while checked.is_ok() && matches!(child.try_wait(), Ok(None)) {
+        match output.recv_timeout(CHECK_INTERVAL) {
+            Ok(chunk) => on_output(&chunk),
+            Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {}
+            // The supervisor holds the pipe until it exits.
+            Err(_) => break,
+        }
+        checked = check();
+    }
+    // This closes its standard input first.
+    let status = child.wait().map_err(os_error)?;
+    let exited = Instant::now();
+    while let Some(chunk) = DRAIN_TIMEOUT.checked_sub(exited.elapsed()).and_then(|left| output.recv_timeout(left).ok())
+    {
+        on_output(&chunk);
+    }
+    checked?;
+    // A service manager that stops the worker signals all its processes.
+    status.code().ok_or_else(|| error(Status::Unavailable, format!("the command's supervisor ended with {status}")))
+}
+
+fn spawn(mut command: Command) -> io::Result<(Child, Receiver<Vec<u8>>)> {
+    let (reader, writer) = io::pipe()?;
+    let output = read_in_background(reader)?;
+    Ok((command.stdout(writer.try_clone()?).stderr(writer).spawn()?, output))
+}
+
+fn read_in_background(mut pipe: PipeReader) -> io::Result<Receiver<Vec<u8>>> {
+    let (sender, receiver) = sync_channel(1);
+    std::thread::Builder::new().name("citius-run-log".to_owned()).spawn(move || {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        loop {
+            match pipe.read(&mut buffer) {
+                Ok(count @ 1..) if sender.send(buffer[..count].to_vec()).is_ok() => {}
+                Err(cause) if cause.kind() == io::ErrorKind::Interrupted => {}
+                _ => return,
+            }
+        }
+    })?;
+    Ok(receiver)
+}

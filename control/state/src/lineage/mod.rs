@@ -1,0 +1,148 @@
+//! Lineage: records of commands, from which their lost outputs are recomputed.
+//!
+//! | file | content |
+//! |---|---|
+//! | `table` | the records, and changes of their paths |
+//! | `recovery` | which records must run, and in which order |
+//! | `runs` | the reports of workers; replacing lost files |
+//! | `edge` | which outputs are persisted next |
+//! | `queries` | the graph for `edge`, and records as users see them |
+//!
+//! A lost file is only ever replaced by one with the same digest. So changed inputs and commands that are not
+//! deterministic can make a recovery fail, but cannot change what a reader gets.
+
+pub(crate) mod edge;
+mod queries;
+mod recovery;
+mod runs;
+mod table;
+
+pub use table::LINEAGE_RECORDS_MAX;
+pub(crate) use table::{Record, Records};
+
+use crate::{Effect, Reply, State, WrittenFile};
+use citius_wire::{Failure, FileKey, LineageId, LineageSpec, NamespacePath, RunReport, Status, WriteType};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeSet;
+use table::{is_in_run_directory, overlap};
+
+/// A change of lineage records. All but the first return [`Reply::Done`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum LineageChange {
+    /// Adds a record. Returns [`Reply::Lineage`].
+    Create(Box<LineageSpec>),
+    /// Removes a record.
+    Remove(LineageId),
+    /// Recomputes the lost outputs of a record, also after a failure.
+    Recompute(LineageId),
+    /// Records a step of the run with this number.
+    Report(LineageId, u32, Box<RunReport>),
+    /// Takes the steps that are due; see [`State::is_lineage_due`].
+    Advance {
+        /// Records whose lost outputs readers wait for.
+        wanted: Vec<LineageId>,
+        /// Records whose outputs enter the backlog.
+        checkpoints: Vec<LineageId>,
+    },
+}
+
+impl State {
+    pub(super) fn change_lineage(
+        &mut self,
+        change: &LineageChange,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        let mut reply = Reply::Done;
+        match change {
+            LineageChange::Create(spec) => reply = Reply::Lineage(self.add_record(spec.normalized()?)?),
+            LineageChange::Remove(id) => {
+                if let Some(job) = self.record(*id)?.job {
+                    self.cancel_job(job, now_ms, effects)?;
+                }
+                self.checkpoint(*id, now_ms);
+                self.lineage.remove(*id);
+            }
+            LineageChange::Recompute(id) => self.request_recovery(*id)?,
+            LineageChange::Report(id, run, report) => self.report_run(*id, *run, report, now_ms, effects)?,
+            LineageChange::Advance { wanted, checkpoints } => {
+                for id in wanted {
+                    if self.record(*id).is_ok() {
+                        self.lineage.get_mut(*id).is_wanted = true;
+                    }
+                }
+                checkpoints.iter().for_each(|id| self.checkpoint(*id, now_ms));
+            }
+        }
+        self.advance_lineage(now_ms, effects);
+        Ok(reply)
+    }
+
+    fn add_record(&mut self, spec: LineageSpec) -> Result<LineageId, Failure> {
+        if self.lineage.by_id.len() >= LINEAGE_RECORDS_MAX {
+            let idle = self.lineage.iter().find(|it| it.files.is_empty() && !it.is_wanted && it.job.is_none());
+            let Some(id) = idle.map(|record| record.id) else {
+                let text = format!(
+                    "{LINEAGE_RECORDS_MAX} lineage records are running or have unpersisted outputs, which is the limit: \
+                     persist or delete some outputs"
+                );
+                return Err(Failure::new(Status::NoSpace, text));
+            };
+            self.lineage.remove(id);
+        }
+        let mut parents: BTreeSet<_> = self.input_files(&spec).filter_map(|it| self.lineage.producer(it.key)).collect();
+        for input in &spec.inputs {
+            parents.extend(self.lineage.overlapping(input).into_iter().filter(|id| {
+                let other = &self.lineage.by_id[id];
+                let is_current = other.published_ms.is_some() && !other.has_changed_output;
+                is_current && other.spec.outputs.iter().any(|output| overlap(output, input))
+            }));
+        }
+        let id = LineageId(self.lineage.last.0 + 1);
+        self.lineage.last = id;
+        self.lineage.insert(Record {
+            id,
+            spec,
+            parents: Vec::from_iter(parents),
+            is_wanted: true,
+            ..Record::default()
+        });
+        Ok(id)
+    }
+
+    /// Adds the outputs of a record to the backlog.
+    fn checkpoint(&mut self, id: LineageId, now_ms: u64) {
+        let Ok(record) = self.record(id) else { return };
+        let keys: Vec<FileKey> = self.output_files(record).filter(|it| !self.is_lost(*it)).map(|it| it.key).collect();
+        for file in keys.into_iter().filter_map(|key| self.files.by_key(key)) {
+            self.backlog.add(file, now_ms);
+        }
+    }
+
+    fn record(&self, id: LineageId) -> Result<&Record, Failure> {
+        self.lineage.by_id.get(&id).map(|record| &**record).ok_or_else(|| {
+            Failure::new(Status::NotFound, format!("there is no lineage record {id}: see `citius lineage ls`"))
+        })
+    }
+
+    /// The outputs of a record that only memory holds, or held.
+    fn output_files<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = WrittenFile> {
+        record.files.iter().filter_map(|file| self.file(file.key))
+    }
+
+    /// The inputs of a command that only memory holds, or held.
+    fn input_files<'a>(&'a self, spec: &'a LineageSpec) -> impl Iterator<Item = WrittenFile> {
+        // A rename may have made a path too long, and then nothing is there.
+        let paths = spec.inputs.iter().filter_map(|path| NamespacePath::parse(path).ok());
+        paths.flat_map(|path| self.files_below(&path)).filter(|file| {
+            let is_staged =
+                || self.lineage.producer(file.key).is_none() && is_in_run_directory(self.path_of(*file).as_str());
+            file.write_type == WriteType::MustCache && !is_staged()
+        })
+    }
+
+    /// The parent of a record that has written one of its input files.
+    fn parent_for(&self, record: &Record, input: WrittenFile) -> Option<LineageId> {
+        self.lineage.producer(input.key).filter(|id| record.parents.binary_search(id).is_ok())
+    }
+}

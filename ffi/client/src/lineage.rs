@@ -1,0 +1,133 @@
+//! Lineage: commands whose outputs the cluster recomputes when they are lost. See docs/lineage.md.
+
+use crate::client::Client;
+use crate::error::Error;
+use citius_wire::{LineageId, LineageInfo, LineageOperation, LineageSpec, LineageState, Operation, Outcome, RunReport};
+use std::time::{Duration, Instant};
+
+/// A waiting client asks the master after this part of the time that it has waited, within the limits below.
+const POLL_FRACTION: u32 = 16;
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+impl Client {
+    /// Records a command, has a worker run it, and waits like [`Client::lineage_wait`].
+    ///
+    /// # Errors
+    /// As [`Client::lineage_submit`] and [`Client::lineage_wait`].
+    pub fn lineage_create(&self, spec: &LineageSpec) -> Result<LineageInfo, Error> {
+        self.lineage_wait(self.lineage_submit(spec)?.id)
+    }
+
+    /// Records a command and has a worker run it, without waiting for that.
+    ///
+    /// # Errors
+    /// `NotFound` for a missing input, `AlreadyExists` for an existing output, `Unsupported` if no worker offers the
+    /// runner, `InvalidArgument`, or another status that the master returns.
+    pub fn lineage_submit(&self, spec: &LineageSpec) -> Result<LineageInfo, Error> {
+        self.lineage_record(LineageOperation::Create(Box::new(spec.normalized()?)))
+    }
+
+    /// Blocks, without a time limit, until the outputs of a record exist and are either persisted or can be recomputed
+    /// within its bound.
+    ///
+    /// # Errors
+    /// The failure of the record, or as [`Client::lineage`].
+    pub fn lineage_wait(&self, id: LineageId) -> Result<LineageInfo, Error> {
+        loop {
+            if let Some(info) = self.lineage_wait_for(id, Duration::MAX)? {
+                return Ok(info);
+            }
+        }
+    }
+
+    /// Like [`Client::lineage_wait`], but returns `None` after about `timeout`.
+    ///
+    /// # Errors
+    /// As [`Client::lineage_wait`].
+    pub fn lineage_wait_for(&self, id: LineageId, timeout: Duration) -> Result<Option<LineageInfo>, Error> {
+        let started = Instant::now();
+        loop {
+            let info = self.lineage(id)?;
+            match (info.state, &info.failure) {
+                (_, Some(failure)) => return Err(failure.clone().into()),
+                (LineageState::MemoryOnly | LineageState::Persisted | LineageState::Obsolete, _) => {
+                    return Ok(Some(info));
+                }
+                (LineageState::Lost, _) => self.lineage_start_recompute(id)?,
+                _ if started.elapsed() >= timeout => return Ok(None),
+                _ => {}
+            }
+            std::thread::sleep((started.elapsed() / POLL_FRACTION).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+        }
+    }
+
+    /// A record, with the log of its latest run.
+    ///
+    /// # Errors
+    /// `NotFound`, or another status that the master returns.
+    pub fn lineage(&self, id: LineageId) -> Result<LineageInfo, Error> {
+        self.lineage_record(LineageOperation::Get(id))
+    }
+
+    /// All records without their logs, parents before their children.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub fn lineages(&self) -> Result<Vec<LineageInfo>, Error> {
+        let mut all: Vec<LineageInfo> = Vec::new();
+        loop {
+            let page = self.lineage_call(LineageOperation::List(all.last().map_or(LineageId(0), |last| last.id)))?;
+            if page.is_empty() {
+                return Ok(all);
+            }
+            all.extend(page);
+        }
+    }
+
+    /// Recomputes the lost outputs of a record, also after a failure, and waits like [`Client::lineage_wait`].
+    ///
+    /// # Errors
+    /// As [`Client::lineage_wait`].
+    pub fn lineage_recompute(&self, id: LineageId) -> Result<LineageInfo, Error> {
+        self.lineage_start_recompute(id)?;
+        self.lineage_wait(id)
+    }
+
+    /// Like [`Client::lineage_recompute`], without waiting.
+    ///
+    /// # Errors
+    /// As [`Client::lineage`].
+    pub fn lineage_start_recompute(&self, id: LineageId) -> Result<(), Error> {
+        self.lineage_call(LineageOperation::Recompute(id)).map(drop)
+    }
+
+    /// Removes a record and cancels its run. Its outputs stay, and are persisted in the background.
+    ///
+    /// # Errors
+    /// As [`Client::lineage`].
+    pub fn lineage_remove(&self, id: LineageId) -> Result<(), Error> {
+        self.lineage_call(LineageOperation::Remove(id)).map(drop)
+    }
+
+    /// Reports a step of the run with the number `run`. For workers.
+    ///
+    /// # Errors
+    /// `Aborted` if the run is no longer wanted, `Corrupt` if its files differ from the lost ones, or another status that
+    /// the master returns.
+    pub fn lineage_report(&self, id: LineageId, run: u32, report: RunReport) -> Result<(), Error> {
+        self.lineage_call(LineageOperation::Report(id, run, Box::new(report))).map(drop)
+    }
+
+    fn lineage_record(&self, operation: LineageOperation) -> Result<LineageInfo, Error> {
+        self.lineage_call(operation)?.pop().ok_or_else(|| self.unexpected_outcome())
+    }
+
+    fn lineage_call(&self, operation: LineageOperation) -> Result<Vec<LineageInfo>, Error> {
+        match self.0.execute(Operation::Lineage(Box::new(operation)), self.0.deadline())? {
+            Outcome::Lineage(records) => Ok(records),
+            Outcome::Done => Ok(Vec::new()),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+}
