@@ -116,6 +116,10 @@ impl Draft {
         if *latest.log_id() != committed {
             return Err(change_in_progress());
         }
+        // A leader that has removed itself is about to hand over, and openraft takes no further change from it.
+        if latest.get_node(&node.id).is_none() {
+            return Err(node.not_leader());
+        }
         // The lease must never be counted in a membership that is two changes old.
         node.observe();
         let nodes = latest.nodes().map(|(id, at)| (*id, at.clone())).collect();
