@@ -42,11 +42,10 @@ def chain(citius: Citius, name: str, write_type: str, *options: str) -> float:
 
 def recover(citius: Citius, path: str, content: bytes) -> tuple[float, int]:
     """Returns the seconds until the file is read, and the number of reruns."""
-    runs = sum(record["runs"] for record in records(citius))
     started = time.monotonic()
     if output_of(citius, "cat", path) != content:
         sys.exit(f"{path} has other bytes")
-    return time.monotonic() - started, sum(record["runs"] for record in records(citius)) - runs
+    return time.monotonic() - started, sum(record["runs"] - 1 for record in records(citius)[-JOBS:])
 
 
 def main() -> None:
@@ -73,8 +72,8 @@ def main() -> None:
         for bound, speedup_min in [(60, SPEEDUP_MIN), (arguments.bound, 0)]:
             with server() as citius:
                 seconds = chain(citius, f"bound{bound}", "must-cache", f"--recovery-bound={bound}s")
-            with server() as citius:
                 worst = max(records(citius), key=lambda record: record["recovery_ms"])
+            with server() as citius:
                 recovery, reruns = recover(citius, worst["outputs"][0], content)
                 citius.run("rm", *(record["outputs"][0] for record in records(citius)[-JOBS:]))
             speedup, estimate = baseline / seconds, worst["recovery_ms"] / 1000

@@ -85,6 +85,8 @@ def test_service_starts_replaces_a_worker_grows_and_ends(hadoop, client, shared,
 def test_lineage_attaches_to_its_application_and_kills_it(environment, hadoop, tmp_path):
     (tmp_path / "yarn").write_text(f'#!/bin/bash{LAUNCHERS}yarn "$@"')
     (tmp_path / "yarn").chmod(0o755)
+    classpath = f"<name>yarn.application.classpath</name><value>{environment['CLASSPATH']}</value>"
+    (tmp_path / "conf/yarn-site.xml").write_text(f"<configuration><property>{classpath}</property></configuration>")
     (jar,) = Path(os.environ["HADOOP_LIBRARIES"]).glob("jars/*distributedshell*.jar")
     runner = f"yarn={jar} -shell_env CITIUS_MASTER=127.0.0.1:7700 -shell_env CITIUS_TOKEN_FILE={tmp_path}/token"
     variables = environment | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}

@@ -1,7 +1,7 @@
 //! Decides which records run. A record has at most one job, and gets it only when none of its inputs is lost.
 
 use super::Record;
-use crate::{Effect, State};
+use crate::{Effect, State, WrittenFile};
 use citius_wire::{ExitCode, Failure, JobId, JobKind, JobSpec, JobState, LineageId, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,7 +78,9 @@ impl State {
             if !record.files.is_empty() && self.output_files(record).next().is_none() {
                 steps.insert((record.id, Step::Retire));
             }
-            if record.is_wanted || record.job.is_some() {
+            // The backlog waits for a lost file like a reader, and would otherwise fail on it for ever.
+            let is_missed = |file: WrittenFile| self.backlog.get(file.key).is_some() && self.is_lost(file);
+            if record.is_wanted || record.job.is_some() || self.output_files(record).any(is_missed) {
                 let plan = self.recovery_plan(record).unwrap_or_default();
                 steps.extend((record.is_wanted && plan.is_empty()).then_some((record.id, Step::Conclude)));
                 let ready = plan.iter().filter(|(id, parents)| {

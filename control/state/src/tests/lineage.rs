@@ -114,7 +114,6 @@ fn diamond_recovers_in_order_and_runs_the_shared_ancestor_once() {
 fn lost_file_is_replaced_only_by_the_latest_run_and_the_same_digest() {
     let mut fixture = Fixture::new();
     fixture.make(&[], "/a");
-    fixture.done(Change::PersistRequest { path: "/a".into() });
     fixture.lose_and_read(1);
     fixture.done(report(1, 2, starting()));
     fixture.done(report(1, 3, starting()));
@@ -126,7 +125,19 @@ fn lost_file_is_replaced_only_by_the_latest_run_and_the_same_digest() {
     fixture.finish(intent, Ok(()));
     fixture.done(report(1, 3, written(key(99), 1)));
     assert_eq!((fixture.seen("/b"), fixture.seen("/new")), (Seen::File(key(99)), Seen::None));
-    assert!(fixture.state.backlog().get(key(99)).is_some());
+}
+
+#[test]
+fn output_that_is_lost_during_its_checkpoint_needs_no_reader() {
+    let mut fixture = Fixture::new();
+    fixture.make(&[], "/a");
+    let advance = |checkpoints| change(LineageChange::Advance { wanted: Vec::new(), checkpoints });
+    fixture.done(advance(vec![LineageId(1)]));
+    fixture.done(register(1, 2));
+    assert!(fixture.state.is_lineage_due());
+    fixture.done(advance(Vec::new()));
+    fixture.run_record(1);
+    assert!(fixture.state.backlog().get(key(21)).is_some() && !fixture.state.is_lineage_due());
 }
 
 #[test]

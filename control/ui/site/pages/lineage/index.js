@@ -81,7 +81,7 @@ function Record({ id }) {
     </div>`;
   return html`
     <${Card} title="Record ${id}" aside=${actions} flush>
-      <div class="card-body stack">
+      <div class="card-body stack lineage-record">
         ${record.failure && html`<${Notice} tone="danger" title=${sentence(record.failure)} />`}
         <${Facts} facts=${facts} />
       </div>

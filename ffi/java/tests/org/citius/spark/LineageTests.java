@@ -15,6 +15,8 @@ import org.junit.jupiter.api.Test;
 public final class LineageTests {
     private static final Path FOLDER = Path.of("").toAbsolutePath();
     private static final Path HOME = FOLDER.resolve("lineage-home");
+    /** Without constant identity hash codes, the bytes of Parquet files differ from run to run. */
+    private static final String SAME_BYTES = "JAVA_TOOL_OPTIONS=-XX:+UnlockExperimentalVMOptions -XX:hashCode=2";
 
     private Process server;
 
@@ -60,7 +62,7 @@ public final class LineageTests {
     @Test
     void lostTableIsRecomputedUnderItsOldNames() throws Exception {
         start();
-        run("lineage", "create", "--runner=spark", "--output=/table", "--checkpoint-delay=1h", "--",
+        run("lineage", "create", "--runner=spark", "--output=/table", "--checkpoint-delay=1h", "--env", SAME_BYTES, "--",
                 "--class", LineageTests.class.getName(), FOLDER.resolve("job.jar").toString(), "citius://{output}");
         String listing = run("ls", "-l", "/table");
         kill();
