@@ -192,7 +192,8 @@ impl Service {
                     info.files += 1;
                     info.bytes = info.bytes.saturating_add(file.length);
                     info.oldest_age_ms = info.oldest_age_ms.max(now_ms.saturating_sub(entry.since_ms));
-                    failing.extend(plan.failures.get(&key).map(|failures| (file, failures)));
+                    let failures = plan.failures.get(&key).filter(|_| !state.is_recoverable(file));
+                    failing.extend(failures.map(|failures| (file, failures)));
                 }
             }
             info.failing_files = failing.len() as u64;

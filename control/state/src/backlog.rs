@@ -146,7 +146,9 @@ impl State {
 
     /// Whether an attempt to persist a file may begin. Allocates.
     pub fn can_persist(&self, file: WrittenFile) -> bool {
-        self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none()) && !self.is_changing(file)
+        self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
+            && !self.is_changing(file)
+            && !self.is_recoverable(file)
     }
 
     /// Whether another operation may be changing the path of a complete file in the under-store.

@@ -194,6 +194,22 @@ fn outputs_are_persisted_when_lineage_cannot_protect_them_and_else_in_the_backgr
     assert_eq!(cluster.wait_for_text("data/1"), "source\n1\n");
 }
 
+/// Regression: `lineage rm` gave up lost outputs without a word, and `persist` advised to delete them.
+#[test]
+fn lost_outputs_keep_their_record_and_can_be_persisted() {
+    let mut cluster = Cluster::start(1);
+    cluster.create(&cluster.step("0", "1"));
+    // Slow enough for an attempt to persist the lost file to fail first.
+    cluster.create(&cluster.script("1", "2", &format!("sleep 2; $CITIUS cat {{input}} | {STORE}")));
+    cluster.create(&cluster.step("1", "3"));
+    cluster.lose_memory();
+    assert!(cluster.master.fails(1, &["lineage", "rm", "3"]).contains("citius lineage recompute 3"));
+    cluster.master.run(&["persist", "/data/2"]);
+    assert_eq!(std::fs::read(cluster.local("data/2")).unwrap(), b"source\n1\n");
+    cluster.master.run(&["rm", "/data/3"]);
+    cluster.master.run(&["lineage", "rm", "2", "3"]);
+}
+
 #[test]
 fn other_bytes_never_replace_a_lost_file() {
     let mut cluster = Cluster::start(1);

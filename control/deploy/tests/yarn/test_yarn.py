@@ -106,6 +106,7 @@ def test_lineage_attaches_to_its_application_and_kills_it(environment, hadoop, t
     with local_with_runner(tmp_path, runner, env=variables) as client:
         client("lineage", "recompute", "--detach", "1")
         wait_until(lambda: runs.read_text() == "run\nrun\n")
+        client("rm", "/out")
         client("lineage", "rm", "1")
         wait_until(lambda: not run("pgrep", "-f", "^sh -c echo run", status=None))
         assert "citius-" in hadoop("yarn application -list -appStates KILLED")

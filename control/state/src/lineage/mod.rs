@@ -57,6 +57,7 @@ impl State {
         match change {
             LineageChange::Create(spec) => reply = Reply::Lineage(self.add_record(spec.normalized()?)?),
             LineageChange::Remove(id) => {
+                self.check_removable(*id)?;
                 if let Some(job) = self.record(*id)?.job {
                     self.cancel_job(job, now_ms, effects)?;
                 }
@@ -108,6 +109,18 @@ impl State {
             ..Record::default()
         });
         Ok(id)
+    }
+
+    fn check_removable(&self, id: LineageId) -> Result<(), Failure> {
+        let Some(lost) = self.output_files(self.record(id)?).find(|file| self.is_recoverable(*file)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "{} is lost, and only lineage record {id} can bring it back: first run `citius lineage recompute {id}`, or \
+             delete its lost files",
+            self.path_of(lost)
+        );
+        Err(Failure::new(Status::Conflict, text))
     }
 
     /// Adds the outputs of a record to the backlog.

@@ -17,6 +17,11 @@ impl State {
         self.lineage.producer(file)
     }
 
+    /// Whether a file is lost, and nothing is known that prevents its recomputation.
+    pub fn is_recoverable(&self, file: WrittenFile) -> bool {
+        self.lineage_of(file.key).is_some_and(|id| self.is_lost(file) && self.recovery_estimate_ms(id).is_ok())
+    }
+
     /// The estimated time to recompute what a record has lost, in milliseconds.
     ///
     /// # Errors

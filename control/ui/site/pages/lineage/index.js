@@ -47,7 +47,7 @@ function removeRecord({ id, outputs }) {
     title: `Remove record ${id}?`,
     action: "Remove",
     tone: "danger",
-    body: html`<p>Lost files of <code>${outputs.join(", ")}</code> can then never be recomputed. The others are persisted.</p>`,
+    body: html`<p>The files of <code>${outputs.join(", ")}</code> stay and are persisted, but can no longer be recomputed.</p>`,
     async submit() {
       await remove("/lineage", { id });
       announce(`Removed record ${id}`);
