@@ -4,10 +4,13 @@ use crate::attempt::Attempt;
 use crate::share;
 use citius_client::{BacklogInfo, CacheRuleInfo, Error, FileInfo, Status};
 use citius_wire::{JobOperation, Share, Tally, is_at_or_below};
+use parking_lot::Mutex;
 use std::time::Duration;
 
-pub(crate) fn load(attempt: &Attempt) -> Result<(), Error> {
+/// A task lists while another loads, and then waits for its `turn`: the job's limit on blocks holds for the whole worker.
+pub(crate) fn load(attempt: &Attempt, turn: &Mutex<()>) -> Result<(), Error> {
     let mut files = share::list(attempt, &|_| Ok(()))?.into_iter();
+    let _turn = turn.lock();
     attempt.client.load_all_while(
         attempt.job.parallelism.into(),
         |_| files.next().filter(|_| attempt.may_begin_file()),

@@ -3,7 +3,8 @@
 use crate::attempt::Attempt;
 use crate::{cache, error, transfer};
 use citius_client::{Client, Config, Endpoint, Error, Status};
-use citius_wire::{JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WorkerId};
+use citius_wire::{JobId, JobKind, JobOperation, JobOutcome, TaskOffer, TtlAction, WorkerId};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -46,7 +47,7 @@ impl Executor {
     pub fn start(config: ExecutorConfig) -> std::io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let mut poller =
-            Poller { config: Arc::new(config), is_stopped: Arc::clone(&is_stopped), client: None, threads: Vec::new() };
+            Poller { config: Arc::new(config), is_stopped: Arc::clone(&is_stopped), client: None, tasks: Vec::new() };
         thread::Builder::new().name("citius-jobs".to_owned()).spawn(move || poller.run())?;
         Ok(Self { is_stopped })
     }
@@ -62,14 +63,21 @@ struct Poller {
     config: Arc<ExecutorConfig>,
     is_stopped: Arc<AtomicBool>,
     client: Option<Client>,
-    threads: Vec<JoinHandle<()>>,
+    tasks: Vec<RunningTask>,
+}
+
+struct RunningTask {
+    job: JobId,
+    /// Shared by the tasks of this job.
+    turn: Arc<Mutex<()>>,
+    thread: JoinHandle<()>,
 }
 
 impl Poller {
     fn run(&mut self) {
         while !self.is_stopped.load(Ordering::Relaxed) {
-            self.threads.retain(|thread| !thread.is_finished());
-            if self.threads.len() >= TASKS_MAX {
+            self.tasks.retain(|task| !task.thread.is_finished());
+            if self.tasks.len() >= TASKS_MAX {
                 thread::sleep(PAUSE);
             } else if let Err(error) = self.poll() {
                 tracing::debug!(%error, "cannot ask the master for tasks; retrying");
@@ -98,20 +106,24 @@ impl Poller {
     /// If anything fails before the claim, the master offers the task again.
     fn spawn(&mut self, endpoint: Endpoint, offer: TaskOffer) {
         let (config, is_stopped) = (Arc::clone(&self.config), Arc::clone(&self.is_stopped));
+        let job = offer.id.job;
+        let turn =
+            self.tasks.iter().find(|task| task.job == job).map_or_else(Arc::default, |task| Arc::clone(&task.turn));
+        let its_turn = Arc::clone(&turn);
         let run = move || match Attempt::claim(endpoint, config.worker, offer, is_stopped) {
-            Ok(attempt) => attempt.run(|| execute(&attempt, &config)),
+            Ok(attempt) => attempt.run(|| execute(&attempt, &config, &its_turn)),
             Err(error) => tracing::debug!(%error, "cannot claim a task"),
         };
         match thread::Builder::new().name("citius-task".to_owned()).stack_size(STACK_BYTES).spawn(run) {
-            Ok(thread) => self.threads.push(thread),
+            Ok(thread) => self.tasks.push(RunningTask { job, turn, thread }),
             Err(error) => tracing::warn!(%error, "cannot start a thread for a task"),
         }
     }
 }
 
-fn execute(attempt: &Attempt, config: &ExecutorConfig) -> Result<(), Error> {
+fn execute(attempt: &Attempt, config: &ExecutorConfig, turn: &Mutex<()>) -> Result<(), Error> {
     match attempt.job.kind {
-        JobKind::Load => cache::load(attempt),
+        JobKind::Load => cache::load(attempt, turn),
         JobKind::Free | JobKind::Expire(TtlAction::Free) => cache::free(attempt),
         JobKind::Expire(TtlAction::Delete) => cache::delete_expired(attempt),
         JobKind::Persist => cache::persist(attempt),

@@ -23,7 +23,7 @@ pub(crate) struct LoadArgs {
     /// Accepted for compatibility; the command waits unless --detach is given.
     #[arg(long, hide = true, conflicts_with = "detach")]
     pub(crate) wait: bool,
-    /// Number of blocks that each task loads in parallel; a small file is one block.
+    /// Number of blocks that each worker requests in parallel; a small file is one block.
     #[arg(long, short, value_name = "N", default_value_t = citius_api::cache::BLOCKS_IN_FLIGHT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(crate) jobs: u16,
     /// Drop the files from the cache again after this time, such as 12h or 7d.

@@ -4,8 +4,8 @@ use crate::bucket::Prefix;
 use crate::cluster::worker;
 use crate::http_api::Api;
 use crate::support::{Process, files_below, noise, poll, put};
-use citius_client::raw::wire::{JobOperation, Moved};
-use citius_client::{CreateOptions, Status};
+use citius_client::raw::wire::{JobOperation, Moved, TaskId};
+use citius_client::{CreateOptions, JobKind, JobSpec, Status};
 use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
@@ -136,6 +136,41 @@ fn a_move_survives_a_new_master_and_a_worker_that_was_taken_for_dead() {
     assert!(complete(&master, "1")["retries"].as_u64() > Some(0));
     assert_eq!(count_copies(&to), SLOW_FILES);
     assert!((0..SLOW_FILES).all(|i| !bucket.has(&format!("d/{}/{i}", i % 3))));
+}
+
+#[test]
+fn a_move_goes_on_under_the_next_leader() {
+    let mut leader = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let (address, token) = (leader.endpoint(), leader.home.join("token").display().to_string());
+    let join = || Process::start(&["master", "--listen", "127.0.0.1:0", "--join", &address, "--token-file", &token]);
+    let (follower, _third, _worker) = (join(), join(), worker(&leader));
+    let (_bucket, to) = (mount_slow_bucket(&leader, "job-leader"), mount_folder(&leader, "/to"));
+    let mut shell = leader.command(&["mv", "/slow/d", "/to"]).spawn().unwrap();
+    wait_for_job(&leader, "1", is_under_way);
+    leader.kill();
+    complete(&follower, "1");
+    assert!(shell.wait().unwrap().success());
+    assert_eq!(count_copies(&to), SLOW_FILES);
+}
+
+/// No worker has the ability, so the test can claim the task.
+#[test]
+fn a_silent_attempt_loses_its_task_and_its_write() {
+    let local = Process::local(&[]);
+    let client = local.client();
+    let job = client
+        .submit_job(JobSpec { ability: Some("rare".into()), ..JobSpec::new(JobKind::Free, vec!["/".into()]) })
+        .unwrap();
+    let claim = JobOperation::Claim(TaskId { job, number: 0 }, client.cluster().unwrap().workers[0].worker);
+    client.job_operation(claim, Duration::ZERO).unwrap();
+    let writer = client.create("/late", CreateOptions::default()).unwrap();
+    poll("the task is released", || match client.job(job, Duration::from_secs(1)).unwrap() {
+        job if job.lacks_worker && job.retries == 1 => Ok(()),
+        job => Err(format!("{job:?}")),
+    });
+    assert_eq!(writer.close().unwrap_err().status(), Status::Aborted);
+    assert_eq!(client.mkdir("/later", false).unwrap_err().status(), Status::Aborted);
+    assert_eq!(local.text(&["ls", "/"]), "");
 }
 
 #[test]

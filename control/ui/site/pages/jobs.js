@@ -15,7 +15,7 @@ import {
   seriesColor,
 } from "../components/elements.js";
 import { Table } from "../components/table.js";
-import { bytes, count, duration, plural, sentence } from "../format.js";
+import { bytes, count, duration, latency, plural, sentence } from "../format.js";
 import { fileLink } from "../router.js";
 import { useLiveQuery } from "../store.js";
 import { html } from "../vendor/preact.js";
@@ -25,6 +25,7 @@ const PROGRESS_INTERVAL_MS = 1000;
 const STATE_TONES = { succeeded: "good", failed: "danger", cancelling: "warning", cancelled: "warning" };
 
 const capitalized = (word) => word.replace(/^ttl-/, "TTL ").replace(/^./, (letter) => letter.toUpperCase());
+const elapsed = (ms) => (ms < 60_000 ? latency(ms * 1000) : duration(ms / 1000));
 const canCancel = (job) => ["waiting", "running"].includes(job.state);
 
 /** Bytes also advance within a file, but a free counts only those that were cached. */
@@ -103,10 +104,10 @@ function JobList() {
     <//>
     ${
       jobs
-        ? html`<${Table} title=${plural(jobs.length, "job")} columns=${JOB_COLUMNS} rows=${jobs} empty=${NO_JOBS} descending />`
+        ? html`<${Table} key="jobs" title=${plural(jobs.length, "job")} columns=${JOB_COLUMNS} rows=${jobs} empty=${NO_JOBS} descending />`
         : html`<${Pending} error=${error} />`
     }
-    ${ttls.length > 0 && html`<${Table} title=${plural(ttls.length, "TTL")} columns=${TTL_COLUMNS} rows=${ttls} />`}`;
+    ${ttls.length > 0 && html`<${Table} key="ttls" title=${plural(ttls.length, "TTL")} columns=${TTL_COLUMNS} rows=${ttls} />`}`;
 }
 
 function JobDetails({ job }) {
@@ -115,7 +116,7 @@ function JobDetails({ job }) {
     Paths: html`<${Paths} job=${job} />`,
     Progress: html`<${Progress} job=${job} />`,
     Submitted: html`<${Time} ms=${job.submitted_ms} />`,
-    Took: job.ended_ms && duration(Math.max(1, (job.ended_ms - job.submitted_ms) / 1000)),
+    Took: job.ended_ms && elapsed(job.ended_ms - job.submitted_ms),
     Tasks: count(job.tasks),
     Workers: job.workers.join(", "),
     Retries: job.retry_reason && `${count(job.retries)}; the last: ${job.retry_reason}`,
