@@ -50,7 +50,9 @@ pub(crate) struct CompareArgs {
 enum Part {
     /// The workload of `meta.create`, with each server on one core.
     Create,
-    /// The same with three masters, against one of the other build. Both may use two cores.
+    /// The same with two cores, which the master shares with the client.
+    TwoCores,
+    /// The same with three masters, against one of the other build.
     ThreeMasters,
     /// The workload of `meta.stat.pipelined`.
     Stat,
@@ -80,6 +82,10 @@ fn measure(part: Part, this: &Context, other: &Context, files: usize) -> Result<
             cpu::pin(this.cores.client)?;
             let side = |context| creates(Citius::start(context)?.context("no program")?);
             vec![row("create", "creates/s", Goal::AtLeast(2.0), CREATE_ROUNDS, (side(this)?, side(other)?))?]
+        }
+        Part::TwoCores => {
+            let side = |context| creates(Citius::start_cluster(context, 1)?);
+            vec![row("create.two-cores", "creates/s", Goal::None, CREATE_ROUNDS, (side(this)?, side(other)?))?]
         }
         Part::ThreeMasters => {
             let sides = (creates(Citius::start_cluster(this, 3)?)?, creates(Citius::start_cluster(other, 1)?)?);

@@ -406,8 +406,14 @@ impl<'a> Dispatcher<'a> {
     fn defer(&mut self, request_id: u64, request: DeferredRequest) {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
+        // Waking another thread and being woken by it would cost a tenth of such a batch.
+        let is_quick = matches!(&request, DeferredRequest::Batch(_, batch) if self.service.is_quick(&batch.operations));
         let task = request.run(request_id, Arc::clone(&self.service), self.replies.clone());
-        self.shared.background.spawn(task);
+        if is_quick {
+            tokio::spawn(task);
+        } else {
+            self.shared.background.spawn(task);
+        }
     }
 
     fn queue_reply(&mut self, reply: &ReplyFrame) {

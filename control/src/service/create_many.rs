@@ -4,12 +4,15 @@
 //! first file on that needs anything else (it exists, is locked, is retried, or would be refused), the batch is executed
 //! operation by operation, which also finds the reason.
 
+use std::sync::Arc;
+
 use citius_understore::LocalStat;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{Epoch, Failure, NAME_BYTES_MAX, NamespacePath, Operation, Outcome, Place, WriteType};
 
 use super::batch_cache::BatchCache;
 use super::mounts::Mounted;
+use super::reading::INLINE_OPERATIONS_MAX;
 use super::resolve::relative_to_mount;
 use super::writing::{CreateOptions, StartedWrite};
 use super::{Service, failure};
@@ -52,6 +55,12 @@ impl<'a> Siblings<'a> {
 }
 
 impl Service {
+    /// Whether a batch is likely to take the shortcut, and so little work that an RPC thread may do it.
+    pub(crate) fn is_quick(&self, operations: &[Operation]) -> bool {
+        operations.len() <= INLINE_OPERATIONS_MAX
+            && Siblings::of(operations).is_some_and(|siblings| self.local_mount_of(&siblings.directory).is_some())
+    }
+
     /// Executes the first operations of a batch, as far as the shortcut applies, and returns their results.
     pub(super) async fn create_many(
         &self,
@@ -59,20 +68,29 @@ impl Service {
         operations: &[Operation],
     ) -> Option<Vec<Result<Outcome, Failure>>> {
         let siblings = Siblings::of(operations)?;
-        let mounted = self.mounts.get(self.state(|state| Some(state.mount_of(&siblings.directory)?.id))?)?;
-        mounted.open()?.local()?;
+        let mounted = self.local_mount_of(&siblings.directory)?;
         let _guard = self.locks.try_lock_siblings(&siblings.directory, &siblings.paths)?;
         let create = self.prepare_many(&siblings, &mounted).await?;
         let command = Command { caller: Some(first), change: Change::CreateMany(Box::new(create.clone())) };
         let all_fail = |failure| vec![Err(failure); operations.len()];
-        match self.raft.propose(command.encode()).await {
+        // The capabilities are signed while the log is synced, and handed out only if the files were created.
+        let grant = |epoch| self.grant_writes(&create, epoch, siblings.store_paths(&mounted));
+        let expected = self.state(|state| state.ring().epoch);
+        let (logged, granted) = futures::join!(self.raft.propose(command.encode()), async { grant(expected) });
+        match logged {
             Ok(Ok(Applied { reply: Reply::CreatedMany { count, epoch }, .. })) => {
-                let store_paths = siblings.store_paths(&mounted).take(count as usize);
-                Some(self.grant_writes(&create, epoch, store_paths).unwrap_or_else(all_fail))
+                let mut results = if epoch == expected { granted } else { grant(epoch) }.unwrap_or_else(all_fail);
+                results.truncate(count as usize);
+                Some(results)
             }
             Ok(_) => None,
             Err(error) => Some(all_fail(failure::of_log(&error))),
         }
+    }
+
+    fn local_mount_of(&self, directory: &NamespacePath) -> Option<Arc<Mounted>> {
+        let mounted = self.mounts.get(self.state(|state| Some(state.mount_of(directory)?.id))?)?;
+        mounted.open()?.local().is_some().then_some(mounted)
     }
 
     /// The command for the first files, as far as neither the state nor the under-store has their names.
@@ -109,7 +127,7 @@ impl Service {
         })
     }
 
-    /// Issues the capabilities for the first files of a command, one for each of `store_paths`.
+    /// Issues the capabilities for the files of a command.
     fn grant_writes<'a>(
         &self,
         create: &CreateMany,

@@ -6,6 +6,7 @@
 //! | `mounts`, `mount_changes` | the open under-stores; adding, changing and removing mounts |
 //! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
 //! | `reading` | `stat`, `open` and `ring` |
+//! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | owner, mode and times |
 //! | `cache_rules` | pins and quotas |
@@ -50,6 +51,7 @@ mod mount_changes;
 mod mounts;
 mod pending_intents;
 mod persist_plan;
+mod pipelined_stats;
 mod reading;
 mod registry;
 mod report;

@@ -2,62 +2,30 @@
 //! has the answer.
 //!
 //! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
-//! Pipelined stats share the lock, and need no string.
 
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, Encoder, EntryKind, Epoch, Failure, FileInfo, FileKey, FrameBuffer, MacKey, MountId, NamespacePath, Opened,
-    Operation, Origin, Outcome, Persistence, Place, Right, Ring, SingleStat, Status, WriteType,
+    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation, Origin,
+    Outcome, Persistence, Place, Right, Ring, Status, WriteType,
 };
 
 use super::Service;
 use super::attributes::add_attributes;
 use super::backlog::unpersisted_origin;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
-use crate::state::State;
+use crate::state::{Resolution, State};
 use crate::sync::{Found, FoundFile, SyncInterval};
 
 /// The user in every capability. Citius has no users of its own yet.
 pub(super) const CAPABILITY_USER: &str = "owner";
 /// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
 /// meanwhile.
-const INLINE_OPERATIONS_MAX: usize = 64;
-/// Stats that are answered under one read lock, for which the log waits.
-const STATS_PER_LOCK_MAX: u64 = 512;
+pub(super) const INLINE_OPERATIONS_MAX: usize = 64;
 
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 
 impl Service {
-    /// Answers the single stats at the front of `requests` into `replies`, as long as their metadata is in memory.
-    /// Returns their number.
-    pub(crate) fn answer_stats(
-        &self,
-        requests: &mut FrameBuffer,
-        replies: &mut Vec<u8>,
-        encoder: &mut Encoder,
-        now_ms: u64,
-    ) -> u64 {
-        // All of them have arrived, so one check of the lease covers them.
-        if requests.buffered() == 0 || self.check_read_lease().is_err() {
-            return 0;
-        }
-        let mut path = NamespacePath::root();
-        self.state(|state| {
-            let mut answer = |stat: SingleStat<'_>| {
-                if !path.try_assign(stat.path()) || !self.locks.is_readable(stat.path()) {
-                    return None;
-                }
-                match self.cached_info(state, &path, now_ms) {
-                    Ok((_, info)) => stat.reply(encoder, replies, info?),
-                    Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
-                }
-                Some(())
-            };
-            (0..STATS_PER_LOCK_MAX).map_while(|_| requests.take_stat(&mut answer)).count() as u64
-        })
-    }
-
     /// Answers a batch into `results` if no operation has to wait. Returns whether it did.
     pub(crate) fn try_answer(
         &self,
@@ -89,7 +57,7 @@ impl Service {
             if !self.locks.is_readable(path.as_str()) {
                 return Ok(None);
             }
-            let info = match self.state(|state| self.cached_info(state, &path, now_ms))? {
+            let info = match self.state(|state| self.cached_info(state, &path, &state.resolve(&path)?, now_ms))? {
                 (_, Some(info)) => info,
                 (mount, None) => match self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
                     Some(resolved) => self.resolved_info(&resolved, &path)?,
@@ -103,16 +71,15 @@ impl Service {
 
     /// The mount of a path, and its metadata without the path itself, from the state or the metadata cache. No metadata if
     /// the under-store must be asked.
-    #[inline(always)]
-    fn cached_info(
+    pub(super) fn cached_info(
         &self,
         state: &State,
         path: &NamespacePath,
+        resolution: &Resolution<'_>,
         now_ms: u64,
     ) -> Result<(MountId, Option<FileInfo>), Failure> {
-        let resolution = state.resolve(path)?;
         let mount = resolution.mount.id;
-        let info = match state_answer(state, &resolution) {
+        let info = match state_answer(state, resolution) {
             StateAnswer::Entry(entry) => entry_info(mount, &entry),
             StateAnswer::AskStore => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
@@ -287,7 +254,8 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
     }
 }
 
-fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
+#[inline]
+pub(super) fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
     match found {
         Found::Nothing => None,
         Found::Directory { modified_ms } => Some(directory_info(mount, *modified_ms)),

@@ -146,6 +146,7 @@ impl MetadataCache {
     }
 
     /// Like [`MetadataCache::fresh`], without a copy: `read` runs under the shard's lock.
+    #[inline(always)]
     pub(crate) fn read_fresh<T>(
         &self,
         mount: MountId,
@@ -321,12 +322,14 @@ impl MetadataCache {
         })
     }
 
+    #[inline(always)]
     fn locate<'a>(&self, mount: MountId, path: &'a str) -> (BorrowedKey<'a>, MutexGuard<'_, Shard>) {
         let key = self.key(mount, path);
         let shard = self.shards[key.shard()].lock();
         (key, shard)
     }
 
+    #[inline(always)]
     fn key<'a>(&self, mount: MountId, path: &'a str) -> BorrowedKey<'a> {
         BorrowedKey { hash: self.hasher.hash_one((mount, path)), mount, path }
     }

@@ -77,10 +77,11 @@ impl State {
 
         let (epoch, lease_until_ms) = (self.ring().epoch, now_ms + u64::from(create.lease_ms));
         let mut parent = self.namespace.find(&directory);
+        self.files.prefetch(create.files.iter().map(|file| file.key));
         let mut count = 0;
-        for (caller, name, NewFile { key, place, .. }) in create.iter(first) {
+        for (caller, name, NewFile { key, place, .. }) in create.iter(first).take(self.sessions.count_unanswered(first))
+        {
             let is_ordinary = directory.can_join(name)
-                && matches!(self.sessions.answer(caller), Ok(None))
                 && parent.is_none_or(|parent| self.namespace.child(parent, name).is_none())
                 && self.check_room(key, false).is_ok();
             if !is_ordinary {
@@ -105,8 +106,12 @@ impl State {
                     Write { client: caller.client, lease_until_ms, overwrite, replaces: None, phase: Phase::Writing },
                 )
             });
-            self.sessions.record(caller, Ok(Reply::Created { file: key, epoch }));
             count += 1;
+        }
+        let created = create.iter(first).take(count as usize);
+        let answers = created.map(|(caller, _, file)| (caller.serial, Ok(Reply::Created { file: file.key, epoch })));
+        if count > 0 {
+            self.sessions.record_all(first.client, answers);
         }
         self.workers.pin_ring(epoch, count.into());
         Ok(Reply::CreatedMany { count, epoch })

@@ -11,8 +11,8 @@
 
 use super::cow::CowSlab;
 use super::files::{Phase, Progress, Write, WrittenFile};
+use super::key_index::KeyIndex;
 use super::namespace::Inode;
-use super::slot_index::SlotIndex;
 use citius_wire::{Epoch, FileKey, MountId, Place, WriteType};
 use core::num::NonZeroU32;
 use hashbrown::HashMap;
@@ -36,7 +36,7 @@ impl FileSlot {
         self.0.get().is_multiple_of(2)
     }
 
-    fn index(self) -> u32 {
+    pub(super) fn index(self) -> u32 {
         (self.0.get() - 1) / 2
     }
 }
@@ -166,7 +166,7 @@ impl WriteIndex {
 #[derive(Default)]
 pub(super) struct Files {
     rows: FileRows,
-    by_key: SlotIndex<FileSlot>,
+    by_key: KeyIndex,
     profile_uses: HashMap<Profile, ProfileUse>,
     write_index: WriteIndex,
 }
@@ -187,7 +187,12 @@ impl Files {
     }
 
     pub(super) fn find(&self, key: FileKey) -> Option<FileSlot> {
-        self.by_key.find(&key, |slot| self.rows.key(slot))
+        self.by_key.find(key, |slot| self.rows.key(slot))
+    }
+
+    /// Makes the next lookups of these keys faster.
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = FileKey>) {
+        self.by_key.prefetch(keys);
     }
 
     pub(super) fn by_key(&self, key: FileKey) -> Option<WrittenFile> {
@@ -237,7 +242,7 @@ impl Files {
     pub(super) fn insert(&mut self, file: WrittenFile, write: Write) -> FileSlot {
         debug_assert!(self.find(file.key).is_none(), "keys are never reused");
         let slot = self.store_write(file, write);
-        self.by_key.insert(&file.key, slot, |slot| self.rows.key(slot));
+        self.by_key.insert(file.key, slot);
         slot
     }
 
@@ -256,14 +261,14 @@ impl Files {
         assert_eq!(self.take(slot).key, file.key);
         assert!(!file.write_type.is_persisted_at_close(), "a complete file in the state is in no under-store");
         let completed = self.store_complete(file.inode, file.split());
-        self.by_key.replace(&file.key, slot, completed);
+        self.by_key.replace(file.key, slot, completed);
         completed
     }
 
     /// Removes a file and returns it.
     pub(super) fn remove(&mut self, slot: FileSlot) -> WrittenFile {
         let file = self.take(slot);
-        self.by_key.remove(&file.key, slot);
+        self.by_key.remove(file.key, slot);
         file
     }
 
@@ -284,12 +289,7 @@ impl Files {
 
     /// Indexes the files of a snapshot, once their number is known. Returns whether their keys are distinct.
     pub(super) fn index_keys(&mut self) -> bool {
-        self.by_key = SlotIndex::with_capacity(self.len());
-        self.rows.keys().all(|(slot, key)| {
-            let is_new = self.by_key.find(&key, |slot| self.rows.key(slot)).is_none();
-            self.by_key.insert(&key, slot, |slot| self.rows.key(slot));
-            is_new
-        })
+        KeyIndex::of(self.rows.keys(), |slot| self.rows.key(slot)).map(|index| self.by_key = index).is_some()
     }
 
     /// Removes a file, but not its key from the index.

@@ -15,7 +15,7 @@
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
-//! | `file_table`, `slot_index` | how millions of files are stored and found |
+//! | `file_table`, `key_index` | how millions of files are stored and found |
 //! | `workers`, `mounts`, `intents`, `sessions` | one table each |
 //! | `snapshot`, `tree_snapshot` | the binary form of the state |
 //! | `frozen`, `cow` | snapshots that are written while commands go on |
@@ -45,6 +45,7 @@ mod files;
 mod frozen;
 mod intents;
 mod jobs;
+mod key_index;
 mod lineage;
 mod mounts;
 mod name_changes;
@@ -52,7 +53,6 @@ mod names;
 mod namespace;
 mod read;
 mod sessions;
-mod slot_index;
 mod snapshot;
 mod tree_snapshot;
 mod ttls;

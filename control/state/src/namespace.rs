@@ -5,7 +5,6 @@
 //! nodes:     [ / ]    [ a ]    [ f ]    free      parent, and a file or a branch
 //! branches:  [ / ]    [ a ]                       children and links of the nodes that are more than one file
 //! names:      ""       "a"      "f"               one string, see `names`
-//! index:     (0,"a") -> 1   (1,"f") -> 2          one for all directories
 //! ```
 //!
 //! A node exists because something is linked to it (a file, its writer, a mount, an intent) or because it has children;
@@ -17,7 +16,6 @@ use super::cow::CowSlab;
 use super::file_table::FileSlot;
 use super::intents::Claim;
 use super::names::Names;
-use super::slot_index::SlotIndex;
 use citius_wire::{MountId, NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX};
 
 /// Limit for inodes: as many as memory can hold at about 100 bytes each, and far from the end of `u32`.
@@ -103,40 +101,35 @@ pub(super) struct Step {
     pub(super) is_last: bool,
 }
 
-/// The nodes without their index. Cheap to clone, for a snapshot.
-#[derive(Clone, Default)]
-pub(super) struct Tree {
+/// The tree. Cheap to clone, for a snapshot.
+#[derive(Clone)]
+pub(super) struct Namespace {
     nodes: CowSlab<Node>,
     branches: CowSlab<Branch>,
     names: Names,
 }
 
-impl Tree {
-    /// Depth, name and links of all nodes: parents first, and children in order of their names.
-    pub(super) fn in_order(&self) -> impl Iterator<Item = (usize, &str, Links)> {
-        let (mut root, mut stack) = (Some(ROOT), Vec::new());
-        std::iter::from_fn(move || {
-            loop {
-                let Some(slot) = root.take().or_else(|| stack.last_mut().and_then(Iterator::next)) else {
-                    drop(stack.pop()?);
-                    continue;
-                };
-                let depth = stack.len();
-                stack.extend(self.children(slot).map(Children::iter));
-                return Some((depth, self.names.get(slot), self.links(slot)));
-            }
-        })
+impl Namespace {
+    /// A tree with only the root.
+    pub(super) fn new() -> Self {
+        let mut tree = Self::without_root();
+        tree.names.set(tree.nodes.allocate(), "");
+        tree
     }
 
-    /// The key of a slot in the index.
-    #[inline]
-    fn key(&self, slot: u32) -> (u32, &str) {
-        (self.nodes[slot].parent, self.names.get(slot))
+    fn without_root() -> Self {
+        Self { nodes: CowSlab::default(), branches: CowSlab::default(), names: Names::default() }
     }
 
+    /// Number of nodes, including the root.
+    pub(super) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// The items linked to an inode.
     #[inline]
-    fn links(&self, slot: u32) -> Links {
-        match self.nodes[slot].content {
+    pub(super) fn links(&self, inode: Inode) -> Links {
+        match self.nodes[inode.0].content {
             Content::Empty => Links::default(),
             Content::File(file) => Links { file: Some(file), ..Links::default() },
             Content::Writer(writer) => Links { writer: Some(writer), ..Links::default() },
@@ -144,97 +137,21 @@ impl Tree {
         }
     }
 
-    #[inline]
-    fn branch(&self, slot: u32) -> Option<&Branch> {
-        let Content::Branch(branch) = self.nodes[slot].content else { return None };
-        Some(&self.branches[branch])
-    }
-
-    /// The children of a slot, if it has any.
-    #[inline]
-    fn children(&self, slot: u32) -> Option<&Children> {
-        self.branch(slot).map(|branch| &branch.children).filter(|children| !children.is_empty())
-    }
-
-    /// Number of visible links at a slot and below.
-    fn visible(&self, slot: u32) -> u32 {
-        self.links(slot).visible() + self.branch(slot).map_or(0, |branch| branch.visible_below)
-    }
-
-    /// The number of a slot's branch, which is added if necessary.
-    fn ensure_branch(&mut self, slot: u32) -> u32 {
-        if let Content::Branch(branch) = self.nodes[slot].content {
-            return branch;
-        }
-        let branch = self.branches.insert(Branch { links: self.links(slot), ..Branch::default() });
-        self.nodes[slot].content = Content::Branch(branch);
-        branch
-    }
-
-    /// Stores the links of a slot, which then has a branch only if it needs one.
-    fn set_links(&mut self, slot: u32, links: Links) {
-        let Some(leaf) = Content::of_leaf(links).filter(|_| self.children(slot).is_none()) else {
-            let branch = self.ensure_branch(slot);
-            self.branches[branch].links = links;
-            return;
-        };
-        if let Content::Branch(branch) = std::mem::replace(&mut self.nodes[slot].content, leaf) {
-            self.branches.remove(branch);
-        }
-    }
-
-    /// Changes the counts of visible links in the ancestors of a slot.
-    fn add_visible_above(&mut self, mut slot: u32, difference: i64) {
-        while slot != ROOT && difference != 0 {
-            slot = self.nodes[slot].parent;
-            let branch = self.ensure_branch(slot);
-            let visible = &mut self.branches[branch].visible_below;
-            *visible = u32::try_from(i64::from(*visible) + difference).expect("INODES_MAX limits the number of links");
-        }
-    }
-}
-
-/// The tree, with an index of its names.
-pub(super) struct Namespace {
-    tree: Tree,
-    /// All slots but the root, by parent and name.
-    index: SlotIndex<u32>,
-}
-
-impl Namespace {
-    /// A tree with only the root.
-    pub(super) fn new() -> Self {
-        let mut tree = Tree::default();
-        tree.names.set(tree.nodes.allocate(), "");
-        Self { tree, index: SlotIndex::default() }
-    }
-
-    /// Number of nodes, including the root.
-    pub(super) fn len(&self) -> usize {
-        self.tree.nodes.len()
-    }
-
-    /// The items linked to an inode.
-    #[inline]
-    pub(super) fn links(&self, inode: Inode) -> Links {
-        self.tree.links(inode.0)
-    }
-
     /// Whether the inode has children.
     #[inline]
     pub(super) fn has_children(&self, inode: Inode) -> bool {
-        self.tree.children(inode.0).is_some()
+        self.children(inode.0).is_some()
     }
 
     /// Whether something visible is linked at the inode or below it.
     pub(super) fn is_visible(&self, inode: Inode) -> bool {
-        self.tree.visible(inode.0) > 0
+        self.visible(inode.0) > 0
     }
 
     /// The child with this name.
     #[inline]
     pub(super) fn child(&self, parent: Inode, name: &str) -> Option<Inode> {
-        self.index.find(&(parent.0, name), |slot| self.tree.key(slot)).map(Inode)
+        self.branch(parent.0)?.children.find(name, &self.names).map(Inode)
     }
 
     /// Walks from the root towards a path and returns the nodes that exist.
@@ -267,8 +184,8 @@ impl Namespace {
 
     /// The path of an inode.
     pub(super) fn path(&self, inode: Inode) -> NamespacePath {
-        let slots = std::iter::successors(Some(inode.0), |slot| Some(self.tree.nodes[*slot].parent));
-        let mut names: Vec<_> = slots.take_while(|slot| *slot != ROOT).map(|slot| self.tree.names.get(slot)).collect();
+        let slots = std::iter::successors(Some(inode.0), |slot| Some(self.nodes[*slot].parent));
+        let mut names: Vec<_> = slots.take_while(|slot| *slot != ROOT).map(|slot| self.names.get(slot)).collect();
         names.reverse();
         NamespacePath::parse(&format!("/{}", names.join("/"))).expect("the tree holds only valid paths")
     }
@@ -279,8 +196,8 @@ impl Namespace {
         inode: Inode,
         after: &str,
     ) -> impl Iterator<Item = (&'a str, Inode)> + use<'a> {
-        let slots = self.tree.children(inode.0).map(|children| children.after(after, &self.tree.names));
-        slots.into_iter().flatten().map(|slot| (self.tree.names.get(slot), Inode(slot)))
+        let slots = self.children(inode.0).map(|children| children.after(after, &self.names));
+        slots.into_iter().flatten().map(|slot| (self.names.get(slot), Inode(slot)))
     }
 
     /// The inode and all its descendants, parents first, each with the length of its path below `inode` in bytes.
@@ -288,10 +205,26 @@ impl Namespace {
         let mut stack = vec![(inode.0, 0)];
         std::iter::from_fn(move || {
             let (slot, bytes) = stack.pop()?;
-            if let Some(children) = self.tree.children(slot) {
-                stack.extend(children.iter().map(|child| (child, bytes + 1 + self.tree.names.get(child).len())));
+            if let Some(children) = self.children(slot) {
+                stack.extend(children.iter().map(|child| (child, bytes + 1 + self.names.get(child).len())));
             }
             Some((Inode(slot), bytes))
+        })
+    }
+
+    /// Depth, name and links of all nodes: parents first, and children in order of their names.
+    pub(super) fn in_order(&self) -> impl Iterator<Item = (usize, &str, Links)> {
+        let (mut root, mut stack) = (Some(ROOT), Vec::new());
+        std::iter::from_fn(move || {
+            loop {
+                let Some(slot) = root.take().or_else(|| stack.last_mut().and_then(Iterator::next)) else {
+                    drop(stack.pop()?);
+                    continue;
+                };
+                let depth = stack.len();
+                stack.extend(self.children(slot).map(Children::iter));
+                return Some((depth, self.names.get(slot), self.links(Inode(slot))));
+            }
         })
     }
 
@@ -306,7 +239,7 @@ impl Namespace {
     pub(super) fn ensure(&mut self, path: &NamespacePath) -> Inode {
         path.names().fold(Inode::ROOT, |parent, name| {
             self.child(parent, name).unwrap_or_else(|| {
-                let slot = self.tree.nodes.allocate();
+                let slot = self.nodes.allocate();
                 self.attach(slot, name, Node { parent: parent.0, content: Content::Empty });
                 Inode(slot)
             })
@@ -315,34 +248,34 @@ impl Namespace {
 
     /// Adds a child with a new name, and links to it the file being written that `writer` returns.
     pub(super) fn add_writer(&mut self, parent: Inode, name: &str, writer: impl FnOnce(Inode) -> FileSlot) {
-        let slot = self.tree.nodes.allocate();
+        let slot = self.nodes.allocate();
         self.attach(slot, name, Node { parent: parent.0, content: Content::Writer(writer(Inode(slot))) });
     }
 
     /// Changes the links of an inode. The inode is removed if it has no links and no children left.
     pub(super) fn relink(&mut self, Inode(slot): Inode, change: impl FnOnce(&mut Links)) {
-        assert!(slot == ROOT || !self.tree.names.get(slot).is_empty(), "inode {slot} exists");
-        let mut links = self.tree.links(slot);
+        assert!(slot == ROOT || !self.names.get(slot).is_empty(), "inode {slot} exists");
+        let mut links = self.links(Inode(slot));
         let before = links.visible();
         change(&mut links);
-        self.tree.set_links(slot, links);
-        self.tree.add_visible_above(slot, i64::from(links.visible()) - i64::from(before));
+        self.set_links(slot, links);
+        self.add_visible_above(slot, i64::from(links.visible()) - i64::from(before));
         self.prune(slot);
     }
 
     /// Moves an inode with all its descendants to a path that must not exist. All inodes stay the same.
     pub(super) fn relocate(&mut self, Inode(slot): Inode, to: &NamespacePath) {
         assert!(slot != ROOT && self.find(to).is_none(), "{to} is free");
-        let (node, visible) = (self.tree.nodes[slot], i64::from(self.tree.visible(slot)));
+        let (node, visible) = (self.nodes[slot], i64::from(self.visible(slot)));
         let (Some(to_parent), Some(to_name)) = (to.parent(), to.name()) else { unreachable!("the root always exists") };
 
-        self.tree.add_visible_above(slot, -visible);
+        self.add_visible_above(slot, -visible);
         self.detach(slot);
         // Creates the new parent first: the old parent may be one of its ancestors, and would be removed if it were
         // empty.
         let Inode(parent) = self.ensure(&to_parent);
         self.attach(slot, to_name, Node { parent, ..node });
-        self.tree.add_visible_above(slot, visible);
+        self.add_visible_above(slot, visible);
         self.prune(node.parent);
     }
 
@@ -351,69 +284,112 @@ impl Namespace {
         self.len() + 2 * DEPTH_MAX <= INODES_MAX
     }
 
+    #[inline]
+    fn branch(&self, slot: u32) -> Option<&Branch> {
+        let Content::Branch(branch) = self.nodes[slot].content else { return None };
+        Some(&self.branches[branch])
+    }
+
+    /// The children of a slot, if it has any.
+    #[inline]
+    fn children(&self, slot: u32) -> Option<&Children> {
+        self.branch(slot).map(|branch| &branch.children).filter(|children| !children.is_empty())
+    }
+
+    /// Number of visible links at a slot and below.
+    fn visible(&self, slot: u32) -> u32 {
+        self.links(Inode(slot)).visible() + self.branch(slot).map_or(0, |branch| branch.visible_below)
+    }
+
+    /// The number of a slot's branch, which is added if necessary.
+    fn ensure_branch(&mut self, slot: u32) -> u32 {
+        if let Content::Branch(branch) = self.nodes[slot].content {
+            return branch;
+        }
+        let branch = self.branches.insert(Branch { links: self.links(Inode(slot)), ..Branch::default() });
+        self.nodes[slot].content = Content::Branch(branch);
+        branch
+    }
+
+    /// Stores the links of a slot, which then has a branch only if it needs one.
+    fn set_links(&mut self, slot: u32, links: Links) {
+        let Some(leaf) = Content::of_leaf(links).filter(|_| self.children(slot).is_none()) else {
+            let branch = self.ensure_branch(slot);
+            self.branches[branch].links = links;
+            return;
+        };
+        if let Content::Branch(branch) = std::mem::replace(&mut self.nodes[slot].content, leaf) {
+            self.branches.remove(branch);
+        }
+    }
+
+    /// Changes the counts of visible links in the ancestors of a slot.
+    fn add_visible_above(&mut self, mut slot: u32, difference: i64) {
+        while slot != ROOT && difference != 0 {
+            slot = self.nodes[slot].parent;
+            let branch = self.ensure_branch(slot);
+            let visible = &mut self.branches[branch].visible_below;
+            *visible = u32::try_from(i64::from(*visible) + difference).expect("INODES_MAX limits the number of links");
+        }
+    }
+
     /// Fills a slot and adds it to its parent.
     fn attach(&mut self, slot: u32, name: &str, node: Node) {
-        let tree = &mut self.tree;
-        tree.names.set(slot, name);
-        tree.nodes[slot] = node;
-        let branch = tree.ensure_branch(node.parent);
-        tree.branches[branch].children.insert(slot, &tree.names);
-        self.index.insert(&(node.parent, name), slot, |slot| tree.key(slot));
+        self.names.set(slot, name);
+        self.nodes[slot] = node;
+        let branch = self.ensure_branch(node.parent);
+        self.branches[branch].children.insert(slot, &self.names);
     }
 
     /// Removes a slot from its parent, which may then be empty; see [`Namespace::prune`].
     fn detach(&mut self, slot: u32) {
-        let tree = &mut self.tree;
-        self.index.remove(&tree.key(slot), slot);
-        let parent = tree.nodes[slot].parent;
-        let branch = tree.ensure_branch(parent);
-        tree.branches[branch].children.remove(slot, &tree.names);
-        if tree.children(parent).is_none() {
-            tree.set_links(parent, tree.links(parent));
+        let parent = self.nodes[slot].parent;
+        let branch = self.ensure_branch(parent);
+        self.branches[branch].children.remove(slot, &self.names);
+        if self.children(parent).is_none() {
+            self.set_links(parent, self.links(Inode(parent)));
         }
-        tree.names.clear(slot);
+        self.names.clear(slot);
     }
 
     /// Frees a slot that has no links and no children, then its ancestors in the same way.
     fn prune(&mut self, mut slot: u32) {
-        while slot != ROOT && self.tree.nodes[slot].content == Content::Empty {
+        while slot != ROOT && self.nodes[slot].content == Content::Empty {
             self.detach(slot);
-            slot = self.tree.nodes.remove(slot).parent;
+            slot = self.nodes.remove(slot).parent;
         }
-    }
-
-    /// The tree as it is now, for a snapshot.
-    pub(super) fn freeze(&self) -> Tree {
-        self.tree.clone()
     }
 
     /// Checks every invariant of the tree.
     pub(super) fn validate(&self) {
-        let tree = &self.tree;
-        tree.names.validate();
+        self.names.validate();
         assert_eq!(self.subtree(Inode::ROOT).count(), self.len(), "every node is reached from the root exactly once");
-        assert_eq!(self.index.len() + 1, self.len(), "every node except the root is in the index");
         let mut branches = 0;
         for (inode @ Inode(slot), _) in self.subtree(Inode::ROOT) {
-            assert!(slot == ROOT || tree.nodes[slot].content != Content::Empty, "{} is empty", self.path(inode));
-            let Some(Branch { links, children, visible_below }) = tree.branch(slot) else { continue };
+            assert!(slot == ROOT || self.nodes[slot].content != Content::Empty, "{} is empty", self.path(inode));
+            let Some(Branch { links, children, visible_below }) = self.branch(slot) else { continue };
             branches += 1;
             assert!(!children.is_empty() || Content::of_leaf(*links).is_none(), "a branch is needed");
-            children.validate(&tree.names);
-            assert!(children.iter().all(|child| self.child(inode, tree.names.get(child)) == Some(Inode(child))));
-            let visible: u32 = children.iter().map(|child| tree.visible(child)).sum();
+            children.validate(&self.names);
+            assert!(children.iter().all(|child| self.nodes[child].parent == slot));
+            let visible: u32 = children.iter().map(|child| self.visible(child)).sum();
             assert_eq!(*visible_below, visible, "visible links below {}", self.path(inode));
         }
-        assert_eq!(branches, tree.branches.len());
+        assert_eq!(branches, self.branches.len());
     }
 }
 
-/// Builds a namespace from its nodes in the order of [`Tree::in_order`].
-#[derive(Default)]
+/// Builds a namespace from its nodes in the order of [`Namespace::in_order`].
 pub(super) struct NamespaceBuilder {
-    tree: Tree,
+    tree: Namespace,
     /// The slots from the root to the last node, which may get more children.
     open: Vec<(u32, Branch)>,
+}
+
+impl Default for NamespaceBuilder {
+    fn default() -> Self {
+        Self { tree: Namespace::without_root(), open: Vec::new() }
+    }
 }
 
 impl NamespaceBuilder {
@@ -431,7 +407,7 @@ impl NamespaceBuilder {
         }
         self.close_from(depth);
         if let Some((_, parent)) = self.open.last_mut() {
-            parent.children.all_precede(name, &self.tree.names).then(|| parent.children.push(slot))?;
+            parent.children.all_precede(name, &self.tree.names).then(|| parent.children.push(slot, name))?;
         }
         self.tree.names.set(slot, name);
         self.open.push((slot, Branch { links: links(Inode(slot)), ..Branch::default() }));
@@ -442,12 +418,7 @@ impl NamespaceBuilder {
     pub(super) fn finish(mut self) -> Option<Namespace> {
         self.open.first()?;
         self.close_from(0);
-        let tree = self.tree;
-        let mut index = SlotIndex::with_capacity(tree.nodes.len());
-        for slot in 1..tree.nodes.len() as u32 {
-            index.insert(&tree.key(slot), slot, |slot| tree.key(slot));
-        }
-        Some(Namespace { tree, index })
+        Some(self.tree)
     }
 
     /// Stores the open nodes at this depth and below.

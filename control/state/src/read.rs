@@ -39,6 +39,8 @@ pub struct Resolution<'a> {
     pub overlay: Overlay<'a>,
     /// The file being written at the path. Only its writer sees it.
     pub writer: Option<WrittenFile>,
+    /// The length of the longest beginning of the path that is a name in the state; 0 for `/`.
+    pub known_bytes: usize,
 }
 
 impl State {
@@ -50,8 +52,9 @@ impl State {
     pub fn resolve<'a>(&'a self, path: &'a NamespacePath) -> Result<Resolution<'a>, Failure> {
         let (mut mount, mut mount_end) = (None, 0);
         let (mut overlay, mut writer) = (Overlay::None, None);
-        let mut is_hidden = false;
+        let (mut is_hidden, mut known_bytes) = (false, 0);
         for step in self.namespace.walk(path) {
+            known_bytes = step.end;
             let links = self.namespace.links(step.inode);
             if links.mount.is_some() {
                 (mount, mount_end) = (links.mount, step.end);
@@ -66,7 +69,13 @@ impl State {
         }
         let mount = mount.map(|id| &self.mounts.by_id[&id]).ok_or_else(not_initialized)?;
         let store_path = path.as_str().get(mount_end + 1..).unwrap_or_default();
-        Ok(Resolution { mount, store_path, overlay: if is_hidden { Overlay::Hidden } else { overlay }, writer })
+        Ok(Resolution {
+            mount,
+            store_path,
+            overlay: if is_hidden { Overlay::Hidden } else { overlay },
+            writer,
+            known_bytes,
+        })
     }
 
     /// The names in a directory that the state has information about, in order, from the first one after `after` (from

@@ -146,7 +146,7 @@ impl State {
         write_all(to, self.workers().cloned(), |worker| member_bytes(&worker.member), Section::Workers)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
-        let (namespace, files) = (self.namespace.freeze(), self.files.freeze());
+        let (namespace, files) = (self.namespace.clone(), self.files.freeze());
         to.defer(move |to| {
             tree_snapshot::sections(&namespace, &files).try_for_each(|nodes| write_section(to, &Section::Tree(nodes)))
         });

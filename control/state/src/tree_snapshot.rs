@@ -16,7 +16,7 @@ use super::State;
 use super::file_table::{FileRows, Files, Particulars, Profile};
 use super::files::{Phase, Write, WrittenFile};
 use super::intents::Claim;
-use super::namespace::{Inode, Links, NamespaceBuilder, Tree};
+use super::namespace::{Inode, Links, Namespace, NamespaceBuilder};
 use super::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
 use citius_wire::{ClientId, Epoch, FileKey, MountId, Place, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -81,7 +81,7 @@ struct FileRecord {
 }
 
 /// Divides a tree with its files into sections.
-pub(super) fn sections(tree: &Tree, files: &FileRows) -> impl Iterator<Item = TreeSection> {
+pub(super) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item = TreeSection> {
     let mut nodes = tree.in_order();
     std::iter::from_fn(move || {
         let (mut section, mut bytes) = (TreeSection::default(), 0);

@@ -3,9 +3,12 @@
 use crate::client::{Client, status};
 use crate::http::page;
 use crate::rig::{Rig, eventually, register};
-use citius_wire::{Failure, FileKey, Operation, Outcome, Place, Right, Status, WriteType};
+use citius_wire::{
+    Attributes, Batch, Encoder, Failure, FileKey, Operation, Outcome, Place, Right, Serial, Status, WriteType,
+};
 use std::collections::HashSet;
 use std::fs;
+use std::io::Write as _;
 
 fn create(path: &str, overwrite: bool, parents: bool) -> Operation {
     Operation::Create { path: path.into(), overwrite, parents, write_type: WriteType::MustCache, block_bytes: 0 }
@@ -255,4 +258,36 @@ fn creates_in_one_directory_take_little_of_the_log() {
     let before = log_bytes();
     assert_eq!(statuses(&client.batch((0..100).map(|i| new(format!("/part-{i:02}"))).collect())), [None; 100]);
     assert!((3200..4000).contains(&(log_bytes() - before)));
+}
+
+/// Stats that arrive together share work with their predecessor, whichever that is.
+#[test]
+fn pipelined_stats_have_the_results_of_a_batch() {
+    let (_rig, mut client) = rig();
+    let folder = tempfile::tempdir().unwrap();
+    for name in ["store/a", "store/deep/b", "stored/c", "stored/hidden"] {
+        fs::create_dir_all(folder.path().join(name).parent().unwrap()).unwrap();
+        fs::write(folder.path().join(name), name).unwrap();
+    }
+    client.mount("/mount", folder.path().to_str().unwrap(), Some(-1)).unwrap();
+    let Ok(Outcome::Created(created)) = client.one(create("/mount/stored/hidden", true, false)) else { panic!() };
+    client.done(Operation::Complete { file: created.file, length: 1 }).unwrap();
+    let names = ["store", "store/a", "store/none", "store/deep/b", "store/../stored/c", "stored/c", "stored/hidden"];
+    let stats = names.map(|name| Operation::Stat { path: format!("/mount/{name}") });
+    let check = |client: &mut Client| {
+        for pair in stats.iter().flat_map(|first| stats.iter().map(|second| vec![first.clone(), second.clone()])) {
+            let (expected, mut frames) = (client.batch(pair.clone()), Vec::new());
+            for stat in pair {
+                Encoder::default().request(&mut frames, 0, &Batch { first: Serial(1), operations: vec![stat] }, 0);
+            }
+            client.stream.write_all(&frames).unwrap();
+            for result in expected {
+                assert_eq!(client.receive::<Batch>().unwrap().2.unwrap().results, [result]);
+            }
+        }
+    };
+    check(&mut client);
+    let attributes = Box::new(Attributes { mode: Some(0o600), ..Attributes::default() });
+    client.done(Operation::SetAttributes { path: "/mount/store/a".into(), attributes }).unwrap();
+    check(&mut client);
 }

@@ -100,9 +100,11 @@ impl Citius {
     fn spawn(program: &Path, cores: &[usize], arguments: &[&str]) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("citius-perf-").tempdir().context("making a folder")?;
         let mut command = Command::new(program);
-        command.arg("--home").arg(folder.path().join("home")).args(arguments).args(["--listen", "127.0.0.1:0"]);
+        command.arg("--home").arg(folder.path().join("home")).args(arguments);
         if arguments[0] == "worker" {
-            command.env("CITIUS_KEEP_MEMORY", "0");
+            command.args(["--data-listen", "127.0.0.1:0"]).env("CITIUS_KEEP_MEMORY", "0");
+        } else {
+            command.args(["--listen", "127.0.0.1:0"]);
         }
         cpu::pin_command(&mut command, cores);
         let log = std::fs::File::create(folder.path().join("stderr")).context("making a log")?;
@@ -217,8 +219,9 @@ impl Citius {
 
     /// Connects to the master.
     pub(crate) fn master(&self) -> Result<Connection> {
-        let endpoint = self.endpoint()?;
-        Ok(Connection::connect(&Address::Tcp(endpoint.master), &self.hello()?, Deadline::after(CALL_TIMEOUT))?)
+        // The endpoint may list other masters too.
+        let leader = self.client(Config::default())?.cluster()?.rpc_address;
+        Ok(Connection::connect(&Address::Tcp(leader), &self.hello()?, Deadline::after(CALL_TIMEOUT))?)
     }
 
     /// Connects to the shard over TCP, and attaches a file for reading.

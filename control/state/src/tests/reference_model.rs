@@ -74,11 +74,11 @@ fn apply(tree: &mut Namespace, model: &mut PathMap, step: &Step) {
         }
         Step::Restore => {
             let mut builder = NamespaceBuilder::default();
-            for (depth, name, links) in tree.freeze().in_order() {
+            for (depth, name, links) in tree.in_order() {
                 builder.push(depth, name, |_| links).unwrap();
             }
             let restored = builder.finish().unwrap();
-            assert!(restored.freeze().in_order().eq(tree.freeze().in_order()));
+            assert!(restored.in_order().eq(tree.in_order()));
             *tree = restored;
         }
     }
