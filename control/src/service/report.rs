@@ -12,6 +12,9 @@ use super::registry::LastSeen;
 use super::{RELEASE, Service};
 use crate::sync::CacheFigures;
 
+/// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
+const LOST_SEARCH_FILES_MAX: usize = 16_384;
+
 /// The URI of a mount without its secrets.
 pub(crate) fn redacted_uri(uri: &str) -> String {
     citius_understore::redact(uri)
@@ -94,6 +97,12 @@ impl Service {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
+        if let Some(path) = self.state(|state| state.any_lost(LOST_SEARCH_FILES_MAX)) {
+            warnings.push(format!(
+                "files that were not persisted are lost with their worker, such as {path}; `citius ls -lR` marks them: \
+                 write them again, recompute them or delete them"
+            ));
+        }
         for mounted in self.mounts.all() {
             if mounted.open().is_none() {
                 let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());

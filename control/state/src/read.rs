@@ -131,6 +131,12 @@ impl State {
         file.is_complete() && self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
     }
 
+    /// The path of some lost file. Looks at no more than `files_max` files, so it may miss one. Allocates.
+    pub fn any_lost(&self, files_max: usize) -> Option<NamespacePath> {
+        let suspects = if self.workers.has_broken_ring() { files_max } else { 0 };
+        self.files.iter().take(suspects).find(|file| self.is_lost(*file)).map(|file| self.path_of(file))
+    }
+
     /// A mount.
     pub fn mount(&self, id: MountId) -> Option<&Mount> {
         self.mounts.by_id.get(&id)

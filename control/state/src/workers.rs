@@ -138,6 +138,11 @@ impl Workers {
         !retained.gone.is_empty() && any_owner(&retained.ring, place, blocks, |member| retained.gone[member])
     }
 
+    /// Whether any file was placed by a ring that has lost a worker since.
+    pub(super) fn has_broken_ring(&self) -> bool {
+        self.rings.values().any(|retained| retained.files > 0 && retained.gone.contains(&true))
+    }
+
     /// Whether a worker that holds the second copy of one of the first `blocks` blocks is gone.
     pub(super) fn is_any_replica_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
         let RetainedRing { ring, gone, .. } = &self.rings[&epoch];

@@ -503,6 +503,10 @@ fn a_file_in_memory_is_located_after_another_worker_has_left() {
     paths.clone().for_each(|path| write(&client, &path, b"x", WriteType::MustCache));
     cluster.workers[0].terminate();
     cluster.wait_live(1);
-    let survivor = paths.into_iter().find(|path| client.stat(path).unwrap().persistence != Persistence::Lost).unwrap();
+    let survivor = paths.clone().find(|path| client.stat(path).unwrap().persistence != Persistence::Lost).unwrap();
     assert_eq!(client.open(&survivor).unwrap().resident().unwrap().len(), 1);
+    let reports_loss = || client.cluster().unwrap().warnings.concat().contains("are lost");
+    assert!(reports_loss());
+    paths.filter(|path| *path != survivor).for_each(|path| client.delete(&path, false).unwrap());
+    assert!(!reports_loss());
 }
