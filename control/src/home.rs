@@ -15,6 +15,7 @@ use std::path::Path;
 use crate::error::Error;
 use crate::raft::private;
 
+pub(crate) const LISTEN_FILE: &str = "listen";
 /// The format of the home that this release reads and writes.
 const FORMAT: &str = "citius-master 1";
 

@@ -195,7 +195,7 @@ impl Master {
 
     async fn start_tasks(config: MasterConfig) -> Result<Self, Error> {
         let raft_dir = config.home.join("raft");
-        let listen_file = raft_dir.join("listen");
+        let listen_file = raft_dir.join(home::LISTEN_FILE);
         let (rpc_listener, rpc_address) = listen_for_rpc(config.rpc_listen, &listen_file)?;
         let (http_listener, http_address) = listen("HTTP", config.http_listen)?;
         let addresses = ListenAddresses { rpc: rpc_address, http: http_address };
@@ -210,7 +210,7 @@ impl Master {
                 tokio::select! {
                     biased;
                     _ = stopped.wait_for(|stop| *stop) => {}
-                    () = member.run(term, listen_file) => {}
+                    () = member.run(term) => {}
                 }
             }
         });
@@ -336,10 +336,10 @@ async fn inherited_home_root(config: &MasterConfig, raft_dir: &Path) -> Result<O
         return Ok(recorded);
     };
     let uri = join::home_root_of(masters, &config.token).await.map_err(Error::Join)?.unwrap_or_default();
-    if !uri.is_empty() && !Path::new(folder_of(&uri)).is_dir() {
+    if !uri.is_empty() {
         tracing::warn!(
-            "the root of the namespace is {uri}, which this machine lacks: while this master leads, only paths in other \
-             mounts work. Share that folder at the same path"
+            "the root of the namespace is {uri}, in the home of the first master: paths outside other mounts work only \
+             while the leader reaches that folder, and are lost with it"
         );
     }
     home::write(&file, &uri)?;
@@ -368,7 +368,7 @@ async fn open_member(
     };
     let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
     let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
-    let member = Member::new(raft, service_config(config, home_root), addresses);
+    let member = Member::new(raft, service_config(config, home_root), addresses, raft_dir.join(home::LISTEN_FILE));
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";

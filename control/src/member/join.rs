@@ -3,13 +3,16 @@
 use std::time::{Duration, Instant};
 
 use citius_wire::{
-    Batch, Failure, KnownMasters, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Status, Token,
+    Batch, Failure, KnownMasters, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Status,
+    Token,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{MEMBERS_POLL_INTERVAL, Member, transport};
+use crate::service::masters;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the reason for waiting is logged.
@@ -17,33 +20,37 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Asks a cluster for the URI of its root, if that is a folder in the home of its first master.
 pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<String>, Failure> {
-    match ask_leader(&mut KnownMasters::new(masters), token, Operation::Masters(Box::new(MastersOperation::List)))
-        .await?
-    {
-        Outcome::Masters(ref outcome) if let MastersOutcome::List { home_root, .. } = &**outcome => {
-            Ok(home_root.clone())
-        }
-        _ => Err(unexpected_reply()),
-    }
+    Ok(list(&mut KnownMasters::new(masters), token).await?.1)
+}
+
+async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo>, Option<String>), Failure> {
+    let outcome = ask_leader(known, token, Operation::Masters(Box::new(MastersOperation::List))).await?;
+    let Outcome::Masters(outcome) = outcome else { return Err(unexpected_reply()) };
+    let MastersOutcome::List { masters, home_root } = *outcome else { return Err(unexpected_reply()) };
+    Ok((masters, home_root))
 }
 
 impl Member {
     /// Makes sure that this master is a voter at `address`. Without `seeds`, only a member's address is corrected.
     pub(crate) async fn join(&self, seeds: Option<&str>, address: &str, token: &Token) -> Result<(), Failure> {
-        let id = self.raft.id();
-        let (own, others): (Vec<_>, Vec<_>) = self.raft.members().into_iter().partition(|member| member.id == id);
-        match own.first() {
-            Some(own) if others.is_empty() || (own.is_voter && own.address == address) => return Ok(()),
+        if self.is_alone() {
+            return Ok(());
+        }
+        let (id, logged) = (self.raft.id(), masters::infos(&self.raft));
+        // This master may be elected meanwhile.
+        let all: Vec<&str> =
+            seeds.into_iter().chain(logged.iter().map(|master| &*master.address)).chain([address]).collect();
+        let mut known = KnownMasters::new(&all.join(","));
+        // A master is not told of its removal. But it cannot wait for a leader, whose election may need it.
+        let current = timeout(LIST_TIMEOUT, list(&mut known, token)).await.ok().and_then(Result::ok);
+        match current.map_or(logged, |(masters, _)| masters).iter().find(|master| master.id == id) {
+            Some(own) if own.is_voter && own.address == address => return Ok(()),
             None if seeds.is_none() => {
                 let message = "this master was removed, or never finished joining: start it with --join HOST:PORT";
                 return Err(Failure::new(Status::InvalidArgument, message));
             }
             _ => {}
         }
-        // This master may be elected meanwhile.
-        let all: Vec<&str> =
-            seeds.into_iter().chain(others.iter().map(|other| &*other.address)).chain([address]).collect();
-        let mut known = KnownMasters::new(&all.join(","));
         let cluster = self.raft.with_state(|machine| machine.state.cluster());
         let join = MastersOperation::Join { id, address: address.to_owned(), cluster };
         ask_leader(&mut known, token, Operation::Masters(Box::new(join))).await?;

@@ -14,6 +14,7 @@ pub(crate) mod transport;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use citius_wire::{LeaderHint, Welcome, WorkerId};
@@ -35,6 +36,11 @@ pub(crate) struct Member {
     pub(crate) rpc: Arc<RpcCounters>,
     pub(crate) started: Instant,
     addresses: Addresses,
+    /// Holds the listen address once there are several masters: the others must find this one there after a restart, even if
+    /// the port was picked at random.
+    listen_file: PathBuf,
+    /// Set if this master has founded a cluster at the address of a member of another one.
+    is_usurper: AtomicBool,
     /// The service while this master leads. Connections close at every change, and their clients get a new hint.
     serving: watch::Sender<Option<Arc<Service>>>,
 }
@@ -46,13 +52,20 @@ pub(crate) struct Term {
 }
 
 impl Member {
-    pub(crate) fn new(raft: Raft<StateMachine>, config: ServiceConfig, addresses: Addresses) -> Arc<Self> {
+    pub(crate) fn new(
+        raft: Raft<StateMachine>,
+        config: ServiceConfig,
+        addresses: Addresses,
+        listen_file: PathBuf,
+    ) -> Arc<Self> {
         Arc::new(Self {
             raft,
             config,
             rpc: Arc::default(),
             started: Instant::now(),
             addresses,
+            listen_file,
+            is_usurper: AtomicBool::new(false),
             serving: watch::Sender::new(None),
         })
     }
@@ -98,11 +111,10 @@ impl Member {
         Term { service, _stop: stop }
     }
 
-    /// Begins and ends terms as the log elects, for ever. Once there are several masters, the listen address is kept in
-    /// `listen_file`: the others must find this one there after a restart, even if the port was picked at random.
-    pub(crate) async fn run(&self, mut term: Option<Term>, listen_file: PathBuf) {
+    /// Begins and ends terms as the log elects.
+    pub(crate) async fn run(&self, mut term: Option<Term>) {
         let (mut leadership, mut members) = (self.raft.leadership(), self.master_addresses());
-        loop {
+        while !self.is_usurper.load(Relaxed) {
             // If the log of the only master stops, its service stays to tell clients why.
             let is_last_resort = || self.raft.stopped_by().is_some() && members.len() == 1;
             if term.take_if(|term| term.service.has_ended() && !is_last_resort()).is_some() {
@@ -116,7 +128,7 @@ impl Member {
             if std::mem::replace(&mut members, self.master_addresses()) != members {
                 self.serving.send_modify(|_| {});
                 if members.len() > 1
-                    && let Err(error) = crate::home::write(&listen_file, &self.addresses.rpc)
+                    && let Err(error) = crate::home::write(&self.listen_file, &self.addresses.rpc)
                 {
                     tracing::warn!(%error, "cannot record the listen address; name it with --listen at the next start");
                 }
@@ -126,5 +138,19 @@ impl Member {
                 () = tokio::time::sleep(MEMBERS_POLL_INTERVAL) => {}
             }
         }
+        self.serving.send_replace(None);
+        tracing::error!(
+            "this home is a new cluster, but other masters with the same token expect a member of theirs here, so nothing \
+             is served: run `citius masters rm` with this address, and start again with an empty home and --join"
+        );
+    }
+
+    /// Whether to accept the connection of another master. If the first master loses its home and founds a cluster again, it
+    /// has its old id and another log. The logs must never mix, and clients must not take it for their leader.
+    pub(crate) fn admit_peer(&self) -> bool {
+        let is_alone = self.is_alone();
+        // If it once had company, this is only a master that was removed.
+        self.is_usurper.fetch_or(is_alone && !self.listen_file.exists(), Relaxed);
+        !is_alone
     }
 }

@@ -55,10 +55,10 @@ pub(super) async fn serve(
     drop(slot);
     let (peer, _slot) = match admitted {
         Some(Admitted::Client(peer, slot)) => (peer, slot),
-        // The first master has lost its home and founded a new cluster, with the same id. The two logs must never mix.
-        Some(Admitted::Master) if shared.member.is_alone() => return Ok(()),
-        Some(Admitted::Master) => return transport::serve(stream, &shared.member.raft).await,
-        None => return Ok(()),
+        Some(Admitted::Master) if shared.member.admit_peer() => {
+            return transport::serve(stream, &shared.member.raft).await;
+        }
+        Some(Admitted::Master) | None => return Ok(()),
     };
     buffer.limit_frames(REQUEST_BYTES_MAX);
     let serving = async {

@@ -38,6 +38,9 @@ pub(crate) struct PlaygroundArgs {
     /// Memory of each worker.
     #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = parse_size)]
     pub(crate) memory: u64,
+    /// Runner for lineage that the workers offer, such as local; see `citius worker --help`. Can be repeated.
+    #[arg(long = "runner", value_name = "RUNNER")]
+    pub(crate) runners: Vec<String>,
     /// Keep all state in a temporary directory, and remove it at exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,

@@ -146,7 +146,7 @@ impl GivenOptions {
 /// Adds the mounts that do not exist yet, and gives new options to existing ones. Fails if another under-store is mounted at
 /// the same path.
 pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOptions) -> Result<(), CliError> {
-    let existing: Vec<MountInfo> = client.mounts()?;
+    let existing: Vec<MountInfo> = if mounts.is_empty() { Vec::new() } else { client.mounts()? };
     for mount in mounts {
         let line = given.line(&mount.path, &mount.options);
         let path = citius_client::NamespacePath::parse(&mount.path).map_err(citius_client::Error::from)?;

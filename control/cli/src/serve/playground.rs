@@ -57,6 +57,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
     for number in 1..=WORKERS {
         let flags =
             ["--master", &endpoint, "--data-listen", ANY_PORT, "--memory", &memory, "--shards=1", "--keep-memory=0"];
+        let flags: Vec<_> =
+            flags.into_iter().chain(args.runners.iter().flat_map(|runner| ["--runner", runner])).collect();
         let mut worker = Process::start(&home, "worker", number, &flags)?;
         worker.wait_until_ready()?;
         workers.push(worker);

@@ -219,6 +219,23 @@ fn a_minority_refuses_requests_and_the_cluster_restarts_in_any_order() {
     cluster.masters[0].run(&["rm", "-r", "/kept"]);
 }
 
+/// A removed master once said that it was ready without being a member, and clients used the new cluster of a wiped one.
+#[test]
+fn a_removed_master_joins_again_and_a_wiped_one_serves_nothing() {
+    let mut cluster = Cluster::start();
+    let all: Vec<String> = cluster.masters.iter().map(Process::endpoint).collect();
+    cluster.masters[2].kill();
+    cluster.masters[0].run(&["masters", "rm", &all[2]]);
+    cluster.masters[0].run(&["mkdir", "/kept"]);
+    cluster.masters[2].restart();
+    assert_eq!(cluster.masters[2].json(&["masters", "verify"])["masters"], 3);
+
+    cluster.masters[0].kill();
+    let wiped = Process::start(&["master", "--listen", &all[0], "--token-file", &cluster.token_file]);
+    poll("the refusal", || wiped.log().contains("nothing is served").then_some(()).ok_or(wiped.log()));
+    assert_eq!(wiped.text(&["ls", "/", "--master", &all.join(",")]), "kept/\n");
+}
+
 #[test]
 fn mistakes_in_joining_and_removing_are_refused() {
     let mut cluster = Cluster::of(Process::start(&MASTER));
