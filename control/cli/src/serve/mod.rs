@@ -23,6 +23,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
+/// With fewer, a service fails somewhere in its start.
+const OPEN_FILES_MIN: u64 = 64;
 /// Limit on the threads of the tokio runtime.
 const RUNTIME_THREADS_MAX: usize = 4;
 /// Limit on the threads for blocking calls, such as stat and open of local under-stores. They start when they are needed. A
@@ -33,16 +35,22 @@ const BLOCKING_CALLS_TIMEOUT: std::time::Duration = std::time::Duration::from_se
 
 /// Raises the limit of open files as far as this process may. Connections, mapped blocks and files of under-stores need a
 /// descriptor each, and the usual soft limit of 1,024 is meant for programs that call `select`.
-fn raise_open_files_limit() {
+fn raise_open_files_limit() -> Result<(), CliError> {
     let limit = getrlimit(Resource::Nofile);
+    if let Some(files) = limit.maximum.filter(|files| *files < OPEN_FILES_MIN) {
+        return Err(CliError::failure(format!(
+            "this process may open only {files} files: raise `ulimit -n` to 1024 or more"
+        )));
+    }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
+    Ok(())
 }
 
 /// Runs the services of this process on a new runtime.
 fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
-    raise_open_files_limit();
+    raise_open_files_limit()?;
     playground::stop_with_playground();
     let cores = cores.clone();
     let runtime = Builder::new_multi_thread()
