@@ -57,14 +57,6 @@ impl Attempt {
         self.add(&Tally { log: text.to_owned(), ..Tally::default() });
     }
 
-    /// Logs a note for later attempts at this task.
-    ///
-    /// # Errors
-    /// `Aborted` if the task was taken away.
-    pub fn set_note(&self, note: &str) -> Result<(), Error> {
-        self.call(JobOperation::Note(self.id, note.to_owned())).map(drop)
-    }
-
     pub(crate) fn claim(
         endpoint: Endpoint,
         worker: WorkerId,

@@ -49,7 +49,6 @@ impl Service {
             }
             JobOperation::Cancel(job) => return log(JobChange::Cancel(job)).await,
             JobOperation::Split(task, share) => return log(JobChange::Split(task, share)).await,
-            JobOperation::Note(task, note) => return log(JobChange::Note(task, note)).await,
             JobOperation::Finish { task, tally, retry_reason } => {
                 return log(JobChange::Finish(task, *tally, retry_reason)).await;
             }

@@ -31,7 +31,6 @@ pub const JOBS_ENDED_MAX: usize = 256;
 /// Limit for the paths and targets of one job, and for those of all active jobs.
 const JOB_PATH_BYTES_MAX: usize = 3 << 20;
 const ALL_PATH_BYTES_MAX: usize = 64 << 20;
-const NOTE_BYTES_MAX: usize = 4 << 10;
 /// A job fails when a task has failed this often, or has had this many attempts, including those of lost workers.
 const FAILURES_MAX: usize = 3;
 const ATTEMPTS_MAX: u32 = 10;
@@ -51,8 +50,6 @@ pub enum JobChange {
     Claim(TaskId, WorkerId),
     /// Limits the caller's task to a share.
     Split(TaskId, Share),
-    /// Replaces the note of the caller's task.
-    Note(TaskId, String),
     /// Ends the caller's attempt, with its results and perhaps a reason to repeat the task.
     Finish(TaskId, Tally, Option<String>),
     /// Takes a task away from a client that has stopped reporting.
@@ -392,13 +389,6 @@ impl State {
                 self.claimed_task(*task, client()?)?;
                 self.jobs.job_mut(task.job).split(*task, share);
                 self.settle_job(task.job, now_ms, effects);
-            }
-            JobChange::Note(task, note) => {
-                self.claimed_task(*task, client()?)?;
-                if note.len() > NOTE_BYTES_MAX {
-                    return Err(invalid(format!("the note of a task may have at most {NOTE_BYTES_MAX} bytes")));
-                }
-                self.jobs.job_mut(task.job).task_mut(*task).spec.note.clone_from(note);
             }
             JobChange::Finish(task, tally, retry_reason) => {
                 let attempt = self.claimed_task(*task, client()?)?.attempt.expect("a claimed task has an attempt");

@@ -83,7 +83,7 @@ pub struct JobSpec {
     pub write_type: Option<WriteType>,
     /// The read type of the sources; `None` for that of their mount.
     pub read_type: Option<ReadType>,
-    /// Files that a task works on at the same time; blocks for a load.
+    /// Files that a task works on at the same time; for a load, blocks that a worker requests.
     pub parallelism: u16,
     /// How long a task waits for one request.
     pub timeout_ms: u64,
@@ -171,8 +171,6 @@ pub struct TaskSpec {
     pub is_cleanup: bool,
     /// Number of earlier attempts.
     pub retries: u32,
-    /// A note of an earlier attempt for the next, such as the id of a program that it started.
-    pub note: String,
 }
 
 /// The results of a task, or of all tasks of a job.
@@ -341,8 +339,6 @@ pub enum JobOperation {
     Claim(TaskId, WorkerId),
     /// Limits the caller's task to a share. The rest becomes a new task.
     Split(TaskId, Share),
-    /// Replaces the note of the caller's task.
-    Note(TaskId, String),
     /// Reports the results so far, which are not logged. Returns [`JobOutcome::ShouldStop`].
     Progress(TaskId, Box<Tally>),
     /// Ends the caller's attempt.

@@ -83,7 +83,7 @@ fn an_attempt_that_was_taken_for_dead_changes_nothing_more() {
     let old = fixture.claim(id);
     assert_eq!(fixture.refused(JobChange::Claim(id, WorkerId(1)).into()), Status::Aborted);
     let write = |file| Change::Create(create(key(file), "/data/moved", WriteType::Through));
-    for change in [split(id), JobChange::Note(id, "application 7".to_owned()).into(), write(1)] {
+    for change in [split(id), write(1)] {
         fixture.by(old, change).unwrap();
     }
     fixture.done(JobChange::Release(id, old).into());
@@ -97,7 +97,7 @@ fn an_attempt_that_was_taken_for_dead_changes_nothing_more() {
     fixture.by(new, write(3)).unwrap();
     fixture.by(new, split(id)).unwrap();
     let job = fixture.job(1);
-    assert_eq!((job.tasks.len(), job.info().found_files, &*job.tasks[0].spec.note), (2, 1000, "application 7"));
+    assert_eq!((job.tasks.len(), job.info().found_files), (2, 1000));
 }
 
 #[test]

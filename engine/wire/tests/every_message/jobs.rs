@@ -37,7 +37,6 @@ pub(super) fn batch() -> Batch {
         JobOperation::Poll { worker: WorkerId(1), abilities: vec!["local".into()] },
         JobOperation::Claim(TASK, WorkerId(1)),
         JobOperation::Split(TASK, share()),
-        JobOperation::Note(TASK, "note".into()),
         JobOperation::Progress(TASK, tally().into()),
         JobOperation::Finish { task: TASK, tally: tally().into(), retry_reason: Some("no answer".into()) },
         JobOperation::DeleteMoved(Moved { root: "/a".into(), from: "/a/f".into(), to: "/b/f".into(), versions }.into()),
@@ -66,8 +65,7 @@ pub(super) fn reply() -> BatchReply {
         workers: vec![WorkerId(1)],
         lacks_worker: false,
     };
-    let task =
-        TaskSpec { after: share().until, share: Some(share()), is_cleanup: true, retries: 1, note: "note".into() };
+    let task = TaskSpec { after: share().until, share: Some(share()), is_cleanup: true, retries: 1 };
     let outcomes = [
         JobOutcome::Submitted(TASK.job),
         JobOutcome::Job(job.clone().into()),
