@@ -81,13 +81,11 @@ pub(super) fn cluster(global: &GlobalArgs, home: Option<&Path>) -> Contact {
     // The home of a worker has no token, but its settings name the file.
     let settings =
         home.filter(|home| !home.join("token").exists()).and_then(|home| crate::home::read_settings(home).ok());
-    let of_worker = settings
-        .into_iter()
-        .flatten()
-        .filter(|setting| setting.name == "token-file")
-        .flat_map(|setting| setting.values)
-        .next();
-    let global = &GlobalArgs { token_file: global.token_file.clone().or(of_worker.map(Into::into)), ..global.clone() };
+    let of_worker =
+        |name: &str| settings.iter().flatten().find(|setting| setting.name == name)?.values.first().cloned();
+    let master = global.master.clone().or(of_worker("master"));
+    let token_file = global.token_file.clone().or(of_worker("token-file").map(Into::into));
+    let global = &GlobalArgs { master, token_file, ..global.clone() };
     contact(global).unwrap_or_else(|error| Contact::Failed(error.message().to_owned()))
 }
 
