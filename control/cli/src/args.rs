@@ -700,7 +700,7 @@ mod tests {
         assert_eq!(parse_duration("1500ms"), Ok(Duration::from_millis(1500)));
         assert_eq!(parse_duration("2"), Ok(Duration::from_secs(2)));
         assert!(
-            parse_duration("s").is_err() && parse_duration("1d").is_err() && parse_duration("99999999999h").is_err()
+            parse_duration("s").is_err() && parse_duration("1w").is_err() && parse_duration("99999999999h").is_err()
         );
     }
 }
