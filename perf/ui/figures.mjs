@@ -102,13 +102,20 @@ async function firstPage() {
 
 async function folder() {
     makeLargeFolder();
-    await openLink();
-    for (const state of ["cold", "warm"]) {
+    const list = async () => {
         await visit("#/workers");
         await sleep(SETTLE_MS);
         const start = await visit("#/files/data/large");
-        report(`${files} files, ${state}: first rows`, "ms", [(await shown(".entry-link")) - start]);
-        report(`${files} files, ${state}: all listed`, "ms", [(await shown(`[aria-rowcount="${files + 1}"]`)) - start]);
+        return [(await shown(".entry-link")) - start, (await shown(`[aria-rowcount="${files + 1}"]`)) - start];
+    };
+    // A new tab has no listing to come back to, so the server reads the folder again.
+    const states = { cold: () => openLink().then(list), warm: list };
+    for (const [state, measure] of Object.entries(states)) {
+        const times = await rounds(measure);
+        for (const [at, name] of ["first rows", "all listed"].entries()) {
+            const samples = times.map((pair) => pair[at]);
+            report(`${files} files, ${state}: ${name}`, "ms", samples);
+        }
     }
     report("a frame while scrolling", "ms", await scroll(300));
     const jumps = await rounds(async (round) => {

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use citius_understore::LocalStat;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{Epoch, Failure, NAME_BYTES_MAX, NamespacePath, Operation, Outcome, Place, WriteType};
 
@@ -106,11 +105,9 @@ impl Service {
         let batch_cache = BatchCache::new(names.len(), self.key_prefix());
         let parent = self.load_directory(directory).await;
         let (mount, opened) = parent.opened.filter(|(mount, _)| *mount == mounted.id)?;
+        let names = &names[..opened.count_missing(names)];
         let mut files = Vec::with_capacity(names.len());
         for (name, store_path) in names.iter().zip(siblings.store_paths(mounted)) {
-            if !matches!(opened.stat_local(name), Ok(LocalStat::Missing)) {
-                break;
-            }
             self.drop_cached_unless(mounted, store_path, Some(&Found::Nothing));
             let (key, place) = (batch_cache.new_file_key().ok()?, Place::of_path(mount, store_path));
             files.push(NewFile { key, place, name_bytes: name.len() as u8 });
@@ -122,7 +119,7 @@ impl Service {
             block_bytes: if block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { block_bytes },
             overwrite,
             lease_ms: self.config.lease_ms,
-            names: names[..files.len()].concat(),
+            names: names.concat(),
             files,
         })
     }

@@ -294,8 +294,8 @@ impl Service {
         Ok(found)
     }
 
-    /// Drops cached metadata that differs from the answer of an open directory. That answer may be as old as the open
-    /// directory, so it cannot replace the cached one.
+    /// Drops cached metadata that differs from the answer of an open directory. Others may have moved that directory
+    /// since it was opened, so its answer cannot replace the cached one.
     pub(super) fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
         if mounted.interval != SyncInterval::Zero
             && self.cache.last(mounted.id, store_path).is_some_and(|cached| Some(&cached) != found)

@@ -1,6 +1,6 @@
 //! An open directory of a mounted folder, for looking up many names in it without resolving its path each time.
 
-use std::{os::fd::OwnedFd, sync::Arc};
+use std::{collections::HashSet, os::fd::OwnedFd, sync::Arc};
 
 use rustix::{
     fs::{self, FileType, Mode, OFlags, ResolveFlags},
@@ -9,10 +9,16 @@ use rustix::{
 
 use super::{
     Inner,
-    name_cache::Version,
+    file_system::lists_every_name,
+    names::{Names, reopen},
     root::{BENEATH, io_error, to_stat},
 };
 use crate::{LocalStat, PATH_BYTES_MAX, Result, StorePath, check_component, is_reserved};
+
+/// Reading this many bytes of a directory takes about as long as looking up one missing name, which is 2.7 us on ext4.
+const BYTES_PER_LOOKUP: u64 = 256;
+/// Fewer names are looked up, however small the directory is.
+const LOOKUPS_MIN: usize = 8;
 
 /// An open directory.
 #[derive(Debug)]
@@ -20,33 +26,23 @@ pub struct LocalDirectory {
     inner: Arc<Inner>,
     path: StorePath,
     fd: OwnedFd,
-    /// The version when it was opened, if the mount can cache its names.
-    version: Option<Version>,
 }
 
 impl LocalDirectory {
     pub(super) fn open(inner: &Arc<Inner>, path: &StorePath) -> Result<Self> {
         inner.traffic.count_request();
         let fd = inner.root().open_same_file_system(path, OFlags::PATH | OFlags::DIRECTORY)?;
-        let version = inner.name_cache.version(inner.root().dir(), &fd);
-        Ok(Self { inner: Arc::clone(inner), path: path.clone(), fd, version })
+        Ok(Self { inner: Arc::clone(inner), path: path.clone(), fd })
     }
 
     /// Returns the metadata of a name in the directory, on this thread. As long as the directory keeps its path, the
-    /// result is that of [`crate::LocalReads::stat_local`] for the whole path, at some moment since the directory was
-    /// opened. So open it for each group of requests, after they have arrived.
+    /// result is that of [`crate::LocalReads::stat_local`] for the whole path.
     pub fn stat_local(&self, name: &str) -> Result<LocalStat> {
         let path = || self.path.join(name);
-        // The kernel refuses paths of the full length, although it would accept the last name. Reserved names are also
-        // refused.
-        let is_long = self.path.as_str().len() + "/".len() + name.len() >= PATH_BYTES_MAX;
-        if check_component(name).is_err() || is_long || is_reserved(name) {
+        if !self.is_plain(name) {
             return self.inner.root().stat_local(&path()?);
         }
         self.inner.traffic.count_request();
-        if self.version.is_some_and(|version| self.inner.name_cache.was_missing(&self.fd, version, name)) {
-            return Ok(LocalStat::Missing);
-        }
         // Not `fstatat`: it would access a file system that is mounted at the name, which may be unreachable.
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let looked = fs::openat2(&self.fd, name, flags, Mode::empty(), BENEATH | ResolveFlags::NO_XDEV);
@@ -60,5 +56,40 @@ impl LocalDirectory {
             Err(Errno::XDEV | Errno::AGAIN) => Ok(LocalStat::OtherFileSystem),
             Err(errno) => Err(io_error(path()?.as_str(), "stat", errno)),
         }
+    }
+
+    /// How many of `names`, counted from the first, [`Self::stat_local`] would report as missing during this call.
+    pub fn count_missing(&self, names: &[&str]) -> usize {
+        let listed = self.lowercase_names(names.len());
+        let is_unlisted = |name: &str| {
+            let lacks =
+                |listed: &HashSet<_>| listed.is_empty() || !listed.contains(&name.as_bytes().to_ascii_lowercase());
+            name.is_ascii() && self.is_plain(name) && listed.as_ref().is_some_and(lacks)
+        };
+        names
+            .iter()
+            .take_while(|name| is_unlisted(name) || matches!(self.stat_local(name), Ok(LocalStat::Missing)))
+            .count()
+    }
+
+    /// All names, if reading them is cheaper than `lookups`. The directory may ignore case, by rules that are known here only
+    /// for ASCII.
+    fn lowercase_names(&self, lookups: usize) -> Option<HashSet<Vec<u8>>> {
+        if lookups < LOOKUPS_MIN
+            || fs::fstat(&self.fd).ok()?.st_size as u64 > lookups as u64 * BYTES_PER_LOOKUP
+            || !lists_every_name(fs::fstatfs(&self.fd).ok()?.f_type)
+        {
+            return None;
+        }
+        self.inner.traffic.count_request();
+        let names = Names::read(&reopen(&self.fd).ok()?, self.path.as_str(), "").ok()?;
+        names.iter().map(|name| name.is_ascii().then(|| name.to_ascii_lowercase())).collect()
+    }
+
+    /// Whether a name is valid and not reserved. The kernel refuses paths of the full length, although it would accept the
+    /// last name.
+    fn is_plain(&self, name: &str) -> bool {
+        let is_long = self.path.as_str().len() + "/".len() + name.len() >= PATH_BYTES_MAX;
+        check_component(name).is_ok() && !is_long && !is_reserved(name)
     }
 }

@@ -36,16 +36,20 @@ const OVERLAY: FsWord = 0x794c_7630;
 
 /// Whether file systems of this kind are local.
 pub(super) fn is_local(magic: FsWord) -> bool {
-    is_changed_only_by_kernel(magic)
+    lists_every_name(magic)
         || matches!(magic, RAMFS | HUGETLBFS | ZFS | BCACHEFS | JFS | NILFS | OVERLAY)
         || matches!(magic, MSDOS | EXFAT | NTFS3 | ISOFS | UDF | SQUASHFS | EROFS)
 }
 
-/// Whether only this machine's kernel changes file systems of this kind, and stamps directories with its own clock.
-/// Others show changes after a delay (NFS), or only those that a program reports (FUSE), or the content of other file
-/// systems (overlayfs).
-pub(super) fn is_changed_only_by_kernel(magic: FsWord) -> bool {
+/// Whether a lookup finds only names that a listing has too, in upper or lower case. FAT also finds short names, and ZFS
+/// its folder of snapshots.
+pub(super) fn lists_every_name(magic: FsWord) -> bool {
     matches!(magic, EXT | XFS | BTRFS | F2FS | TMPFS)
+}
+
+/// Whether the offsets in indexed directories are hashes of names, so that reading can begin at any offset.
+pub(super) fn orders_names_by_hash(magic: FsWord) -> bool {
+    magic == EXT
 }
 
 /// Whether `syncfs` makes all files of such a file system durable and reports all errors. Others may do nothing, or keep
@@ -92,10 +96,10 @@ mod tests {
         let (nfs, fuse, ceph, plan9, smb) = (0x6969, 0x6573_5546, 0x00c3_6400, 0x0102_1997, 0xfe53_4d42);
         let (unknown, lustre) = (0x1234_5678, 0x0bd0_0bd0);
         for magic in [nfs, fuse, ceph, plan9, smb, lustre, unknown] {
-            assert!(!is_local(magic) && !is_changed_only_by_kernel(magic), "{magic:x}");
+            assert!(!is_local(magic) && !lists_every_name(magic), "{magic:x}");
         }
-        assert!(is_local(OVERLAY) && !is_changed_only_by_kernel(OVERLAY));
-        assert!(is_local(EXT) && is_changed_only_by_kernel(EXT));
+        assert!(is_local(OVERLAY) && !lists_every_name(OVERLAY));
+        assert!(is_local(EXT) && lists_every_name(EXT));
     }
 
     #[test]

@@ -1,7 +1,5 @@
-//! Lists and deletes local directories. A listing reads and sorts all names once, then gets the metadata page by page.
-//!
-//! Until the stream is dropped, a listing needs memory for all names and eight more bytes for each: 100,000 names of 20
-//! bytes take 2.8 MB. Directories with more than [`LIST_BYTES_MAX`] bytes of names are refused.
+//! Lists and deletes local directories. A listing reads all names once, keeps them until its stream is dropped, and gets
+//! their metadata page by page.
 //!
 //! Listings refuse a link that leads back to one of its parent folders, so that recursive listings end. Its path can
 //! still be used directly.
@@ -22,74 +20,48 @@ use rustix::{
 use super::{
     Inner,
     calls::Call,
+    names::Names,
     root::{describe, io_error, to_stat},
 };
-use crate::{Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, StorePath, is_reserved};
+use crate::{Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, StorePath};
 
-/// Maximum length of all names of one directory in bytes: some 60 million short names.
-const LIST_BYTES_MAX: usize = 1 << 30;
-const READ_BUFFER_BYTES: usize = 64 << 10;
 const LINK_TO_ANCESTOR: &str = "a symbolic link back to a folder that it is in";
 
-/// All names of a directory, in byte order.
-pub(super) struct Names {
-    dir: OwnedFd,
-    bytes: Vec<u8>,
-    /// Start and length of each name in `bytes`.
-    spans: Vec<(u32, u16)>,
+/// A listing between two pages.
+struct Listing {
+    directory: Directory,
+    names: Names,
+    /// The position of the next page among the names.
+    next: usize,
+}
+
+/// The directory of a listing.
+struct Directory {
+    fd: OwnedFd,
     /// Device and inode of this directory and all its parents, up to the mount's root. Determined at the first link to
     /// a directory.
     ancestors: OnceLock<Vec<(u64, u64)>>,
 }
 
-impl Names {
-    /// Reads all names in one pass, except those of Citius' temporary files.
-    pub(super) fn read(dir: OwnedFd, shown: &str) -> Result<Self> {
-        let mut names = Self { dir, bytes: Vec::new(), spans: Vec::new(), ancestors: OnceLock::new() };
-        let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
-        let mut entries = RawDir::new(&names.dir, buffer.spare_capacity_mut());
-        while let Some(entry) = entries.next() {
-            let entry = entry.map_err(|errno| io_error(shown, "list", errno))?;
-            let name = entry.file_name().to_bytes();
-            if matches!(name, b"." | b"..") || std::str::from_utf8(name).is_ok_and(is_reserved) {
-                continue;
-            }
-            if names.bytes.len() + name.len() > LIST_BYTES_MAX {
-                return Err(Error::Busy { what: "bytes of names in one directory", limit: LIST_BYTES_MAX });
-            }
-            names.spans.push((names.bytes.len() as u32, name.len() as u16));
-            names.bytes.extend_from_slice(name);
-        }
-        let Self { bytes, spans, .. } = &mut names;
-        spans.sort_unstable_by(|a, b| span(bytes, *a).cmp(span(bytes, *b)));
-        Ok(names)
+impl Listing {
+    fn open(inner: &Inner, dir: &StorePath, after: &str) -> Result<Self> {
+        inner.traffic.count_request();
+        let fd = inner.root().open_beneath(dir, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+        let names = Names::read(&fd, dir.as_str(), after)?;
+        Ok(Self { directory: Directory { fd, ancestors: OnceLock::new() }, names, next: 0 })
     }
 
-    /// Iterates over the names.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.spans.iter().map(|at| span(&self.bytes, *at))
-    }
-
-    /// The directory.
-    pub(super) fn dir(&self) -> &OwnedFd {
-        &self.dir
-    }
-
-    /// The index of the first name after `name`.
-    fn first_after(&self, name: &[u8]) -> usize {
-        self.spans.partition_point(|at| span(&self.bytes, *at) <= name)
-    }
-
-    fn page(&self, inner: &Inner, dir: &StorePath, from: usize) -> Result<Page> {
+    fn next_page(&mut self, inner: &Inner, dir: &StorePath) -> Result<Page> {
+        let positions = self.next..self.next + PAGE_ENTRIES_MAX;
+        self.next = positions.end;
         let mut page = Page::default();
-        for at in self.spans.iter().skip(from).take(PAGE_ENTRIES_MAX) {
-            let name = span(&self.bytes, *at);
+        for name in self.names.in_order(positions) {
             let refuse = |reason| Refusal { name: String::from_utf8_lossy(name).into_owned(), reason };
             let Ok(text) = std::str::from_utf8(name) else {
                 page.refused.push(refuse("the name is not UTF-8"));
                 continue;
             };
-            match self.stat_entry(inner, dir, text) {
+            match self.directory.stat_entry(inner, dir, text) {
                 Ok(stat) => page.entries.push(Entry { name: text.to_owned(), stat }),
                 // The file was deleted since the names were read. `stat_entry` returns another error for a link to
                 // nothing.
@@ -105,10 +77,12 @@ impl Names {
         }
         Ok(page)
     }
+}
 
+impl Directory {
     fn stat_entry(&self, inner: &Inner, dir: &StorePath, name: &str) -> Result<crate::Stat> {
         let stat =
-            fs::statat(&self.dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|errno| io_error(name, "stat", errno))?;
+            fs::statat(&self.fd, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|errno| io_error(name, "stat", errno))?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::Symlink {
             // Checks that the whole path is valid, so that it can be used later.
             dir.join(name)?;
@@ -135,35 +109,25 @@ fn ancestors_of(inner: &Inner, dir: &StorePath) -> Vec<(u64, u64)> {
     looks.map(|stat| (stat.st_dev, stat.st_ino)).collect()
 }
 
-fn span(bytes: &[u8], (start, len): (u32, u16)) -> &[u8] {
-    &bytes[start as usize..start as usize + len as usize]
-}
-
 /// Returns the pages of a directory. The names are read for the first page.
 pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
-    let state = (inner, dir, after, None::<(Arc<Names>, usize)>);
-    stream::try_unfold(state, |(inner, dir, after, names)| async move {
-        let (names, from) = match names {
-            Some(names) => names,
-            None => {
-                inner.traffic.count_request();
-                let path = dir.clone();
-                let read = move |inner: &Arc<Inner>| {
-                    let flags = OFlags::RDONLY | OFlags::DIRECTORY;
-                    let fd = inner.root().open_beneath(&path, flags, Mode::empty())?;
-                    Names::read(fd, path.as_str()).map(Arc::new)
-                };
-                let names = inner.blocking(Call::Long, dir.as_str(), read).await?;
-                let from = names.first_after(after.as_bytes());
-                (names, from)
+    stream::try_unfold(None::<Listing>, move |listing| {
+        let (inner, dir, after) = (Arc::clone(&inner), dir.clone(), after.clone());
+        async move {
+            let mut listing = match listing {
+                Some(listing) => listing,
+                None => {
+                    let path = dir.clone();
+                    inner.blocking(Call::Long, dir.as_str(), move |inner| Listing::open(inner, &path, &after)).await?
+                }
+            };
+            if listing.next >= listing.names.len() {
+                return Ok(None);
             }
-        };
-        if from >= names.spans.len() {
-            return Ok(None);
+            let path = dir.clone();
+            let read = move |inner: &Arc<Inner>| Ok(Some((listing.next_page(inner, &path)?, Some(listing))));
+            inner.blocking(Call::Long, dir.as_str(), read).await
         }
-        let (at, shared) = (dir.clone(), Arc::clone(&names));
-        let page = inner.blocking(Call::Long, dir.as_str(), move |inner| shared.page(inner, &at, from)).await?;
-        Ok(Some((page, (inner, dir, after, Some((names, from + PAGE_ENTRIES_MAX))))))
     })
     .boxed()
 }

@@ -14,14 +14,14 @@
 //! [`UnderStore::read`].
 //!
 //! - `file_system.rs` knows which file systems are local; `calls.rs` limits the calls.
-//! - `root.rs` resolves paths beneath the folder; `directory.rs` looks up names in one directory, and `name_cache.rs`
-//!   remembers which are missing; `list.rs` lists and deletes trees; `staging.rs` writes.
+//! - `root.rs` resolves paths beneath the folder; `directory.rs` looks up names in one directory, and `names.rs`
+//!   reads all of them; `list.rs` lists and deletes trees; `staging.rs` writes.
 
 mod calls;
 mod directory;
 mod file_system;
 mod list;
-mod name_cache;
+mod names;
 mod root;
 mod staging;
 mod version;
@@ -53,7 +53,6 @@ pub use self::{
 };
 use self::{
     calls::{Call, Calls, NoAnswer},
-    name_cache::NameCache,
     root::{Root, io_error, to_stat},
     staging::LocalStaged,
 };
@@ -93,7 +92,6 @@ struct Inner {
     /// Versions of files that grow. Readers on other threads open them later, when they have grown.
     growing: Mutex<VecDeque<LocalVersion>>,
     uri: String,
-    name_cache: NameCache,
     traffic: Traffic,
     calls: Calls,
 }
@@ -197,7 +195,7 @@ impl LocalStore {
             let reason = "the path is not absolute; write file:///path/to/folder".to_owned();
             return Err(Error::InvalidUri { uri, reason });
         }
-        let (name_cache, traffic, calls) = (NameCache::default(), Traffic::default(), Calls::new(timeouts));
+        let (traffic, calls) = (Traffic::default(), Calls::new(timeouts));
         let (root, looked_up_ms, growing, writes_ended, removes_folder, single_syncs) = Default::default();
         let inner = Inner {
             folder,
@@ -208,7 +206,6 @@ impl LocalStore {
             removes_folder,
             single_syncs,
             uri,
-            name_cache,
             traffic,
             calls,
         };

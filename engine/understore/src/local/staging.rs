@@ -32,7 +32,7 @@ use super::{
     Inner,
     calls::Call,
     check_version,
-    list::Names,
+    names::Names,
     open_version,
     root::{io_error, to_stat},
 };
@@ -555,13 +555,13 @@ pub(super) fn orphans(inner: &Inner) -> Result<Vec<(FileId, i64)>> {
         Err(Errno::NOENT) => return Ok(Vec::new()),
         Err(errno) => return Err(io_error(STAGING, "open", errno)),
     };
-    let names = Names::read(folder, STAGING)?;
+    let mut names = Names::read(&folder, STAGING, "")?;
     let temporary = |name: &[u8]| {
         let file_id = std::str::from_utf8(name).ok().and_then(FileId::from_hex)?;
-        let stat = fs::statat(names.dir(), name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        let stat = fs::statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         Some((file_id, mtime_ns(&stat) / 1_000_000))
     };
-    Ok(names.iter().filter_map(temporary).collect())
+    Ok(names.in_order(0..names.len()).filter_map(temporary).collect())
 }
 
 /// Deletes temporary files and returns their number.

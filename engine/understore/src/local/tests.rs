@@ -427,32 +427,21 @@ fn too_long_paths_are_refused_in_open_directories() {
     }
 }
 
-/// Names that other programs create in a cached directory are found as soon as it is opened again, and each
-/// lookup counts as a request.
+/// Few names are looked up; for many the directory is read, until it has a name that is not ASCII.
 #[test]
-fn finds_new_names_in_a_cached_directory() {
+fn counting_missing_names_agrees_with_single_lookups() {
     let (outer, store) = folder();
     let root = outer.path().join("mounted");
-    fs::create_dir(root.join("d")).unwrap();
-    fs::write(root.join("d/old"), "old").unwrap();
-    let opened = store.open_local_dir(&path("d")).unwrap();
-    std::thread::sleep(Duration::from_millis(100));
-    let before = store.traffic().totals().requests();
-    for number in 0..200 {
-        assert_eq!(opened.stat_local(&format!("part-{number}")).unwrap(), LocalStat::Missing);
+    let opened = store.open_local_dir(&path("")).unwrap();
+    symlink("nothing", root.join("dangling")).unwrap();
+    for created in ["old", "Mixed", "ü"] {
+        fs::write(root.join(created), "").unwrap();
+        for name in ["old", "OLD", "Mixed", "mixed", "ü", "dangling", ".citius-staging-x", "..", "a/b", ""] {
+            for before in [1, 200] {
+                let names = [vec!["new"; before], vec![name, "new"]].concat();
+                let is_missing = matches!(opened.stat_local(name), Ok(LocalStat::Missing));
+                assert_eq!(opened.count_missing(&names), if is_missing { names.len() } else { before }, "{name}");
+            }
+        }
     }
-    assert_eq!(store.traffic().totals().requests() - before, 200);
-    let dir = store.inner.root().open_beneath(&path("d"), rustix::fs::OFlags::PATH, Mode::empty()).unwrap();
-    let version = store.inner.name_cache.version(store.inner.root().dir(), &dir);
-    assert!(version.is_none_or(|version| store.inner.name_cache.was_missing(&dir, version, "part-0")));
-
-    fs::write(root.join("d/part-0"), "new").unwrap();
-    symlink("part-2", root.join("d/part-1")).unwrap();
-    fs::rename(root.join("d/old"), root.join("d/part-2")).unwrap();
-    let opened = store.open_local_dir(&path("d")).unwrap();
-    for name in ["part-0", "part-1", "part-2"] {
-        assert_eq!(opened.stat_local(name).unwrap(), LocalStat::Found(seen(&store, &format!("d/{name}"))));
-    }
-    assert_eq!(seen(&store, "d/part-1"), seen(&store, "d/part-2"));
-    assert_eq!(opened.stat_local("old").unwrap(), LocalStat::Missing);
 }

@@ -1,0 +1,201 @@
+//! The names in a local directory.
+//!
+//! The first name in byte order is known only when all were read, so two things shorten the wait for it. Several threads
+//! read a large directory of ext4, and names are sorted only as far as somebody asks for them.
+//!
+//! Each name takes eight bytes of memory besides its own: 100,000 names of 20 bytes take 2.8 MB.
+
+use std::{
+    ops::Range,
+    os::fd::{AsFd, OwnedFd},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rustix::{
+    fs::{self, Mode, OFlags, RawDir, SeekFrom},
+    process::{getpid, nice},
+    thread::{sched_getaffinity, sched_getcpu, sched_setaffinity},
+};
+
+use super::{file_system::orders_names_by_hash, root::io_error};
+use crate::{Error, Result, is_reserved};
+
+/// Maximum length of all names of one directory in bytes: some 60 million short names.
+const BYTES_MAX: usize = 1 << 30;
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// Threads take a large directory in parts of this size: about 30,000 names, or 10 ms.
+const PART_BYTES: u64 = 1 << 20;
+const THREADS_MAX: u64 = 4;
+/// Gives a helping thread a tenth of a busy core. With less, the caller would wait long for its last part.
+const HELPER_NICENESS: i32 = 10;
+/// The end of a directory whose offsets are hashes.
+const HASHES_END: u64 = i64::MAX as u64;
+/// Each step of sorting passes over all unsorted names, so it sorts this many times as many as were asked for.
+const SORT_AHEAD_FACTOR: usize = 8;
+
+/// Names, except those of Citius' temporary files. One that was created or removed while they were read may be missing.
+#[derive(Default)]
+pub(super) struct Names {
+    bytes: Vec<u8>,
+    /// Start and length of each name in `bytes`.
+    spans: Vec<(u32, u16)>,
+    /// This many spans are in their final place.
+    sorted: usize,
+}
+
+impl Names {
+    /// Reads the names that come after `after`, from a directory that was just opened.
+    pub(super) fn read(dir: &OwnedFd, shown: &str, after: &str) -> Result<Self> {
+        let bytes = fs::fstat(dir).map_err(|errno| io_error(shown, "list", errno))?.st_size as u64;
+        match bytes / PART_BYTES {
+            parts @ 2.. => Self::read_in_parts(dir, shown, after, parts),
+            _ => Self::read_until(dir, shown, after, None, BYTES_MAX),
+        }
+    }
+
+    /// Divides the hashes of names among threads, if the file system allows it.
+    fn read_in_parts(dir: &OwnedFd, shown: &str, after: &str, parts: u64) -> Result<Self> {
+        let has_hashes = fs::fstatfs(dir).is_ok_and(|statfs| orders_names_by_hash(statfs.f_type))
+            && reopen(dir).and_then(|own| fs::seek(own, SeekFrom::End(0))) == Ok(HASHES_END);
+        if !has_hashes {
+            return Self::read_until(dir, shown, after, None, BYTES_MAX);
+        }
+        let step = HASHES_END.div_ceil(parts);
+        let read_part = |part: u64| {
+            let own = reopen(dir).and_then(|own| fs::seek(&own, SeekFrom::Start(part * step)).map(|_| own));
+            let own = own.map_err(|errno| io_error(shown, "list", errno))?;
+            Self::read_until(own, shown, after, Some((part + 1) * step), BYTES_MAX / parts as usize)
+        };
+        let (all, next) = (Mutex::new(Self::default()), AtomicU64::new(0));
+        run_on_idle_cores(parts.min(THREADS_MAX), || {
+            for part in std::iter::repeat_with(|| next.fetch_add(1, Relaxed)).take_while(|part| *part < parts) {
+                let (more, mut all) = (read_part(part)?, all.lock());
+                more.iter().for_each(|name| all.push(name));
+            }
+            Ok(())
+        })?;
+        Ok(all.into_inner())
+    }
+
+    /// Reads up to the offset `end`. An entry tells only the offset of the next, so the first one is kept even if it lies
+    /// beyond.
+    fn read_until(dir: impl AsFd, shown: &str, after: &str, end: Option<u64>, bytes_max: usize) -> Result<Self> {
+        let mut names = Self::default();
+        let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
+        let mut entries = RawDir::new(dir, buffer.spare_capacity_mut());
+        while let Some(entry) = entries.next() {
+            let entry = entry.map_err(|errno| io_error(shown, "list", errno))?;
+            let name = entry.file_name().to_bytes();
+            let is_hidden = matches!(name, b"." | b"..") || std::str::from_utf8(name).is_ok_and(is_reserved);
+            if !is_hidden && name > after.as_bytes() {
+                names.push(name);
+            }
+            if names.bytes.len() > bytes_max {
+                return Err(Error::Busy { what: "bytes of names in one directory", limit: BYTES_MAX });
+            }
+            if end.is_some_and(|end| entry.next_entry_cookie() >= end) {
+                break;
+            }
+        }
+        Ok(names)
+    }
+
+    fn push(&mut self, name: &[u8]) {
+        self.spans.push((self.bytes.len() as u32, name.len() as u16));
+        self.bytes.extend_from_slice(name);
+    }
+
+    /// The number of positions.
+    pub(super) fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// All names, in any order. One may appear twice.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.spans.iter().map(|at| span(&self.bytes, *at))
+    }
+
+    /// The names at these positions of the byte order. A name that was read twice appears only at its first position.
+    pub(super) fn in_order(&mut self, positions: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        let end = positions.end.min(self.len());
+        if end > self.sorted {
+            self.sort_until(self.len().min(end * SORT_AHEAD_FACTOR));
+        }
+        let name = |at: usize| span(&self.bytes, self.spans[at]);
+        (positions.start..end).filter(move |at| *at == 0 || name(at - 1) != name(*at)).map(name)
+    }
+
+    fn sort_until(&mut self, end: usize) {
+        let name = |at: &(u32, u16)| span(&self.bytes, *at);
+        let (before_last, ..) = self.spans[self.sorted..].select_nth_unstable_by_key(end - self.sorted - 1, name);
+        before_last.sort_unstable_by_key(name);
+        self.sorted = end;
+    }
+}
+
+/// Runs `work` on this thread, and on others as far as they can be had. The caller may be pinned to the one core that has no
+/// shard, so the others use the other cores of the process, at a low priority.
+fn run_on_idle_cores(threads_max: u64, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
+    let Ok(cores) = sched_getaffinity(Some(getpid())) else { return work() };
+    let mut other_cores = cores;
+    other_cores.unset(sched_getcpu());
+    let prepare = || sched_setaffinity(None, &other_cores).and_then(|()| nice(HELPER_NICENESS));
+    let help = || if prepare().is_ok() { work() } else { Ok(()) };
+    std::thread::scope(|scope| {
+        let spawn = |_| std::thread::Builder::new().name("citius-readdir".to_owned()).spawn_scoped(scope, help).ok();
+        let helpers: Vec<_> = (1..threads_max.min(cores.count().into())).map_while(spawn).collect();
+        work()?;
+        helpers
+            .into_iter()
+            .try_for_each(|helper| helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+/// Opens a directory once more, for reading at an offset of its own.
+pub(super) fn reopen(dir: &OwnedFd) -> rustix::io::Result<OwnedFd> {
+    fs::openat(dir, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+}
+
+fn span(bytes: &[u8], (start, len): (u32, u16)) -> &[u8] {
+    &bytes[start as usize..start as usize + len as usize]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs::File};
+
+    use super::*;
+
+    /// With few names most parts are empty, and read the first name of a later part.
+    #[test]
+    fn pages_have_each_name_once_however_many_parts_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut all = BTreeSet::new();
+        for count in [0, 1, 5, 3000] {
+            for name in (all.len()..count).map(|number| number.to_string()) {
+                File::create_new(folder.path().join(&name)).unwrap();
+                all.insert(name);
+            }
+            for (parts, after) in [1, 2, 3, 7, 100].into_iter().flat_map(|parts| [(parts, ""), (parts, "2")]) {
+                let dir = File::open(folder.path()).unwrap().into();
+                let mut names = Names::read_in_parts(&dir, "", after, parts).unwrap();
+                assert!(names.len() < count + parts as usize, "the parts overlap");
+                let mut listed = Vec::new();
+                for start in (0..names.len()).step_by(3) {
+                    listed.extend(names.in_order(start..start + 3).map(<[u8]>::to_vec));
+                }
+                let expected = all.iter().filter(|name| name.as_str() > after).map(String::as_bytes);
+                assert!(expected.eq(&listed), "{count} names, {parts} parts, after {after:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_bytes_of_names_are_limited() {
+        let folder = tempfile::tempdir().unwrap();
+        File::create_new(folder.path().join("four")).unwrap();
+        let read = |bytes_max| Names::read_until(File::open(folder.path()).unwrap(), "", "", None, bytes_max);
+        assert!(read(4).is_ok() && matches!(read(3), Err(Error::Busy { .. })));
+    }
+}
