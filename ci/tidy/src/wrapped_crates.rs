@@ -7,11 +7,8 @@ const CHECK: &str = "wrapped_crates";
 
 /// Each wrapped crate, as an identifier, and the rooms that may use it. The first is the module that wraps it, the
 /// others measure it.
-const WRAPPED_CRATES: &[(&str, &[&str])] = &[
-    ("glommio", &["engine/src/executor", "perf", "benches"]),
-    ("openraft", &["control/raft", "perf", "benches"]),
-    ("raft_log", &["control/raft", "perf", "benches"]),
-];
+const WRAPPED_CRATES: &[(&str, &[&str])] =
+    &[("glommio", &["engine/src/executor", "perf", "benches"]), ("openraft", &["control/raft", "perf", "benches"])];
 
 /// Finds uses of wrapped crates in other rooms. Tests are checked too: a test that needs such a crate belongs to the
 /// module that wraps it.
@@ -58,7 +55,7 @@ mod tests {
         assert_eq!(findings("engine/src/executor.rs", glommio), []);
         assert_eq!(findings("engine/src/net/accept.rs", glommio).len(), 1);
         assert_eq!(findings("engine/tests/shards.rs", glommio).len(), 1);
-        for raft in ["type R = openraft::Raft<C>;", "use openraft as r;", "pub use ::raft_log::RaftLog;"] {
+        for raft in ["type R = openraft::Raft<C>;", "use openraft as r;", "pub use ::openraft::Raft;"] {
             assert_eq!(findings("control/raft/log.rs", raft), []);
             assert_eq!(findings("control/raft/examples/raft_log.rs", raft), []);
             assert_eq!(findings("control/src/rpc.rs", raft).len(), 1);

@@ -44,11 +44,8 @@ pub struct Config {
     pub is_joining: bool,
     /// Size of a log file (16 to 64 MiB in production). Purging frees whole files.
     pub chunk_bytes: usize,
-    /// Entries kept in memory beyond those of the open file (16 to 256 MiB in production).
+    /// Bytes of the latest entries that stay in memory (16 to 256 MiB in production).
     pub cache_bytes: usize,
-    /// How long the flusher waits for further entries before an fsync. Commands are already grouped into entries by
-    /// then, so this only merges the syncs of entries in flight.
-    pub flush_wait: Duration,
     /// Bytes of log after which the next snapshot is taken. If a quarter of the last snapshot is more, that counts
     /// instead.
     pub snapshot_log_bytes: u64,
@@ -64,7 +61,6 @@ impl Default for Config {
             is_joining: false,
             chunk_bytes: 16 << 20,
             cache_bytes: 16 << 20,
-            flush_wait: Duration::from_micros(10),
             snapshot_log_bytes: 32 << 20,
             snapshot_piece_bytes: MESSAGE_BYTES_TARGET,
         }

@@ -30,12 +30,12 @@
 //!
 //! Between members: network.rs sends the requests of message.rs, and receiver.rs answers them. election.rs decides on
 //! heartbeats, campaigns and the read lease, and ticker.rs carries that out. members.rs adds and removes members, and
-//! snapshot_transfer.rs brings them up to date. No other crate uses openraft or raft-log.
+//! snapshot_transfer.rs brings them up to date. No other crate uses openraft.
 //!
 //! The directory:
 //! ```text
-//! log/r-*.wal    raft-log's chunks, and its LOCK
-//! mark           how far the log was acknowledged (high_water_mark.rs)
+//! log/r-*.wal    the records (wal/), and a LOCK
+//! mark           how far the log was acknowledged (wal/high_water_mark.rs)
 //! member         the id of a member that joined (stores.rs)
 //! snapshots/     at most one snapshot, and a temporary file while one is written (snapshot.rs)
 //! ```
@@ -49,7 +49,6 @@ mod election;
 mod error;
 mod first_error;
 mod handle;
-mod high_water_mark;
 mod instant;
 mod log;
 mod machine;

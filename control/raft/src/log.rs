@@ -43,7 +43,7 @@ pub struct Record {
 }
 
 /// The range of the log: the entries after `purged`, up to `last`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     /// The last entry that was purged.
     pub purged: Option<EntryId>,

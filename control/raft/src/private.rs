@@ -21,18 +21,19 @@ pub fn create_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(FILE_MODE).open(path)
 }
 
-/// Restricts all files of a directory to the owner. raft-log creates some of them with a wider mode.
+/// Opens a file for writing, and creates it if it is missing.
+pub(crate) fn open_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
+}
+
+/// Restricts all files of a directory to the owner. Earlier releases created some of them with a wider mode.
 pub fn restrict_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let closed = match entry.metadata() {
-            Ok(found) if found.is_file() && found.permissions().mode() & 0o777 != FILE_MODE => {
-                fs::set_permissions(entry.path(), Permissions::from_mode(FILE_MODE))
-            }
-            other => other.map(drop),
-        };
-        // The file may have been purged since it was listed.
-        closed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+        let found = entry.metadata()?;
+        if found.is_file() && found.permissions().mode() & 0o777 != FILE_MODE {
+            fs::set_permissions(entry.path(), Permissions::from_mode(FILE_MODE))?;
+        }
     }
     Ok(())
 }

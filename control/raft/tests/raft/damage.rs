@@ -1,4 +1,4 @@
-//! Tests with missing or truncated log files. wal.rs tests single flipped bits.
+//! Tests with missing or truncated log files. wal/tests.rs has single flipped bits.
 
 use std::fs;
 

@@ -1,8 +1,7 @@
 //! The high-water mark: how far the log was acknowledged. Kept in a file beside the log.
 //!
-//! If a record ends beyond the end of its file, raft-log takes it for a torn tail and drops it and everything after it.
-//! A flipped bit can make an acknowledged record look like that. The mark tells the two cases apart: a torn tail lies
-//! beyond the mark.
+//! A crash can tear the last write, which is then dropped. Damage can make an acknowledged record look the same. The mark
+//! tells the two cases apart: a torn write lies beyond the mark.
 //!
 //! The file has two slots, written in place in turn, after the log's fsync and before the acknowledgement, without an
 //! fsync of their own. After a crash of the process the mark is exact. After a power failure it may be older than the
@@ -20,8 +19,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::log::EntryId;
-use super::private;
+use crate::log::EntryId;
+use crate::private;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"CtMk");
 const VERSION: u32 = 1;
@@ -30,23 +29,23 @@ const SLOT_BYTES: usize = 44;
 
 /// The end of the acknowledged log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HighWaterMark {
+pub(super) struct HighWaterMark {
     /// Bytes since the log was created.
-    pub(crate) wal_end: u64,
+    pub(super) wal_end: u64,
     /// The last acknowledged entry.
-    pub(crate) last: Option<EntryId>,
+    pub(super) last: Option<EntryId>,
 }
 
 /// The file that stores the mark.
 #[derive(Debug)]
-pub(crate) struct HighWaterMarkFile {
+pub(super) struct HighWaterMarkFile {
     file: File,
     sequence: u64,
 }
 
 impl HighWaterMarkFile {
     /// Creates the file for a new log. The caller syncs the directory.
-    pub(crate) fn create(path: &Path) -> io::Result<HighWaterMarkFile> {
+    pub(super) fn create(path: &Path) -> io::Result<HighWaterMarkFile> {
         let file = private::create_file(path)?;
         let mut mark = HighWaterMarkFile { file, sequence: 0 };
         mark.write(HighWaterMark::default())?;
@@ -56,7 +55,7 @@ impl HighWaterMarkFile {
     }
 
     /// Opens the file and reads the newest valid slot; `None` if both are damaged.
-    pub(crate) fn open(path: &Path) -> io::Result<Option<(HighWaterMarkFile, HighWaterMark)>> {
+    pub(super) fn open(path: &Path) -> io::Result<Option<(HighWaterMarkFile, HighWaterMark)>> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         let newest = (0..2).filter_map(|slot| read_slot(&file, slot)).max_by_key(|(sequence, _)| *sequence);
         Ok(newest.map(|(sequence, mark)| (HighWaterMarkFile { file, sequence }, mark)))
@@ -64,7 +63,7 @@ impl HighWaterMarkFile {
 
     /// Writes `mark`. It survives a crash of the process at once, and a crash of the machine after the kernel's
     /// write-back.
-    pub(crate) fn write(&mut self, mark: HighWaterMark) -> io::Result<()> {
+    pub(super) fn write(&mut self, mark: HighWaterMark) -> io::Result<()> {
         self.sequence += 1;
         let bytes = encode(self.sequence, mark);
         self.file.write_all_at(&bytes, (self.sequence % 2) * SLOT_STRIDE)
@@ -78,7 +77,7 @@ fn encode(sequence: u64, mark: HighWaterMark) -> [u8; SLOT_BYTES] {
     bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
     bytes[16..24].copy_from_slice(&mark.wal_end.to_le_bytes());
     bytes[24..32].copy_from_slice(&mark.last.map_or(0, |last| last.term).to_le_bytes());
-    bytes[32..40].copy_from_slice(&super::log::index_after(mark.last).to_le_bytes());
+    bytes[32..40].copy_from_slice(&crate::log::index_after(mark.last).to_le_bytes());
     let crc = crc32fast::hash(&bytes[..40]);
     bytes[40..44].copy_from_slice(&crc.to_le_bytes());
     bytes
