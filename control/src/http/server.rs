@@ -15,11 +15,12 @@ use citius_wire::{Status, Token};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
+use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::limiter::ConnectionLimiter;
-use super::throttle::Throttle;
+use super::limiter::{Connection, ConnectionLimiter};
+use super::throttle::{Tarpit, Throttle};
 use super::{HEAD_BYTES_MAX, HEADER_TIMEOUT, HttpApplication, SEND_TIMEOUT, guard, metrics};
 use crate::member::Member;
 
@@ -132,21 +133,30 @@ async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimite
             }
         };
         let (connection, evicted) = limiter.admit();
-        let service = service_fn(move |request| Arc::clone(&connection).answer(request));
+        let serving = serve(stream, connection, limiter.tarpit);
         tokio::spawn(async move {
-            let serving = hyper::server::conn::http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .max_buf_size(HEAD_BYTES_MAX)
-                .serve_connection(TokioIo::new(stream), service);
             tokio::select! {
-                served = serving => {
-                    if let Err(error) = served {
-                        tracing::debug!(%error, "an HTTP connection failed");
-                    }
-                }
+                () = serving => {}
                 () = evicted => tracing::debug!("closed an unauthenticated HTTP connection for a newer one"),
             }
         });
     }
+}
+
+async fn serve(mut stream: tokio::net::TcpStream, connection: Arc<Connection>, tarpit: Tarpit) {
+    let service = service_fn(move |request| Arc::clone(&connection).answer(request));
+    let serving = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(&mut stream), service);
+    if let Some(error) = serving.without_shutdown().await.err() {
+        tracing::debug!(%error, "an HTTP connection failed");
+        // The client has its answer, and would try again as soon as the connection ends.
+        if error.is_parse() {
+            tarpit.wait().await;
+        }
+    }
+    // Closing alone would reset a connection with unread input. An error means that the client is gone.
+    drop(stream.shutdown().await);
 }

@@ -1,6 +1,7 @@
-//! A token bucket for work that anybody can cause without a credential.
+//! Limits on work that anybody can cause without a credential: a token bucket for all of it, and a tarpit for single
+//! connections, which keeps them from emptying the bucket.
 //!
-//! The bucket is refilled in steps, so a flood is served in a few bursts a second. Spread evenly, the same work would
+//! Both let callers pass in steps, so a flood is served in a few bursts a second. Spread evenly, the same work would
 //! interrupt a shard or a reader on the same core a thousand times a second, and show in their tail latency.
 
 use std::time::Duration;
@@ -42,6 +43,22 @@ impl Throttle {
     }
 }
 
+/// Holds its callers, and releases all of them once a second.
+#[derive(Clone, Copy)]
+pub(super) struct Tarpit {
+    started: Instant,
+}
+
+impl Tarpit {
+    pub(super) fn new() -> Self {
+        Self { started: Instant::now() }
+    }
+
+    pub(super) async fn wait(self) {
+        tokio::time::sleep_until(self.started + Duration::from_secs(self.started.elapsed().as_secs() + 1)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,5 +74,16 @@ mod tests {
                 assert_eq!(start.elapsed(), refills * REFILL_INTERVAL);
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_tarpit_releases_callers_together() {
+        let tarpit = Tarpit::new();
+        let released = async |arrival_ms| {
+            tokio::time::sleep(Duration::from_millis(arrival_ms)).await;
+            tarpit.wait().await;
+            tarpit.started.elapsed().as_millis()
+        };
+        assert_eq!(tokio::join!(released(0), released(999), released(1000)), (1000, 1000, 2000));
     }
 }

@@ -111,3 +111,23 @@ fn connections_are_limited_and_idle_ones_are_evicted() {
         std::thread::sleep(Duration::from_millis(5));
     }
 }
+
+/// The tarpit opens once a second, so two waits in a row take at least that long, however fast the machine is.
+#[test]
+fn connections_that_keep_failing_are_slowed_down() {
+    const STREAK: usize = 64;
+    let rig = Rig::with(|_| ());
+    let connect = || TcpStream::connect(rig.master().http_address()).unwrap();
+    let mut stream = connect();
+    (0..STREAK).for_each(|_| assert_eq!(ask(&mut stream, "/metrics", None), 401));
+    let start = Instant::now();
+    (0..2).for_each(|_| assert_eq!(ask(&mut stream, "/metrics", None), 401));
+    assert!(start.elapsed() >= Duration::from_secs(1));
+
+    let start = Instant::now();
+    for mut stream in [connect(), connect()] {
+        assert_eq!(ask(&mut stream, "not a path", None), 400);
+        assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+    }
+    assert!(start.elapsed() >= Duration::from_secs(1));
+}
