@@ -155,6 +155,27 @@ fn chain_of_20_recomputes_exactly_what_is_lost() {
 }
 
 #[test]
+fn the_next_leader_finishes_a_recovery() {
+    let mut cluster = Cluster::start(1);
+    let (first, token) = (cluster.master.endpoint(), cluster.master.home.join("token").display().to_string());
+    let join =
+        ["master", "--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0", "--join", &first, "--token-file", &token];
+    let others = [(); 2].map(|()| Process::start(&join));
+    for pair in numbers(0..=3).windows(2) {
+        cluster.create(&cluster.step(&pair[0], &pair[1]));
+    }
+    cluster.hold();
+    cluster.lose_memory();
+    let client = others[0].client_with(Config { timeout: 2 * TIMEOUT, ..Config::default() });
+    let reader = std::thread::spawn(move || client.read_files(&["/data/3"]).remove(0));
+    assert_eq!(cluster.wait_for_text("runs"), "1\n");
+    cluster.master.kill();
+    cluster.release();
+    assert_eq!(reader.join().unwrap().unwrap(), b"source\n1\n2\n3\n");
+    assert_eq!(cluster.take_runs(), numbers(1..=3));
+}
+
+#[test]
 fn reader_goes_on_when_the_worker_dies_in_the_middle_of_a_file() {
     let mut cluster = Cluster::start(1);
     cluster.create(&cluster.step("0", "1"));

@@ -8,8 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Added to each run time: a worker has to get the job before its run starts.
 const DISPATCH_MS: u64 = 100;
+/// A rerun may take this many times as long as the slowest run: it follows a failure, on fewer workers and with cold caches.
+const RERUN_FACTOR: u64 = 2;
 /// A page of records ends when it has about this many bytes.
 const PAGE_BYTES: usize = 2 << 20;
+
+impl Record {
+    /// The time to plan for another run.
+    fn rerun_ms(&self) -> u64 {
+        RERUN_FACTOR * self.run_ms + DISPATCH_MS
+    }
+}
 
 impl State {
     /// The record that can recompute a file.
@@ -28,7 +37,7 @@ impl State {
     /// The reason why that is impossible.
     pub fn recovery_estimate_ms(&self, id: LineageId) -> Result<u64, Failure> {
         let plan = self.recovery_plan(self.record(id)?)?;
-        Ok(plan.keys().map(|id| self.lineage.by_id[id].run_ms + DISPATCH_MS).sum())
+        Ok(plan.keys().map(|id| self.lineage.by_id[id].rerun_ms()).sum())
     }
 
     /// The records whose outputs should enter the backlog now. `is_hot` tells those that are read often.
@@ -81,7 +90,7 @@ impl State {
             let parents: Option<BTreeSet<LineageId>> = self.input_files(&record.spec).map(parent_node).collect();
             let can_repeat = record.spec.is_deterministic && record.changed_input.is_none() && record.failure.is_none();
             let node = Node {
-                run_ms: (can_repeat && parents.is_some()).then_some(record.run_ms + DISPATCH_MS),
+                run_ms: (can_repeat && parents.is_some()).then_some(record.rerun_ms()),
                 parents: parents.unwrap_or_default(),
                 bound_ms: record.spec.recovery_bound_ms,
                 mount,

@@ -97,7 +97,7 @@ fn diamond_recovers_in_order_and_runs_the_shared_ancestor_once() {
     {
         fixture.make(inputs, output);
     }
-    assert_eq!(fixture.lineage(4).recovery_ms, Some(4000));
+    assert_eq!(fixture.lineage(4).recovery_ms, Some(4 * (2 * 900 + 100)));
     assert_eq!(fixture.state.next_checkpoints(fixture.now_ms, |_| false), [LineageId(4)]);
     fixture.lose_and_read(4);
     for running in [&[1_u8][..], &[2, 3], &[3], &[4], &[]] {
