@@ -76,10 +76,7 @@ impl Location {
             (None, Some(file)) => Some(Endpoint::token_from_file(file)?),
             (None, None) => None,
         };
-        let Some(master) = self.master.clone() else {
-            let endpoint = Endpoint::from_home(home()?)?;
-            return Ok(Endpoint { token: token.unwrap_or(endpoint.token), ..endpoint });
-        };
+        let master = self.master.clone().map_or_else(|| Endpoint::master_in(home()?), Ok)?;
         if !master.split(',').all(is_address) {
             let message = format!("{master:?} is not an address: expected HOST:PORT, such as 127.0.0.1:7700");
             return Err(Error::new(Status::InvalidArgument, message));
@@ -97,6 +94,10 @@ impl Endpoint {
     /// if the address is malformed; `PermissionDenied` if a file may not be read; `Unauthenticated` if the token is
     /// malformed.
     pub fn from_home(home: &Path) -> Result<Self, Error> {
+        Ok(Self { master: Self::master_in(home)?, token: Self::token_from_file(&home.join(TOKEN_FILE))? })
+    }
+
+    fn master_in(home: &Path) -> Result<String, Error> {
         let shown = home.display();
         if !home.is_dir() {
             return Err(Error::new(
@@ -122,7 +123,7 @@ impl Endpoint {
                 format!("{shown}/{ENDPOINT_FILE} contains {master:?} instead of HOST:PORT: restart Citius there"),
             ));
         }
-        Ok(Self { master, token: Self::token_from_file(&home.join(TOKEN_FILE))? })
+        Ok(master)
     }
 
     /// Reads a token from a file of 64 hexadecimal digits.
@@ -192,6 +193,8 @@ mod tests {
         assert_eq!(status(), Status::InvalidArgument);
         std::fs::write(home.join("endpoint"), "127.0.0.1:19998\n").unwrap();
         assert_eq!(status(), Status::NotFound);
+        let with_token = Location { home: Some(home.clone()), token: Some(Token([1; 32])), ..Location::default() };
+        assert_eq!(with_token.endpoint().unwrap().master, "127.0.0.1:19998", "the home then needs no token");
         std::fs::write(home.join("token"), "short").unwrap();
         assert_eq!(status(), Status::Unauthenticated);
         std::fs::write(home.join("token"), format!("{}\n", Token([7; 32]).to_hex())).unwrap();
