@@ -64,7 +64,7 @@ pub type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// A durable log.
 ///
 /// Writes are ordered: when a write is acknowledged, all earlier ones are on disk. A call returns when its change is
-/// visible to [`LogStore::read`]; `done` is called when the change is durable. After the first error every call fails,
+/// visible to [`LogStore::read`]; `done` is called when the change is durable. After the first error every write fails,
 /// and no `done` gets an `Ok`.
 pub trait LogStore: Send + 'static {
     /// The range of entries in the log.

@@ -21,9 +21,9 @@ pub fn create_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(FILE_MODE).open(path)
 }
 
-/// Opens a file for writing, and creates it if it is missing.
+/// Opens a file for reading and writing, and creates it if it is missing.
 pub(crate) fn open_file(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
+    OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
 }
 
 /// Restricts all files of a directory to the owner. Earlier releases created some of them with a wider mode.

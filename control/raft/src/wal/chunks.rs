@@ -81,6 +81,14 @@ impl OpenChunk {
         self.file.sync_data()
     }
 
+    /// Writes the records from `offset` on once more, durably. After a failed sync the kernel takes their pages for clean.
+    pub(super) fn rewrite_from(&self, offset: u64) -> io::Result<()> {
+        let mut records = vec![0; (self.records_end - offset) as usize];
+        self.file.read_exact_at(&mut records, offset)?;
+        self.file.write_all_at(&records, offset)?;
+        self.sync()
+    }
+
     /// Removes the zeros.
     pub(super) fn trim(&self) -> io::Result<()> {
         self.file.set_len(self.records_end)

@@ -49,7 +49,15 @@ impl Flusher {
             if let Err(error) = self.first_error.check().and_then(|()| self.write(&group)) {
                 self.first_error.record("write and sync the log", error);
             }
-            group.drain(..).for_each(|flush| (flush.done)(self.first_error.check()));
+            let mut obsolete = Vec::new();
+            for flush in group.drain(..) {
+                (flush.done)(self.first_error.check());
+                obsolete.extend(flush.obsolete_chunks);
+            }
+            let remove = |()| obsolete.into_iter().try_for_each(|start| self.chunks.remove(start));
+            if let Err(error) = self.first_error.check().and_then(remove) {
+                self.first_error.record("remove a file of the log", error);
+            }
         }
         // If this fails, the next start does it.
         drop(self.open.trim());
@@ -68,6 +76,6 @@ impl Flusher {
         self.mark.write(reached)?;
         self.progress.durable_end.store(reached.wal_end, Ordering::Release);
         self.progress.syncs.fetch_add(1, Ordering::Relaxed);
-        group.iter().flat_map(|flush| &flush.obsolete_chunks).try_for_each(|start| self.chunks.remove(*start))
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@
 //!  | checkpoint | vote | entry | … | | checkpoint | entry | purge | entry ▼ entry | 0 0 0 0 0 |
 //! ```
 //! Records overwrite zeros that were written ahead, as in PostgreSQL. A sync then changes neither the length nor the blocks
-//! of the file, which halves its cost (perf/record/2026-12-25-master.md). raft-log can only append, so it is not used.
+//! of the file, which saves 40% of its time (perf/record/2026-12-25-master.md). raft-log can only append, so it is not used.
 //!
 //! - A file is durable before the next one is created, and is removed only when the purge of its entries is durable.
 //! - A payload stays in memory at least until its record is on disk.
@@ -76,10 +76,10 @@ impl WalLog {
         if starts.is_empty() {
             starts.push(0);
         }
-        // Besides dropping a torn tail, this syncs what a killed process has left in the page cache. A follower confirms such
-        // entries without writing them again.
         let last = starts[starts.len() - 1];
         let open = chunks.open(last, end - last).map_err(failed("open the log"))?;
+        // Records beyond the mark may be only in the page cache, and a follower confirms them without writing them again.
+        open.rewrite_from(acknowledged.wal_end.saturating_sub(last)).map_err(failed("sync"))?;
         private::restrict_files(&chunks.dir).map_err(failed("restrict the file modes of"))?;
 
         let progress = Arc::new(Progress { durable_end: end.into(), syncs: 0.into() });

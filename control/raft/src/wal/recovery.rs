@@ -23,13 +23,14 @@ pub(super) struct Recovered {
     /// The offsets of the files that have records.
     pub(super) starts: Vec<u64>,
     pub(super) end: u64,
-    /// Whether a record beyond the mark truncates entries.
-    has_new_truncation: bool,
+    /// Whether a record beyond the mark truncates entries, or was removed with its file.
+    may_be_truncated: bool,
 }
 
 impl Recovered {
     pub(super) fn read(chunks: &Chunks, starts: &[u64], mark: HighWaterMark) -> Result<Self, Error> {
-        let mut log = Self { end: starts.first().copied().unwrap_or(0), ..Self::default() };
+        let first = starts.first().copied().unwrap_or(0);
+        let mut log = Self { end: first, may_be_truncated: first > mark.wal_end, ..Self::default() };
         for start in starts {
             let path = chunks.path(*start);
             let content = std::fs::read(&path).map_err(Error::io("read", &path))?;
@@ -56,7 +57,7 @@ impl Recovered {
                 return Err(format!("it starts at byte {start} of the log, which is readable only up to {}", self.end));
             }
             self.starts.extend((from == 0).then_some(start));
-            self.has_new_truncation |= self.end >= mark.wal_end && matches!(record, WalRecord::TruncateAfter(_));
+            self.may_be_truncated |= self.end >= mark.wal_end && matches!(record, WalRecord::TruncateAfter(_));
             self.end = start + to as u64;
             self.index.apply(record, start + from as u64..self.end)?;
             self.index.evict_until(self.end);
@@ -72,7 +73,7 @@ impl Recovered {
         if self.starts.is_empty() && end > 0 {
             return Err(format!("its files before byte {end} are missing"));
         }
-        if !self.has_new_truncation && index_after(bounds.last) < index_after(mark.last) {
+        if !self.may_be_truncated && index_after(bounds.last) < index_after(mark.last) {
             return Err(format!("its last entry is {:?}, but {:?} was acknowledged", bounds.last, mark.last));
         }
         match self.index.first() {

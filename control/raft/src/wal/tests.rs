@@ -227,6 +227,20 @@ fn a_crash_while_a_file_is_created_loses_nothing() {
     }
 }
 
+/// After a power failure the mark may name entries whose truncation is no longer in any file.
+#[test]
+fn a_mark_from_before_the_first_file_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    acknowledged(dir.path());
+    let old_mark = fs::read(dir.path().join("mark")).unwrap();
+    let mut log = WalLog::open(dir.path(), &Config { chunk_bytes: 1, ..Config::default() }, Arc::default()).unwrap();
+    write_durably(&mut log, |log, done| log.truncate_after(Some(record(2).id), done));
+    append(&mut log, 3..4);
+    drop(log);
+    fs::write(dir.path().join("mark"), old_mark).unwrap();
+    assert_eq!(open(dir.path()).unwrap().read(0..u64::MAX).unwrap(), [record(3)]);
+}
+
 #[test]
 fn a_record_out_of_order_stops_the_log_and_is_not_written() {
     let older_vote = WalRecord::Vote(StoredVote { term: 1, ..VOTE });
