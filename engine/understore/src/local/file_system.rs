@@ -36,15 +36,15 @@ const OVERLAY: FsWord = 0x794c_7630;
 
 /// Whether file systems of this kind are local.
 pub(super) fn is_local(magic: FsWord) -> bool {
-    lists_every_name(magic)
+    matches!(magic, EXT | XFS | BTRFS | F2FS | TMPFS)
         || matches!(magic, RAMFS | HUGETLBFS | ZFS | BCACHEFS | JFS | NILFS | OVERLAY)
         || matches!(magic, MSDOS | EXFAT | NTFS3 | ISOFS | UDF | SQUASHFS | EROFS)
 }
 
-/// Whether a lookup finds only names that a listing has too, in upper or lower case. FAT also finds short names, and ZFS
-/// its folder of snapshots.
+/// Whether a lookup finds only names that a listing has too, in upper or lower case. FAT also finds short names. On
+/// Btrfs and tmpfs an entry may move when its file is replaced, so that a listing misses it.
 pub(super) fn lists_every_name(magic: FsWord) -> bool {
-    matches!(magic, EXT | XFS | BTRFS | F2FS | TMPFS)
+    matches!(magic, EXT | XFS)
 }
 
 /// Whether the offsets in indexed directories are hashes of names, so that reading can begin at any offset.
