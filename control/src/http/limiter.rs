@@ -4,7 +4,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use axum::Router;
 use axum::body::Body;
@@ -16,11 +15,8 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::throttle::{Tarpit, Throttle};
+use super::throttle::{Streak, Tarpit, Throttle};
 use super::{AppState, guard};
-
-/// Requests in a row without a credential, after which a connection is slowed down. Loading the web UI takes fewer.
-const ANONYMOUS_STREAK_MAX: u64 = 64;
 
 /// Limits the connections of the HTTP server, and passes their requests to the router.
 pub(super) struct ConnectionLimiter {
@@ -36,7 +32,7 @@ pub(super) struct ConnectionLimiter {
 pub(super) struct Connection {
     limiter: Arc<ConnectionLimiter>,
     admission: Mutex<Admission>,
-    anonymous_streak: AtomicU64,
+    anonymous_streak: Streak,
 }
 
 enum Admission {
@@ -62,7 +58,7 @@ impl ConnectionLimiter {
     pub(super) fn admit(self: &Arc<Self>) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
         let (evict, released) = oneshot::channel();
         let admission = Mutex::new(Admission::Unauthenticated(self.unauthenticated_slots.enter(evict)));
-        let connection = Arc::new(Connection { limiter: Arc::clone(self), admission, anonymous_streak: 0.into() });
+        let connection = Arc::new(Connection { limiter: Arc::clone(self), admission, anonymous_streak: Streak::new() });
         let watched = Arc::clone(&connection);
         let evicted = async move {
             // Resolves with an error, because nothing is ever sent: the slot was released, either because the connection has
@@ -84,12 +80,10 @@ impl Connection {
         let has_credential =
             guard::has_token(&head.headers, &state.token) || (state.application.is_authenticated)(&head);
         if !has_credential {
-            if self.anonymous_streak.fetch_add(1, Relaxed) >= ANONYMOUS_STREAK_MAX {
-                self.limiter.tarpit.wait().await;
-            }
+            self.anonymous_streak.extend(self.limiter.tarpit).await;
             self.limiter.anonymous_requests.pass().await;
         } else if self.try_authenticate() {
-            self.anonymous_streak.store(0, Relaxed);
+            self.anonymous_streak.end().await;
         } else {
             let message = format!(
                 "this server has reached its limit of {} connections, which depends on its limit of open files: close \

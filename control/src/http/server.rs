@@ -15,7 +15,6 @@ use citius_wire::{Status, Token};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
-use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -143,20 +142,23 @@ async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimite
     }
 }
 
-async fn serve(mut stream: tokio::net::TcpStream, connection: Arc<Connection>, tarpit: Tarpit) {
-    let service = service_fn(move |request| Arc::clone(&connection).answer(request));
-    let serving = hyper::server::conn::http1::Builder::new()
+async fn serve(stream: tokio::net::TcpStream, connection: Arc<Connection>, tarpit: Tarpit) {
+    let service = service_fn(move |request| Box::pin(Arc::clone(&connection).answer(request)));
+    let mut serving = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(&mut stream), service);
-    if let Some(error) = serving.without_shutdown().await.err() {
+        .serve_connection(TokioIo::new(stream), service);
+    let served = match std::future::poll_fn(|context| serving.poll_without_shutdown(context)).await {
+        // Only the shutdown waits until the rest of the last response is sent.
+        Ok(()) => (&mut serving).await,
+        failed => failed,
+    };
+    if let Err(error) = served {
         tracing::debug!(%error, "an HTTP connection failed");
-        // The client has its answer, and would try again as soon as the connection ends.
+        // Such a client tends to try again as soon as the connection ends.
         if error.is_parse() {
             tarpit.wait().await;
         }
     }
-    // Closing alone would reset a connection with unread input. An error means that the client is gone.
-    drop(stream.shutdown().await);
 }

@@ -13,6 +13,10 @@ const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 const TOKENS_PER_REFILL: u64 = 100;
 /// Enough for many browsers that load the web UI at once.
 const TOKENS_MAX: u64 = 1000;
+/// Loading the web UI takes fewer requests.
+const STREAK_MAX: u64 = 64;
+/// A pause of this length ends a streak, so health checks never wait.
+const STREAK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Waiting callers are served in order.
 pub(super) struct Throttle(Mutex<Bucket>);
@@ -59,6 +63,29 @@ impl Tarpit {
     }
 }
 
+/// The requests that one connection has sent in quick succession, and when the last of them passed.
+pub(super) struct Streak(Mutex<(u64, Instant)>);
+
+impl Streak {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new((0, Instant::now())))
+    }
+
+    /// Counts a request, and waits in the tarpit if there were too many.
+    pub(super) async fn extend(&self, tarpit: Tarpit) {
+        let (count, passed) = &mut *self.0.lock().await;
+        *count = if passed.elapsed() < STREAK_TIMEOUT { *count + 1 } else { 1 };
+        if *count > STREAK_MAX {
+            tarpit.wait().await;
+        }
+        *passed = Instant::now();
+    }
+
+    pub(super) async fn end(&self) {
+        self.0.lock().await.0 = 0;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,5 +112,19 @@ mod tests {
             tarpit.started.elapsed().as_millis()
         };
         assert_eq!(tokio::join!(released(0), released(999), released(1000)), (1000, 1000, 2000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_requests_without_a_pause_get_into_the_tarpit() {
+        let (streak, tarpit) = (Streak::new(), Tarpit::new());
+        for _ in 0..STREAK_MAX + 3 {
+            streak.extend(tarpit).await;
+        }
+        assert_eq!(tarpit.started.elapsed(), Duration::from_secs(3));
+        for _ in 0..100 {
+            tokio::time::sleep(STREAK_TIMEOUT).await;
+            streak.extend(tarpit).await;
+        }
+        assert_eq!(tarpit.started.elapsed(), Duration::from_secs(3) + 100 * STREAK_TIMEOUT);
     }
 }

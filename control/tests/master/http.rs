@@ -1,6 +1,7 @@
 //! The HTTP server: authentication, host names, content and connection limits.
 
 use crate::rig::{Rig, TOKEN, register};
+use citius_control::{HttpApplication, HttpApplicationFactory};
 use citius_wire::Counters;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -114,20 +115,31 @@ fn connections_are_limited_and_idle_ones_are_evicted() {
 
 /// The tarpit opens once a second, so two waits in a row take at least that long, however fast the machine is.
 #[test]
-fn connections_that_keep_failing_are_slowed_down() {
-    const STREAK: usize = 64;
+fn connections_with_malformed_requests_are_closed_late() {
     let rig = Rig::with(|_| ());
     let connect = || TcpStream::connect(rig.master().http_address()).unwrap();
-    let mut stream = connect();
-    (0..STREAK).for_each(|_| assert_eq!(ask(&mut stream, "/metrics", None), 401));
-    let start = Instant::now();
-    (0..2).for_each(|_| assert_eq!(ask(&mut stream, "/metrics", None), 401));
-    assert!(start.elapsed() >= Duration::from_secs(1));
-
     let start = Instant::now();
     for mut stream in [connect(), connect()] {
         assert_eq!(ask(&mut stream, "not a path", None), 400);
         assert_eq!(stream.read(&mut [0]).unwrap(), 0);
     }
     assert!(start.elapsed() >= Duration::from_secs(1));
+}
+
+/// If the body of a request is not read, hyper reports the connection as done while it still buffers the response.
+#[test]
+fn the_last_response_of_a_connection_is_complete() {
+    const BYTES: usize = 32 << 20;
+    let application = |_| HttpApplication {
+        router: axum::Router::new().route("/large", axum::routing::post(async || "x".repeat(BYTES))),
+        is_authenticated: Box::new(|_| false),
+    };
+    let rig =
+        Rig::with(move |config| config.http_application = HttpApplicationFactory(std::sync::Arc::new(application)));
+    let mut stream = TcpStream::connect(rig.master().http_address()).unwrap();
+    stream
+        .write_all(b"POST /large HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n")
+        .unwrap();
+    let answer = std::io::read_to_string(stream).unwrap();
+    assert_eq!(answer.split_once("\r\n\r\n").unwrap().1.len(), BYTES);
 }
