@@ -19,8 +19,9 @@ pub enum Error {
     },
     /// A file does not hold what was written to it. The check changed nothing.
     #[error(
-        "{} is damaged: {what}. Nothing was changed; restore the directory from a backup, \
-         or move it away to start with an empty namespace", path.display()
+        "{} is damaged: {what}. Nothing was changed. If there are other masters, remove this one with `citius masters rm` \
+         and join again with an empty home. Otherwise restore the home from a backup, or move it away to start with an \
+         empty namespace", path.display()
     )]
     Corrupt {
         /// The file or directory.

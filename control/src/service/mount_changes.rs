@@ -138,6 +138,10 @@ impl Service {
     fn check_unmounted(&self, path: &NamespacePath) -> Result<(), Failure> {
         match self.mount_at(path) {
             None => Ok(()),
+            Some(_) if path.parent().is_none() => Err(Failure::new(
+                Status::AlreadyExists,
+                "/ is a mount already, and cannot be replaced: choose another path, such as /data",
+            )),
             Some(_) => {
                 let message = format!(
                     "{path} is a mount already: remove it first with `citius mount rm {path}`, or choose another path"

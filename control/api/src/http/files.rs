@@ -88,7 +88,7 @@ struct Rename {
 
 /// One page of a directory, or of a search below it.
 ///
-/// The first request starts a listing, and returns as soon as it has a page. The listing then grows in the background
+/// The first request starts a listing, and returns what it has found within a second, even nothing. The listing grows
 /// while pages of it are requested, until `is_complete`.
 #[utoipa::path(get, path = "/entries", tag = "files", params(EntriesParams), responses((status = OK, body = EntryPage)))]
 async fn entries(caller: Caller, Params(params): Params<EntriesParams>) -> Reply<Json<EntryPage>> {
