@@ -1,7 +1,7 @@
 //! Invalid input and machines with low limits: each leads to a clear error or a reported fallback, and the server keeps
 //! running.
 
-use crate::support::{Process, TIMEOUT, citius, noise, put};
+use crate::support::{Process, TIMEOUT, citius, files_below, noise, put};
 use citius_client::raw::wire::{Batch, ClientId, Encoder, HEADER_BYTES_MAX, Hello, Serial};
 use citius_client::{Endpoint, Operation, Token};
 use citius_testbed::servers::SeaweedFs;
@@ -377,7 +377,7 @@ fn smallest_memory_tier_accepts_consecutive_files() {
             assert!(local.run(&["cat", &path]) == noise(3 << 20, 5), "{path}");
         }
     }
-    assert_eq!(std::fs::read_dir(data.path()).unwrap().filter(|e| e.is_ok()).count(), 7);
+    assert_eq!(files_below(data.path()).len(), 7);
 }
 
 /// Runs `citius local` under resource limits, uses it, and returns its standard error.

@@ -447,7 +447,7 @@ fn bench_prints_results_and_removes_its_files() {
         assert!(said.to_lowercase().contains(word), "no {word} in:\n{said}");
     }
     json_lines(&local.text(&["--json", "bench", "--bytes", "8MiB", "--count", "10"]));
-    assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
+    assert!(crate::support::files_below(data.path()).is_empty() && local.text(&["ls", "/data"]).is_empty());
     assert_eq!(local.text(&["ls", "/"]), "data/\n");
 }
 
