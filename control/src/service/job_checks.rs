@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};
 
 use super::batch::Prepared;
+use super::links::{check_no_inner_link, is_behind_link};
 use super::locks::{LockRequest, LockScope};
 use super::resolve::{PathEntry, ResolvedPath, not_found};
 use super::{Service, folder_of};
@@ -113,7 +114,8 @@ impl Service {
         match (&source.entry, &target.entry) {
             (PathEntry::Missing, _) => Err(not_found(from)),
             (_, PathEntry::Missing) => {
-                self.resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root)).await.map(drop)
+                self.resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root)).await?;
+                check_no_inner_link(&source.mounted, from).await
             }
             (old, new) if !overwrite || is_directory(old) || is_directory(new) => {
                 let text = format!(
@@ -151,7 +153,7 @@ impl Service {
             },
             _ => return kept(Status::Conflict, &format!("its copy {} is missing or has changed", moved.to)),
         }
-        if is_behind_link(&source, &NamespacePath::parse(&moved.root)?, from).await {
+        if is_behind_link(&source.mounted, &NamespacePath::parse(&moved.root)?, from).await {
             return kept(
                 Status::Unsupported,
                 "it lies behind a symbolic link; it was copied, so remove the link yourself",
@@ -199,18 +201,6 @@ impl Service {
             })
         })
     }
-}
-
-/// Whether one of the directories from `root` down to `path` is a symbolic link in a mounted folder. What lies behind it does
-/// not belong to the moved tree.
-async fn is_behind_link(source: &ResolvedPath, root: &NamespacePath, path: &NamespacePath) -> bool {
-    let folder = PathBuf::from(folder_of(&source.mounted.uri_shown));
-    if !folder.is_absolute() {
-        return false;
-    }
-    let parents = std::iter::successors(path.parent(), NamespacePath::parent).take_while(|dir| dir.is_under(root));
-    let dirs: Vec<_> = parents.filter_map(|dir| Some(folder.join(dir.relative_to(&source.mounted.path)?))).collect();
-    tokio::task::spawn_blocking(move || dirs.iter().any(|dir| dir.is_symlink())).await.unwrap_or(true)
 }
 
 fn into_itself(kind: JobKind, from: &NamespacePath, to: &NamespacePath) -> Failure {

@@ -253,6 +253,14 @@ fn a_move_loses_nothing_through_a_second_mount_or_a_link() {
     std::os::unix::fs::symlink("../kept", data.path().join("d/link")).unwrap();
     assert!(local.fails(7, &["mv", "/data/d", "/moved"]).contains("symbolic link"));
     assert_eq!(local.text(&["cat", "/data/kept/f", "/data/memory", "/moved/link/f", "/moved/own"]), "fffown");
+
+    // The layout of a Hugging Face cache. A move once deleted the blobs before it had read the links to them.
+    put(data.path().join("model/blobs/1"), b"weights");
+    std::os::unix::fs::symlink("blobs/1", data.path().join("model/latest")).unwrap();
+    assert!(local.fails(2, &["mv", "/data/model", "/model"]).contains("/data/model/latest is a symbolic link"));
+    local.run(&["cp", "-r", "/data/model", "/model"]);
+    local.run(&["rm", "-r", "/data/model"]);
+    assert_eq!(local.text(&["cat", "/model/latest"]), "weights");
 }
 
 #[test]
