@@ -53,6 +53,10 @@ impl Service {
 
     /// Refuses a record whose first run would fail.
     async fn check_new_record(&self, spec: &LineageSpec) -> Result<(), Failure> {
+        if let Some(name) = unbound_placeholder(spec) {
+            let message = format!("the command uses {{{name}}}, but there is no such path: add an --input or --output");
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
         for input in &spec.inputs {
             if matches!(self.resolve(&NamespacePath::parse(input)?, self.now_ms()).await?.entry, PathEntry::Missing) {
                 return Err(Failure::new(Status::NotFound, format!("the input {input} does not exist")));
@@ -135,4 +139,13 @@ impl Service {
             is_due.then_some(LineageChange::Advance { wanted, checkpoints })
         })
     }
+}
+
+/// A placeholder such as `{input3}` in a record with fewer inputs.
+fn unbound_placeholder(spec: &LineageSpec) -> Option<&str> {
+    let texts = spec.command.iter().chain(spec.environment.iter().map(|(_, value)| value));
+    let names = texts.flat_map(|text| text.split('{').skip(1)).filter_map(|rest| Some(rest.split_once('}')?.0));
+    names
+        .filter(|name| matches!(name.trim_end_matches(|digit: char| digit.is_ascii_digit()), "input" | "output"))
+        .find(|name| spec.placeholders().all(|bound| bound != *name))
 }

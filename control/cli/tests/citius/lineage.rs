@@ -369,6 +369,11 @@ fn command_line_and_api_manage_the_same_records() {
     assert!(master.fails(1, &copy("/data/new/1", "/data/0")).contains("already exists"));
     assert!(master.fails(2, &copy("/data", "/data/2")).contains("overlaps"));
     master.fails(3, &copy("/data/none", "/data/2"));
+    assert!(
+        master
+            .fails(2, &["lineage", "create", "-i", "/data/0", "-o", "/x", "--", "cat", "{input2}"])
+            .contains("{input2}")
+    );
     assert!(master.text(&["lineage", "show", "/data/new/1"]).contains(" cp {input} {output}\n"));
 
     let body =
