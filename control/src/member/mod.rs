@@ -13,8 +13,8 @@ pub(crate) mod join;
 pub(crate) mod transport;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use citius_wire::{LeaderHint, Welcome, WorkerId};
@@ -41,6 +41,7 @@ pub(crate) struct Member {
     listen_file: PathBuf,
     /// Set if this master has founded a cluster at the address of a member of another one.
     is_usurper: AtomicBool,
+    foreign_peer_warning: Once,
     /// The service while this master leads. Connections close at every change, and their clients get a new hint.
     serving: watch::Sender<Option<Arc<Service>>>,
 }
@@ -66,6 +67,7 @@ impl Member {
             addresses,
             listen_file,
             is_usurper: AtomicBool::new(false),
+            foreign_peer_warning: Once::new(),
             serving: watch::Sender::new(None),
         })
     }
@@ -152,5 +154,17 @@ impl Member {
         // If it once had company, this is only a master that was removed.
         self.is_usurper.fetch_or(is_alone && !self.listen_file.exists(), Relaxed);
         !is_alone
+    }
+
+    /// Reports a master with another token, as after the loss of a home that held the only copy of it here. Anybody could
+    /// claim to be one, so this master goes on serving, and warns only once.
+    pub(crate) fn warn_of_foreign_peer(&self) {
+        self.foreign_peer_warning.call_once(|| {
+            tracing::warn!(
+                "a master with another token expects a member here. If this home replaces a lost one, it is a second \
+                 cluster: stop it, run `citius masters rm` with this address, and start again with an empty home, --join \
+                 and --token-file"
+            );
+        });
     }
 }

@@ -162,6 +162,9 @@ async fn handshake(
                 )
             } else {
                 shared.counters.unauthenticated.fetch_add(1, Relaxed);
+                if hello.shard == MASTER_PEER_SHARD {
+                    shared.member.warn_of_foreign_peer();
+                }
                 let message = "the token is not valid for this cluster: use the token file in the home of the master";
                 (request_id, Err(Failure::new(Status::Unauthenticated, message)))
             }

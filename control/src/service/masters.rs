@@ -26,6 +26,7 @@ pub(crate) async fn execute(
             raft.add_member(*id, address.clone()).await
         }
         MastersOperation::Remove { id } if raft.members().iter().any(|member| member.id == *id) => {
+            check_removal(&infos(raft), *id)?;
             raft.remove_member(*id).await
         }
         // A removal closes all connections, so its request often comes again.
@@ -85,6 +86,21 @@ fn check_join(raft: &Raft<StateMachine>, id: u64, address: &str, cluster: Option
         return Ok(());
     };
     Err(Failure::new(Status::InvalidArgument, refusal))
+}
+
+/// The log refuses such a removal too, but only for now, so the client would repeat it until its timeout.
+fn check_removal(masters: &[MasterInfo], id: u64) -> Result<(), Failure> {
+    let voters = || masters.iter().filter(|master| master.is_voter && master.id != id);
+    let silent: Vec<_> =
+        voters().filter(|master| master.is_reachable == Some(false)).map(|master| &*master.address).collect();
+    if silent.is_empty() || 2 * silent.len() < voters().count() {
+        return Ok(());
+    }
+    let message = format!(
+        "the other masters would have no quorum without {}: start or remove the masters that do not answer first",
+        silent.join(", ")
+    );
+    Err(Failure::new(Status::InvalidArgument, message))
 }
 
 async fn digest(raft: Raft<StateMachine>) -> Result<StateDigest, Failure> {

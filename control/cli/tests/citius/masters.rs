@@ -225,12 +225,22 @@ fn a_removed_master_joins_again_and_a_wiped_one_serves_nothing() {
     let mut cluster = Cluster::start();
     let all: Vec<String> = cluster.masters.iter().map(Process::endpoint).collect();
     cluster.masters[2].kill();
+    poll("a silent master", || {
+        let masters = cluster.masters[0].client().masters().unwrap();
+        masters.iter().any(|master| master.is_reachable == Some(false)).then_some(()).ok_or(format!("{masters:?}"))
+    });
+    assert!(
+        cluster.masters[0].fails(2, &["masters", "rm", &all[1]]).contains(&format!("no quorum without {}", all[2]))
+    );
     cluster.masters[0].run(&["masters", "rm", &all[2]]);
     cluster.masters[0].run(&["mkdir", "/kept"]);
     cluster.masters[2].restart();
     assert_eq!(cluster.masters[2].json(&["masters", "verify"])["masters"], 3);
 
     cluster.masters[0].kill();
+    let mut tokenless = Process::start(&["master", "--listen", &all[0]]);
+    poll("the warning", || tokenless.log().contains("expects a member here").then_some(()).ok_or(tokenless.log()));
+    tokenless.kill();
     let wiped = Process::start(&["master", "--listen", &all[0], "--token-file", &cluster.token_file]);
     poll("the refusal", || wiped.log().contains("nothing is served").then_some(()).ok_or(wiped.log()));
     assert_eq!(wiped.text(&["ls", "/", "--master", &all.join(",")]), "kept/\n");
