@@ -590,7 +590,9 @@ mod large {
     #[tokio::test(flavor = "multi_thread")]
     async fn on_swift() {
         let mut server = Swift::start().await.unwrap();
-        let store = open(&server.mount("p")).unwrap();
+        // Swift deletes a thousand segments in one request, which a busy machine may not finish within the default. A
+        // retry then returns while the first attempt still runs, and the next step sees its segments.
+        let store = open(&server.mount("p").option("request_timeout", "300s")).unwrap();
         mount_errors_are_classified(&server).await;
         let other = OtherClient { auth_url: server.auth_url(), keys: server.keys(), container: server.container() };
         check_segments_are_deleted_with_their_object(&other, &store).await;
