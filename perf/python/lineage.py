@@ -72,7 +72,7 @@ def main() -> None:
         for bound, speedup_min in [(60, SPEEDUP_MIN), (arguments.bound, 0)]:
             with server() as citius:
                 seconds = chain(citius, f"bound{bound}", "must-cache", f"--recovery-bound={bound}s")
-                worst = max(records(citius), key=lambda record: record["recovery_ms"])
+                worst = max(records(citius)[-JOBS:], key=lambda record: record["recovery_ms"])
             with server() as citius:
                 recovery, reruns = recover(citius, worst["outputs"][0], content)
                 citius.run("rm", *(record["outputs"][0] for record in records(citius)[-JOBS:]))
