@@ -5,7 +5,7 @@
 //!  | checkpoint | vote | entry | … | | checkpoint | entry | purge | entry ▼ entry | 0 0 0 0 0 |
 //! ```
 //! Records overwrite zeros that were written ahead, as in PostgreSQL. A sync then changes neither the length nor the blocks
-//! of the file, which saves 40% of its time (perf/record/2026-12-25-master.md). raft-log can only append, so it is not used.
+//! of the file, which makes it cheaper. raft-log can only append, so it is not used.
 //!
 //! - A file is durable before the next one is created, and is removed only when the purge of its entries is durable.
 //! - A payload stays in memory at least until its record is on disk.
