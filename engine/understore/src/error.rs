@@ -4,6 +4,7 @@
 //! [`crate::redact`], and options are named without their values.
 
 use citius_wire::{Failure, Status};
+use rustix::io::Errno;
 use std::{fmt, io};
 
 /// An error of a library or of the store. It is kept for its text and its causes.
@@ -493,6 +494,7 @@ impl Error {
 }
 
 /// Whether the error says that the server of a file system is unreachable, as NFS and FUSE clients do after a timeout.
+/// GlusterFS says it with `EBADFD` in some calls on open descriptors, such as the `fsync` of a directory.
 fn is_server_unreachable(error: &io::Error) -> bool {
     use io::ErrorKind::{
         ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkDown, NetworkUnreachable,
@@ -509,7 +511,7 @@ fn is_server_unreachable(error: &io::Error) -> bool {
             | ConnectionAborted
             | ConnectionRefused
             | ConnectionReset
-    )
+    ) || Errno::from_io_error(error) == Some(Errno::BADFD)
 }
 
 #[cfg(test)]
@@ -527,6 +529,14 @@ mod tests {
         let (away, broken) = (io(io::ErrorKind::NotConnected), io(io::ErrorKind::InvalidInput));
         assert!(away.is_transient() && away.status() == Status::Unavailable);
         assert!(!broken.is_transient() && broken.status() == Status::UnderStore);
+    }
+
+    /// Regression test: a write failed for good if GlusterFS lost its server before the directory was synced.
+    #[test]
+    fn bad_descriptor_state_of_glusterfs_is_transient() {
+        let fsync = |errno: Errno| Error::Io { path: "a".to_owned(), operation: "fsync", source: errno.into() };
+        assert!(fsync(Errno::BADFD).is_transient() && fsync(Errno::BADFD).status() == Status::Unavailable);
+        assert!(!fsync(Errno::BADF).is_transient() && !fsync(Errno::IO).is_transient());
     }
 
     /// Regression test: the error of an unreachable endpoint did not name the file.
