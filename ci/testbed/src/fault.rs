@@ -3,7 +3,7 @@
 //! The hook is called before every operation and returns a [`Fault`]. `FailAfter` executes the operation and loses its
 //! result: crash recovery must handle this case.
 
-use std::{fmt, ops::Range, os::fd::OwnedFd, sync::Arc, time::Duration};
+use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -205,6 +205,14 @@ impl UnderStore for FaultyStore {
 
     async fn open_local(&self, path: &StorePath, token: &VersionToken) -> Result<Option<(OwnedFd, LocalVersion)>> {
         self.inner.open_local(path, token).await
+    }
+
+    async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
+        self.inner.is_behind_link(top, path).await
+    }
+
+    async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
+        self.inner.find_inner_link(dir).await
     }
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {

@@ -44,6 +44,8 @@ async fn hung_file_system_times_out() {
         assert!(matches!(listed, Err(Error::Unresponsive { .. })), "{listed:?}");
         assert!(matches!(store.check().await, Err(Error::Unresponsive { .. })));
     }
+    assert!(matches!(store.find_inner_link(&path("")).await, Err(Error::Unresponsive { .. })));
+    assert!(matches!(store.is_behind_link(&path("d"), &path("d/f")).await, Err(Error::Unresponsive { .. })));
     // Opening such a folder does not hang either: nothing is read before the first call.
     let late = LocalStore::with_timeouts(fuse.path().to_owned(), timeouts).unwrap();
     assert!(late.local().is_none());

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, NamespacePath, Status, TtlAction};
 
 use super::batch::Prepared;
-use super::links::{check_no_inner_link, is_behind_link};
 use super::locks::{LockRequest, LockScope};
-use super::resolve::{PathEntry, ResolvedPath, not_found};
-use super::{Service, folder_of};
+use super::mounts::Mounted;
+use super::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
+use super::{Service, failure, folder_of};
 use crate::state::{Change, JobChange, WriteOutcome};
 use crate::sync::FoundFile;
 
@@ -153,7 +153,7 @@ impl Service {
             },
             _ => return kept(Status::Conflict, &format!("its copy {} is missing or has changed", moved.to)),
         }
-        if is_behind_link(&source.mounted, &NamespacePath::parse(&moved.root)?, from).await {
+        if is_behind_link(&source.mounted, &NamespacePath::parse(&moved.root)?, from).await? {
             return kept(
                 Status::Unsupported,
                 "it lies behind a symbolic link; it was copied, so remove the link yourself",
@@ -201,6 +201,25 @@ impl Service {
             })
         })
     }
+}
+
+/// Whether `path` lies behind a symbolic link, and so does not belong to the moved tree at `root`.
+async fn is_behind_link(mounted: &Mounted, root: &NamespacePath, path: &NamespacePath) -> Result<bool, Failure> {
+    // A mount may have been added inside the tree since the move began.
+    let top = parse_store_path(mounted, if root.is_under(&mounted.path) { root } else { &mounted.path })?;
+    let found = mounted.store()?.is_behind_link(&top, &parse_store_path(mounted, path)?).await;
+    found.map_err(|error| failure::of_store("looking at", &error, path))
+}
+
+/// Refuses a tree with a link into itself: a move could delete the target before it has read the link.
+async fn check_no_inner_link(mounted: &Mounted, root: &NamespacePath) -> Result<(), Failure> {
+    let found = mounted.store()?.find_inner_link(&parse_store_path(mounted, root)?).await;
+    let Some(link) = found.map_err(|error| failure::of_store("looking at", &error, root))? else { return Ok(()) };
+    Err(invalid(format!(
+        "cannot move {root} to another mount: {root}/{} is a symbolic link into it, and would break; \
+         use `citius cp -r`, which copies the targets of links, and then `citius rm -r`",
+        link.display()
+    )))
 }
 
 fn into_itself(kind: JobKind, from: &NamespacePath, to: &NamespacePath) -> Failure {

@@ -18,7 +18,6 @@
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
-//! | `links` | symbolic links in the source of a move |
 //! | `lineage` | lineage records, readers of lost outputs, checkpoints |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
 //! | `pending_intents` | intents that wait for their under-store, and why |
@@ -45,7 +44,6 @@ mod job_checks;
 mod jobs;
 mod join;
 mod lineage;
-mod links;
 mod listing;
 mod locks;
 pub(crate) mod masters;

@@ -1,6 +1,6 @@
 //! Read-only mounts: every change is refused before it reaches the store.
 
-use std::{ops::Range, os::fd::OwnedFd, sync::Arc};
+use std::{ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 
@@ -73,6 +73,14 @@ impl UnderStore for ReadOnly {
 
     async fn open_local(&self, path: &StorePath, token: &VersionToken) -> Result<Option<(OwnedFd, LocalVersion)>> {
         self.inner.open_local(path, token).await
+    }
+
+    async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
+        self.inner.is_behind_link(top, path).await
+    }
+
+    async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
+        self.inner.find_inner_link(dir).await
     }
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {

@@ -11,7 +11,7 @@
 //!
 //! To add a system, implement [`UnderStore`] and add a line to the crate's table of [`Backend`](crate::Backend)s.
 
-use std::{fmt, ops::Range, os::fd::OwnedFd, sync::Arc};
+use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -280,6 +280,20 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// [`UnderStore::read`].
     async fn open_local(&self, path: &StorePath, token: &VersionToken) -> Result<Option<(OwnedFd, LocalVersion)>> {
         let _ = (path, token);
+        Ok(None)
+    }
+
+    /// Whether one of the directories from `top` down to `path` is a symbolic link, so that `path` is not part of the tree
+    /// at `top`. Only folders know their links.
+    async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
+        let _ = (top, path);
+        Ok(false)
+    }
+
+    /// Finds a symbolic link below `dir` that leads to or through that tree, and returns its path relative to `dir`. Reads
+    /// every directory of the tree. Only folders know their links.
+    async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
+        let _ = dir;
         Ok(None)
     }
 

@@ -15,11 +15,12 @@
 //!
 //! - `file_system.rs` knows which file systems are local; `calls.rs` limits the calls.
 //! - `root.rs` resolves paths beneath the folder; `directory.rs` looks up names in one directory, and `names.rs`
-//!   reads all of them; `list.rs` lists and deletes trees; `staging.rs` writes.
+//!   reads all of them; `list.rs` lists and deletes trees; `links.rs` finds symbolic links; `staging.rs` writes.
 
 mod calls;
 mod directory;
 mod file_system;
+mod links;
 mod list;
 mod names;
 mod root;
@@ -307,6 +308,16 @@ impl UnderStore for LocalStore {
             offset += got as u64;
         }
         Ok(())
+    }
+
+    async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
+        let (top, at) = (top.clone(), path.clone());
+        self.operation(Call::Short, path, move |inner| Ok(links::is_behind_link(&inner.folder, &top, &at))).await
+    }
+
+    async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
+        let at = dir.clone();
+        self.operation(Call::Long, dir, move |inner| Ok(links::find_inner_link(&inner.folder.join(at.as_str())))).await
     }
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {
