@@ -18,10 +18,11 @@ mod web;
 pub(crate) use processes::{run_local, run_master, run_worker};
 
 use crate::error::CliError;
+use crate::home::Home;
 use cores::Cores;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// With fewer, a service fails somewhere in its start.
 const OPEN_FILES_MIN: u64 = 64;
@@ -66,15 +67,32 @@ fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -
     result
 }
 
-/// Waits for SIGINT or SIGTERM.
-async fn wait_for_shutdown_signal() -> Result<(), CliError> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+/// SIGINT and SIGTERM, which end the process at once until this exists.
+struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    fn listen() -> Result<Self, CliError> {
+        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
-    Ok(())
+
+    /// Waits for a signal. It may have arrived before this call.
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+        }
+    }
+}
+
+/// Tells clients and systemd that the service has started. Whoever learns that may stop it at once, so signals are handled first.
+fn announce_ready(home: &Home, endpoint: &str) -> Result<StopSignals, CliError> {
+    let stop = StopSignals::listen()?;
+    home.write_endpoint(endpoint)?;
+    notify_ready();
+    Ok(stop)
 }
 
 /// Tells systemd that a service of `Type=notify` has started; see sd_notify(3).

@@ -1,7 +1,7 @@
 //! `citius playground`: three masters and two workers as child processes, which come back when they are killed.
 
 use super::mounts::{self, GivenOptions};
-use super::{wait_for_shutdown_signal, web};
+use super::{announce_ready, web};
 use crate::args::{GlobalArgs, PlaygroundArgs};
 use crate::error::CliError;
 use crate::home::Home;
@@ -65,7 +65,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
     }
     let client = Client::connect(Endpoint { master: endpoint.clone(), token: token.clone() }, Config::default())?;
     mounts::ensure(&client, &mounts, &GivenOptions::new(&masters[0].home, &token))?;
-    home.write_endpoint(&endpoint)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut stop = runtime.block_on(async { announce_ready(&home, &endpoint) })?;
     if !global.quiet {
         eprint_line!("citius playground is ready; logs are in {}", home.state().join("playground").display());
         for (i, process) in masters.iter().chain(&workers).enumerate() {
@@ -85,10 +86,10 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    runtime.block_on(async {
         tokio::select! {
             failed = supervise => failed,
-            signal = wait_for_shutdown_signal() => signal,
+            () = stop.next() => Ok(()),
         }
     })
 }

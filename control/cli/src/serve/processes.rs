@@ -1,8 +1,7 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
 use super::{
-    Cores, executor, host_name, incarnation, mounts, notify_ready, run_on, tiers, wait_for_shutdown_signal,
-    warm_restart, web,
+    Cores, StopSignals, announce_ready, executor, host_name, incarnation, mounts, run_on, tiers, warm_restart, web,
 };
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
@@ -67,16 +66,15 @@ pub(crate) fn run_local(
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
         let executor = executor::start(&home, &args.worker, &endpoint, &token)?;
-        home.write_endpoint(&endpoint)?;
-        notify_ready();
+        let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
             web::print_link(&client, &token, &mounts, true);
         }
-        wait_for_shutdown_signal().await?;
+        stop.next().await;
         drop(executor);
         if args.ephemeral {
-            drain_backlog(&master).await?;
+            drain_backlog(&master, &mut stop).await;
         }
         shut_down(async {
             warm_restart::print_kept(global, &args.worker, worker.stop().await);
@@ -119,13 +117,12 @@ pub(crate) fn run_master(
             mount_after_election(&endpoint, &token, &mounts, &home);
             None
         };
-        home.write_endpoint(&endpoint)?;
-        notify_ready();
+        let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
             print_ready(&home, global, &master, None, &mounts, false, started);
             client.inspect(|client| web::print_link(client, &token, &mounts, false));
         }
-        wait_for_shutdown_signal().await?;
+        stop.next().await;
         shut_down(master.shutdown()).await;
         Ok(())
     })
@@ -153,13 +150,12 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
             start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &master, args.advertise.clone())
                 .await?;
         let executor = executor::start(&home, &args.worker, &master, &token)?;
-        home.write_endpoint(&master)?;
-        notify_ready();
+        let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
             eprint_line!("citius worker is ready: {}, master {master}", describe_worker(&worker));
             print_tiers(&worker);
         }
-        wait_for_shutdown_signal().await?;
+        stop.next().await;
         drop(executor);
         shut_down(async { warm_restart::print_kept(global, &args.worker, worker.stop().await) }).await;
         Ok(())
@@ -355,7 +351,7 @@ fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], 
 }
 
 /// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
-async fn drain_backlog(master: &Master) -> Result<(), CliError> {
+async fn drain_backlog(master: &Master, stop: &mut StopSignals) {
     let files = master.backlog_files();
     if files > 0 {
         eprint_line!("persisting {}; stop again to exit at once and lose what is left", counted(files, "file"));
@@ -366,8 +362,8 @@ async fn drain_backlog(master: &Master) -> Result<(), CliError> {
         }
     };
     tokio::select! {
-        () = drained => Ok(()),
-        signal = wait_for_shutdown_signal() => signal,
+        () = drained => {}
+        () = stop.next() => {}
     }
 }
 

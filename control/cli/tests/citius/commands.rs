@@ -3,6 +3,7 @@
 use crate::support::{Process, citius, noise, put};
 use serde_json::Value;
 use std::io::Read;
+use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 use std::time::Instant;
 
@@ -393,6 +394,25 @@ fn mounts_are_added_and_removed() {
     local.fails(3, &["ls", "/m"]);
     local.fails(3, &["mount", "rm", "/m"]);
     assert_eq!(std::fs::read(one.path().join("f")).unwrap(), b"one", "removing a mount must not delete files");
+}
+
+/// Regression test: a signal just after the start killed the process without a shutdown.
+#[test]
+fn a_process_that_is_ready_stops_cleanly_at_once() {
+    // The queue of systemd's socket is full, which holds the process right after it has written its endpoint.
+    let dir = tempfile::tempdir().unwrap();
+    let path: &'static str = dir.path().join("notify").display().to_string().leak();
+    let systemd = UnixDatagram::bind(path).unwrap();
+    let send = || {
+        let sender = UnixDatagram::unbound()?;
+        sender.set_nonblocking(true)?;
+        sender.send_to(b"", path)
+    };
+    while send().is_ok() {}
+    let mut master = Process::start_in(&[("NOTIFY_SOCKET", path)], &["master", "--listen", "127.0.0.1:0"]);
+    master.signal("TERM");
+    drop(systemd);
+    assert_eq!(master.terminate(), Some(0));
 }
 
 #[test]
