@@ -7,6 +7,7 @@
 //! | `home` | the directory with all state of a process |
 //! | `serve/` | `local`, `master`, `worker`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
+//! | `signals` | SIGINT and SIGTERM |
 //! | `under_stores` | the kinds of under-stores that this build can mount |
 //! | `output`, `error` | tables and JSON, errors and exit codes |
 
@@ -17,6 +18,7 @@ mod home;
 mod output;
 mod serve;
 mod settings;
+mod signals;
 mod under_stores;
 
 use args::{Cli, Command, LocalArgs, MasterArgs, WorkerArgs};

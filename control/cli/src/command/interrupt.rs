@@ -5,10 +5,10 @@
 
 use crate::error::CliError;
 use crate::output::eprint_line;
+use crate::signals::StopSignals;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// How long an interrupted copy may go on. One that waits for memory or for the backlog could take minutes to notice.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,15 +23,14 @@ impl Interrupt {
         let is_interrupted = Arc::new(AtomicBool::new(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let guard = runtime.enter();
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut stop = StopSignals::listen()?;
         drop(guard);
         let flag = Arc::clone(&is_interrupted);
         std::thread::spawn(move || {
             runtime.block_on(async {
                 loop {
                     tokio::select! {
-                        _ = interrupt.recv() => {}
-                        _ = terminate.recv() => {}
+                        () = stop.next() => {}
                         () = tokio::time::sleep(CLEANUP_TIMEOUT), if flag.load(Ordering::Relaxed) => {}
                     }
                     if flag.swap(true, Ordering::Relaxed) {

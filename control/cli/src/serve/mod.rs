@@ -19,10 +19,10 @@ pub(crate) use processes::{run_local, run_master, run_worker};
 
 use crate::error::CliError;
 use crate::home::Home;
+use crate::signals::StopSignals;
 use cores::Cores;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// With fewer, a service fails somewhere in its start.
 const OPEN_FILES_MIN: u64 = 64;
@@ -65,26 +65,6 @@ fn run_on(cores: &Cores, services: impl Future<Output = Result<(), CliError>>) -
     let result = runtime.block_on(services);
     runtime.shutdown_timeout(BLOCKING_CALLS_TIMEOUT);
     result
-}
-
-/// SIGINT and SIGTERM, which end the process at once until this exists.
-struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignals {
-    fn listen() -> Result<Self, CliError> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
-    }
-
-    /// Waits for a signal. It may have arrived before this call.
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }
 
 /// Tells clients and systemd that the service has started. Whoever learns that may stop it at once, so signals are handled first.

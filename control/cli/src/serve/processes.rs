@@ -1,14 +1,13 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
-use super::{
-    Cores, StopSignals, announce_ready, executor, host_name, incarnation, mounts, run_on, tiers, warm_restart, web,
-};
+use super::{Cores, announce_ready, executor, host_name, incarnation, mounts, run_on, tiers, warm_restart, web};
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
 use crate::home::Home;
 use crate::home_dir;
 use crate::output::{counted, eprint_line, human_bytes};
 use crate::settings::show_default;
+use crate::signals::StopSignals;
 use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
 use citius_client::{Client, Config, Endpoint, Token};

@@ -3,6 +3,7 @@
 //! Pages and keys come from threads of their own, so `q` also works while the master does not answer.
 
 use crate::error::CliError;
+use crate::signals::StopSignals;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::io::{self, BufReader, Read, Write};
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,7 +25,7 @@ const SIZE_DEFAULT: (usize, usize) = (24, 80);
 /// Shows `page`, and then each of `pages` as it arrives, until the user quits.
 pub(super) fn show(mut page: String, pages: impl Iterator<Item = String> + Send + 'static) -> Result<(), CliError> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut stop = StopSignals::listen()?;
         let mut resize = signal(SignalKind::window_change())?;
         let mut screen = FullScreen::enter()?;
         let mut pages = in_background(pages);
@@ -40,8 +41,7 @@ pub(super) fn show(mut page: String, pages: impl Iterator<Item = String> + Send 
                     Some(_) => {}
                 },
                 _ = resize.recv() => {}
-                _ = interrupt.recv() => return Err(CliError::interrupted()),
-                _ = terminate.recv() => return Err(CliError::interrupted()),
+                () = stop.next() => return Err(CliError::interrupted()),
             }
         }
     })
