@@ -16,7 +16,9 @@ use crate::retry::Retry;
 use crate::routes::{Rings, Routes};
 use crate::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats, add};
-use citius_wire::{Batch, ClientId, Epoch, Failure, MountId, Operation, Outcome, Owner, Request, Ring, Serial, Status};
+use citius_wire::{
+    Batch, BatchReply, ClientId, Epoch, Failure, MountId, Operation, Outcome, Owner, Ring, Serial, Status,
+};
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
@@ -140,17 +142,19 @@ impl ClientInner {
         Serial(self.serial_next.fetch_add(count as u64, Ordering::Relaxed))
     }
 
-    /// Sends a request to the master and retries until it answers or the deadline passes.
-    pub(crate) fn call_master<R: Request>(&self, request: &R, deadline: Deadline) -> Result<R::Reply, Error> {
+    /// Sends a batch to the master and retries until it answers or the deadline passes.
+    pub(crate) fn call_master(&self, batch: &Batch, deadline: Deadline) -> Result<BatchReply, FailedCall> {
         let mut retry = Retry::new(deadline, self);
+        let mut is_unanswered = false;
         loop {
             let (fault, was_idle) = match self.checkout_leader(Usage::Call, deadline) {
-                Ok(mut master) => match self.call_leader(&mut master, request, deadline) {
+                Ok(mut master) => match self.call_leader(&mut master, batch, deadline) {
                     Ok(reply) => {
                         master.release(&self.dialer);
                         return Ok(reply);
                     }
                     Err(fault) => {
+                        is_unanswered |= !matches!(fault, Fault::Failed(_));
                         let was_idle = master.was_idle();
                         if fault.leaves_connection_whole() {
                             master.release(&self.dialer);
@@ -160,7 +164,8 @@ impl ClientInner {
                 },
                 Err(fault) => (fault, false),
             };
-            retry.wait_after(fault, &self.masters.leader(), was_idle)?;
+            let waited = retry.wait_after(fault, &self.masters.leader(), was_idle);
+            waited.map_err(|error| FailedCall { error, is_unanswered })?;
         }
     }
 
@@ -184,7 +189,10 @@ impl ClientInner {
         let batch = Batch { first, operations: vec![operation] };
         let mut retry = Retry::new(deadline, self);
         loop {
-            let mut results = self.call_master(&batch, deadline).map_err(|error| retry.root_cause(error))?.results;
+            let mut results = match self.call_master(&batch, deadline) {
+                Ok(reply) => reply.results,
+                Err(call) => return Err(call.add_doubt(&batch.operations[0], retry.root_cause(call.error.clone()))),
+            };
             match (results.pop(), results.is_empty()) {
                 (Some(Ok(outcome)), true) => return Ok(outcome),
                 (Some(Err(failure)), true) if failure.status.is_retryable() => retry.wait(failure.into())?,
@@ -244,6 +252,24 @@ impl Drop for ClientInner {
     fn drop(&mut self) {
         self.leases.stop();
         self.readahead.stop();
+    }
+}
+
+/// A batch for which the master has returned no results.
+pub(crate) struct FailedCall {
+    pub(crate) error: Error,
+    /// Whether an attempt was sent and got no reply. The master completes a request even if its client has left.
+    pub(crate) is_unanswered: bool,
+}
+
+impl FailedCall {
+    /// Adds to the error of an operation that it may take effect nevertheless, if that is so. Without this, the error of an
+    /// earlier attempt would suggest that nothing has changed.
+    pub(crate) fn add_doubt(&self, operation: &Operation, error: Error) -> Error {
+        if self.is_unanswered && operation.is_mutation() {
+            return error.with_remark("an attempt got no reply, so the change may still take effect");
+        }
+        error
     }
 }
 

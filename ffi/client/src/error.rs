@@ -76,6 +76,13 @@ impl Error {
         self
     }
 
+    /// Adds a clause to the message.
+    pub(crate) fn with_remark(mut self, remark: &str) -> Self {
+        let detail = Arc::make_mut(&mut self.0);
+        detail.message = format!("{}; {remark}", detail.message);
+        self
+    }
+
     /// The class of the failure.
     pub fn status(&self) -> Status {
         self.0.status

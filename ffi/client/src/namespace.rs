@@ -1,6 +1,6 @@
 //! Operations on the namespace: stat, list, mkdir, delete, rename, mounts, and batches of operations.
 
-use crate::client::{Client, ClientInner, error_at};
+use crate::client::{Client, ClientInner, FailedCall, error_at};
 use crate::error::Error;
 use crate::listing::Listing;
 use crate::retry::Retry;
@@ -254,14 +254,17 @@ impl ClientInner {
         let first_serial = self.reserve_serials(operations.len());
         let mut results: Vec<Option<Result<Outcome, Failure>>> = vec![None; operations.len()];
         loop {
-            if let Err(error) = self.execute_pending(first_serial, operations, &mut results, deadline) {
+            if let Err(call) = self.execute_pending(first_serial, operations, &mut results, deadline) {
                 // Results received so far are valid. Whether the other operations were executed is unknown.
                 return results
                     .into_iter()
                     .zip(operations)
                     .map(|(result, operation)| match result {
+                        Some(Err(failure)) if failure.status.is_retryable() => {
+                            Err(call.add_doubt(operation, error_at(failure, path_of(operation))))
+                        }
                         Some(result) => result.map_err(|failure| error_at(failure, path_of(operation))),
-                        None => Err(error.clone()),
+                        None => Err(call.add_doubt(operation, call.error.clone())),
                     })
                     .collect();
             }
@@ -292,7 +295,7 @@ impl ClientInner {
         operations: &[Operation],
         results: &mut [Option<Result<Outcome, Failure>>],
         deadline: crate::deadline::Deadline,
-    ) -> Result<(), Error> {
+    ) -> Result<(), FailedCall> {
         let is_pending = |result: &Option<Result<Outcome, Failure>>| match result {
             None => true,
             Some(result) => result.as_ref().is_err_and(|failure| failure.status.is_retryable()),
@@ -309,7 +312,8 @@ impl ClientInner {
                 Batch { first: Serial(first_serial.0 + start as u64), operations: operations[range.clone()].to_vec() };
             let reply = self.call_master(&batch, deadline)?;
             if reply.results.len() != count {
-                return Err(self.protocol_error("its reply to a batch has another number of results"));
+                let error = self.protocol_error("its reply to a batch has another number of results");
+                return Err(FailedCall { error, is_unanswered: true });
             }
             for (slot, result) in results[range].iter_mut().zip(reply.results) {
                 *slot = Some(result);

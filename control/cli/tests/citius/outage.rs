@@ -386,6 +386,8 @@ enum Reported {
     Partial,
     /// The change may have happened or not.
     Unknown,
+    /// The master was still working on an attempt when the command gave up.
+    Unanswered,
 }
 
 impl Reported {
@@ -395,6 +397,8 @@ impl Reported {
             Self::Partial
         } else if said.contains("it is unknown whether the file was published") {
             Self::Unknown
+        } else if said.contains("may still take effect") {
+            Self::Unanswered
         } else {
             Self::NotDone
         }
@@ -420,7 +424,7 @@ fn names_below(prefix: &Prefix, dir: &str) -> Vec<String> {
 /// store is back, the reported result must be true: the change is done, nothing was changed, or the command completes it
 /// when it is repeated.
 fn interrupt_at_every_request(local: &Process, change: &Change) {
-    let (mut counts, content) = ([0; 4], noise(1000, 94));
+    let (mut counts, content) = ([0; 5], noise(1000, 94));
     let (mut requests, mut slow_answers) = (0, 0);
     while requests < REQUESTS_MAX {
         let mount = format!("{}{requests}-{slow_answers}", change.mount);
@@ -478,7 +482,7 @@ fn interrupt_at_every_request(local: &Process, change: &Change) {
                 output.status.success().then_some(()).ok_or_else(said)
             });
         }
-        if reported == Reported::Partial {
+        if matches!(reported, Reported::Partial | Reported::Unanswered) {
             // As soon as the master knows what has happened, the command is refused or completes the change.
             poll("the repeated command ends", || {
                 let output = local.try_run(&arguments);
@@ -500,8 +504,11 @@ fn interrupt_at_every_request(local: &Process, change: &Change) {
         }
         local.run(&["mount", "rm", &mount]);
         if reported == Reported::Done {
-            println!("{:?}: {requests} outages: {counts:?} done, not done, partial, unknown", change.command);
-            assert!(counts[Reported::NotDone as usize] > 0, "{counts:?}");
+            println!(
+                "{:?}: {requests} outages: {counts:?} done, not done, partial, unknown, unanswered",
+                change.command
+            );
+            assert!(counts[Reported::NotDone as usize] + counts[Reported::Unanswered as usize] > 0, "{counts:?}");
             assert!(counts[Reported::Partial as usize] > 0 || change.mount == "/cp", "{counts:?}");
             return;
         }

@@ -63,6 +63,33 @@ fn a_timeout_reports_the_error_that_used_up_the_time() {
     assert_eq!(error.status(), Status::Busy, "{error}");
 }
 
+/// Bug: `mv` reported only that an earlier attempt could not look at its source. The master then carried out the last one.
+#[test]
+fn a_change_without_a_reply_is_reported_as_uncertain() {
+    let server = Server::start(1, "x");
+    let client = connect(&server, Config { timeout: Duration::from_secs(1), ..config(Local::Never) });
+    let is_uncertain = |error: &citius_client::Error| error.message().contains("may still take effect");
+    let leave_second_attempt_unanswered = || {
+        server.state.busy.store(u64::MAX, Ordering::Relaxed);
+        server.inject(Kind::Batch, [Duration::ZERO, Duration::from_secs(3)].map(InjectedFault::Delay));
+    };
+    leave_second_attempt_unanswered();
+    assert!(is_uncertain(&client.mkdir("/busy", false).unwrap_err()));
+
+    let mkdir = Operation::Mkdir { path: "/busy".into(), parents: false };
+    let stat = Operation::Stat { path: "/none".into() };
+    let uncertain_in_batch = || -> Vec<bool> {
+        let results = client.batch(vec![mkdir.clone(), stat.clone()]);
+        results.iter().map(|result| is_uncertain(result.as_ref().unwrap_err())).collect()
+    };
+    leave_second_attempt_unanswered();
+    assert_eq!(uncertain_in_batch(), [true, false]);
+    server.inject(Kind::Batch, [InjectedFault::Delay(Duration::from_secs(3))]);
+    assert_eq!(uncertain_in_batch(), [true, false], "a read changes nothing");
+    server.inject(Kind::Batch, [InjectedFault::Fail(Failure::new(Status::PermissionDenied, "no"))]);
+    assert_eq!(uncertain_in_batch(), [false, false], "a refusal is a reply");
+}
+
 #[test]
 fn retries_while_the_master_is_busy() {
     let server = Server::start(1, "x");
