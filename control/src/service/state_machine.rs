@@ -1,11 +1,15 @@
 //! The replicated state machine: decodes the log's commands and applies them to [`State`].
 
-use std::io;
+use std::sync::mpsc;
+use std::{io, thread};
 
 use citius_wire::Failure;
 
 use crate::raft::{Machine, Position, SnapshotWriter};
-use crate::state::{Applied, Command, State};
+use crate::state::{Applied, Command, NameLoader, NamelessState, State};
+
+/// How far the reader of a snapshot may be ahead of the thread that builds the names. A section takes about 300 KiB.
+const SECTIONS_QUEUED_MAX: usize = 64;
 
 /// The replicated state.
 #[derive(Default)]
@@ -28,8 +32,19 @@ impl Machine for StateMachine {
         Box::new(move |out| frozen?.write_to(out))
     }
 
+    /// The same as [`State::restore`], with the names on a second core.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.state = State::restore(from)?;
+        let (queue, sections) = mpsc::sync_channel(SECTIONS_QUEUED_MAX);
+        let loading = thread::Builder::new().name("citius-restore".to_owned()).spawn(move || {
+            let mut names = NameLoader::default();
+            sections.iter().for_each(|section| names.load(&section));
+            names
+        })?;
+        // Sending fails only after a panic of the thread, which the join reports.
+        let nameless = NamelessState::read(from, &mut |section| drop(queue.send(section)));
+        drop(queue);
+        let names = loading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        self.state = nameless?.with_names(names)?;
         Ok(())
     }
 }
@@ -54,5 +69,16 @@ mod tests {
             assert_eq!(error.kind(), io::ErrorKind::Unsupported);
             assert!(error.to_string().contains("run the release that wrote it"), "{error}");
         }
+    }
+
+    #[test]
+    fn restore_ends_its_second_thread_wherever_the_snapshot_is_cut() {
+        let (mut machine, mut bytes) = (StateMachine::default(), Vec::new());
+        machine.snapshot()(&mut bytes).unwrap();
+        for length in 0..bytes.len() {
+            assert_eq!(machine.restore(&mut &bytes[..length]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        }
+        machine.restore(&mut bytes.as_slice()).unwrap();
+        machine.state.validate();
     }
 }

@@ -3,14 +3,17 @@
 //! Their items are in counted chunks. A clone copies one pointer for each chunk, and a chunk is copied when it is changed
 //! while a clone has it too. So a snapshot is written from a clone while commands go on, and costs only the memory of the
 //! chunks that they change meanwhile.
+//!
+//! Every change asks whether its chunk is shared. The `Arc` of triomphe has no weak references, so that is a plain load. The
+//! standard one takes an atomic exchange, which waits for all earlier stores to reach the cache.
 
 use core::ops::{Index, IndexMut, Range};
-use std::sync::Arc;
+use triomphe::Arc;
 
 /// Items in a full chunk of a map. Few in tests, so that small states have several chunks.
 const CHUNK_ITEMS: usize = if cfg!(test) { 4 } else { 256 };
-/// Bytes of the items in a chunk of a slab. With its two reference counts, it fills a size class of common allocators.
-const CHUNK_BYTES: usize = (12 << 10) - 2 * size_of::<usize>();
+/// Bytes of the items in a chunk of a slab. With its reference count, it fills a size class of common allocators.
+const CHUNK_BYTES: usize = (12 << 10) - size_of::<usize>();
 
 /// Items in numbered slots, which are reused. A free slot holds the default.
 #[derive(Clone, Default)]
@@ -74,8 +77,17 @@ impl<T: Clone> IndexMut<u32> for CowSlab<T> {
     #[inline]
     fn index_mut(&mut self, slot: u32) -> &mut T {
         debug_assert!(slot < self.end);
-        &mut Arc::make_mut(&mut self.chunks[(slot / Self::CHUNK_SLOTS) as usize])[(slot % Self::CHUNK_SLOTS) as usize]
+        let chunk = &mut self.chunks[(slot / Self::CHUNK_SLOTS) as usize];
+        if !chunk.is_unique() {
+            unshare(chunk);
+        }
+        &mut Arc::get_mut(chunk).expect("no clone has the chunk")[(slot % Self::CHUNK_SLOTS) as usize]
     }
+}
+
+#[cold]
+fn unshare<T: Clone>(chunk: &mut Arc<[T]>) {
+    *chunk = chunk.iter().cloned().collect();
 }
 
 /// A map that is ordered by its keys.
@@ -174,7 +186,7 @@ mod tests {
         assert!((0..101).all(|item| slab.insert(item) == item));
         let clone = slab.clone();
         assert_eq!(slab.remove(50), 50);
-        assert_eq!(slab.chunks.iter().filter(|chunk| Arc::strong_count(chunk) == 1).count(), 1);
+        assert_eq!(slab.chunks.iter().filter(|chunk| chunk.is_unique()).count(), 1);
         assert_eq!((slab.insert(7), slab.insert(8)), (50, 101));
         assert_eq!((slab[50], slab[101], slab.len()), (7, 8, 102));
         assert!(clone.iter().map(|(_, item)| *item).eq(0..101));

@@ -28,7 +28,7 @@ impl FileSlot {
         Self(NonZeroU32::MIN.saturating_add(2 * index))
     }
 
-    fn of_write(index: u32) -> Self {
+    pub(super) fn of_write(index: u32) -> Self {
         Self(NonZeroU32::MIN.saturating_add(2 * index + 1))
     }
 

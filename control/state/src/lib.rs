@@ -79,6 +79,8 @@ pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use read::{Overlay, Resolution};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
+pub use snapshot::NamelessState;
+pub use tree_snapshot::{NameLoader, TreeSection};
 pub use ttls::TTLS_MAX;
 pub use workers::Worker;
 

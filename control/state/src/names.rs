@@ -9,7 +9,7 @@
 //! string is wasted.
 
 use citius_wire::NAME_BYTES_MAX;
-use std::sync::Arc;
+use triomphe::Arc;
 
 /// Slots in a chunk.
 const CHUNK_SLOTS: u32 = 1024;

@@ -393,9 +393,14 @@ impl Default for NamespaceBuilder {
 }
 
 impl NamespaceBuilder {
+    /// The inode of the node that is added after `count` others.
+    pub(super) fn inode_of(count: u32) -> Inode {
+        Inode(count)
+    }
+
     /// Adds the next node; `None` if it cannot follow the last one.
     #[inline]
-    pub(super) fn push(&mut self, depth: usize, name: &str, links: impl FnOnce(Inode) -> Links) -> Option<()> {
+    pub(super) fn push(&mut self, depth: usize, name: &str, links: Links) -> Option<()> {
         let slot = self.tree.nodes.allocate();
         let is_root = slot == ROOT;
         if depth > self.open.len()
@@ -410,7 +415,7 @@ impl NamespaceBuilder {
             parent.children.all_precede(name, &self.tree.names).then(|| parent.children.push(slot, name))?;
         }
         self.tree.names.set(slot, name);
-        self.open.push((slot, Branch { links: links(Inode(slot)), ..Branch::default() }));
+        self.open.push((slot, Branch { links, ..Branch::default() }));
         Some(())
     }
 

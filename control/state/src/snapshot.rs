@@ -24,7 +24,7 @@ use super::jobs::JobRecord;
 use super::lineage::Record;
 use super::mounts::{Mount, Mounts};
 use super::sessions::{Answer, Session};
-use super::tree_snapshot::{self, SlotNode, TreeLoader, TreeSection};
+use super::tree_snapshot::{self, FileLoader, NameLoader, SlotNode, TreeSection};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
 use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial};
@@ -195,6 +195,21 @@ impl State {
     /// # Errors
     /// The errors of `from`; `Unsupported` for another version, `InvalidData` for bytes that are no valid state.
     pub fn restore(from: &mut dyn Read) -> io::Result<Self> {
+        let mut names = NameLoader::default();
+        NamelessState::read(from, &mut |section| names.load(&section))?.with_names(names)
+    }
+}
+
+/// A restored state that still lacks its tree of names. The tree is nearly half of the work of [`State::restore`], so a
+/// caller may want to build it on another thread.
+pub struct NamelessState(State);
+
+impl NamelessState {
+    /// Reads a snapshot. Each section of the tree goes to `names`, which must pass it on to a [`NameLoader`].
+    ///
+    /// # Errors
+    /// As [`State::restore`].
+    pub fn read(from: &mut dyn Read, names: &mut dyn FnMut(TreeSection)) -> io::Result<Self> {
         let mut header = [0; HEADER_BYTES];
         from.read_exact(&mut header)?;
         if header[..8] != MAGIC {
@@ -209,11 +224,22 @@ impl State {
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let mut contents = Contents::default();
-        while contents.take(read_section(from)?)? {}
+        while contents.take(read_section(from)?, names)? {}
         if from.read(&mut [0])? != 0 {
             return Err(invalid("bytes follow its end"));
         }
-        contents.build()
+        for section in tree_snapshot::sections_of_slots(&mut std::mem::take(&mut contents.nodes))? {
+            contents.take(Section::Tree(section), names)?;
+        }
+        contents.build().map(Self)
+    }
+
+    /// Completes the state with the loader that got all its sections.
+    ///
+    /// # Errors
+    /// `InvalidData` if they do not form a tree.
+    pub fn with_names(self, names: NameLoader) -> io::Result<State> {
+        Ok(State { namespace: names.finish()?, ..self.0 })
     }
 }
 
@@ -237,7 +263,7 @@ struct Contents {
     workers: Vec<Worker>,
     rings: Vec<Ring>,
     nodes: Vec<SlotNode>,
-    tree: TreeLoader,
+    files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
@@ -252,7 +278,7 @@ struct Contents {
 
 impl Contents {
     /// Adds a section. Returns whether another one follows.
-    fn take(&mut self, section: Section) -> io::Result<bool> {
+    fn take(&mut self, section: Section, names: &mut dyn FnMut(TreeSection)) -> io::Result<bool> {
         match section {
             Section::Scalars(scalars) => {
                 if self.scalars.replace(scalars).is_some() {
@@ -265,7 +291,10 @@ impl Contents {
             Section::Rings(items) => self.rings.extend(items),
             Section::Nodes(items) => self.nodes.extend(items),
             Section::Free(_) => {}
-            Section::Tree(nodes) => self.tree.load(nodes)?,
+            Section::Tree(nodes) => {
+                self.files.load(&nodes)?;
+                names(nodes);
+            }
             Section::Backlog(items) => self.backlog.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
@@ -282,7 +311,7 @@ impl Contents {
         Ok(true)
     }
 
-    fn build(mut self) -> io::Result<State> {
+    fn build(self) -> io::Result<State> {
         let mut state = State::new();
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
@@ -325,8 +354,7 @@ impl Contents {
             state.mount(mount).ok_or_else(|| invalid("a pin or quota belongs to no mount"))?;
             state.rules.set(mount, path, rule);
         }
-        self.tree.load_by_slot(self.nodes)?;
-        self.tree.finish(&mut state)?;
+        self.files.finish(&mut state)?;
         for (key, entry) in self.backlog {
             let file = state.files.by_key(key).filter(|file| file.is_complete());
             state.backlog.insert(file.ok_or_else(|| invalid("the backlog holds an unknown file"))?, entry);

@@ -11,20 +11,23 @@
 //! In this order, the tree is loaded section by section, without a search and without an allocation for each file. No
 //! slot is stored, so the bytes do not depend on the history of the state. Versions 1 to 5 stored nodes by slot; these
 //! are sorted first.
+//!
+//! Names and files link to each other by slot, but are loaded independently: both number their slots from 0 in this order,
+//! so each loader finds the slots of the other by counting.
 
 use super::State;
-use super::file_table::{FileRows, Files, Particulars, Profile};
+use super::file_table::{FileRows, FileSlot, Files, Particulars, Profile};
 use super::files::{Phase, Write, WrittenFile};
 use super::intents::Claim;
 use super::namespace::{Inode, Links, Namespace, NamespaceBuilder};
 use super::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
-use citius_wire::{ClientId, Epoch, FileKey, MountId, Place, WriteType};
+use citius_wire::{ClientId, Epoch, FileKey, MountId, NAME_BYTES_MAX, Place, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
-/// Consecutive nodes of the tree.
+/// Consecutive nodes of the tree in a snapshot, about 4,000.
 #[derive(Archive, Serialize, Deserialize, Default)]
-pub(super) struct TreeSection {
+pub struct TreeSection {
     nodes: Vec<TreeNode>,
     names: String,
     /// The profile of the first file, and of each file whose predecessor has another.
@@ -44,7 +47,7 @@ struct TreeNode {
 
 const _: () = assert!(SECTION_BYTES / ITEM_BYTES < u16::MAX as usize, "the profiles of a section can be numbered");
 
-#[derive(Archive, Serialize, Deserialize, Default)]
+#[derive(Archive, Serialize, Deserialize, Clone, Default)]
 struct RareLinks {
     writer: Option<Box<FileRecord>>,
     mount: Option<MountId>,
@@ -62,7 +65,7 @@ pub(super) struct SlotNode {
     rare_links: RareLinks,
 }
 
-#[derive(Archive, Serialize, Deserialize)]
+#[derive(Archive, Serialize, Deserialize, Clone)]
 struct FileRecord {
     key: FileKey,
     mount: MountId,
@@ -80,21 +83,47 @@ struct FileRecord {
     phase: Phase,
 }
 
+/// A node with its depth and its name, before it is put into a section.
+type LooseNode<'a> = (usize, &'a str, Option<WrittenFile>, RareLinks);
+
 /// Divides a tree with its files into sections.
 pub(super) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item = TreeSection> {
-    let mut nodes = tree.in_order();
+    divide(tree.in_order().map(|(depth, name, Links { file, writer, mount, claim })| {
+        let writer = writer.and_then(|slot| files.write(slot)).map(FileRecord::of);
+        (depth, name, file.map(|slot| files.get(slot)), RareLinks { writer, mount, claim })
+    }))
+}
+
+/// Sorts all nodes of a snapshot of version 1 to 5, and divides them into sections.
+pub(super) fn sections_of_slots(nodes: &mut [SlotNode]) -> io::Result<impl Iterator<Item = TreeSection>> {
+    // The root is its own parent and has no name, so it comes first.
+    nodes.sort_unstable_by(|one, other| (one.parent, &one.name).cmp(&(other.parent, &other.name)));
+    let (mut stack, mut order) = (vec![(0, 0)], Vec::with_capacity(nodes.len()));
+    for _ in 0..nodes.len() {
+        let (at, depth) = stack.pop().filter(|(at, _)| nodes[*at].name.len() <= NAME_BYTES_MAX).ok_or_else(no_tree)?;
+        order.push((at, depth));
+        let first = nodes.partition_point(|node| node.parent < nodes[at].slot).max(1);
+        let count = nodes[first..].iter().take_while(|node| node.parent == nodes[at].slot).count();
+        stack.extend((first..first + count).rev().map(|child| (child, depth + 1)));
+    }
+    let nodes = &*nodes;
+    Ok(divide(order.into_iter().map(|(at, depth)| {
+        let SlotNode { name, file, rare_links, .. } = &nodes[at];
+        (depth, name.as_str(), file.clone().map(|file| file.into_file(Inode::ROOT).0), rare_links.clone())
+    })))
+}
+
+fn divide<'a>(mut nodes: impl Iterator<Item = LooseNode<'a>>) -> impl Iterator<Item = TreeSection> {
     std::iter::from_fn(move || {
         let (mut section, mut bytes) = (TreeSection::default(), 0);
         while bytes < SECTION_BYTES
-            && let Some((depth, name, links)) = nodes.next()
+            && let Some((depth, name, file, rare)) = nodes.next()
         {
-            let Links { file, writer, mount, claim } = links;
-            let file = file.map(|slot| section.add_file(files.get(slot)));
-            let writer = writer.and_then(|slot| files.write(slot)).map(FileRecord::of);
-            bytes += ITEM_BYTES + name.len() + writer.as_ref().map_or(0, |writer| writer.bytes());
-            let has_rare_links = writer.is_some() || mount.is_some() || claim.is_some();
+            let file = file.map(|file| section.add_file(file));
+            bytes += ITEM_BYTES + name.len() + rare.writer.as_ref().map_or(0, |writer| writer.bytes());
+            let has_rare_links = rare.writer.is_some() || rare.mount.is_some() || rare.claim.is_some();
             if has_rare_links {
-                section.rare_links.push(RareLinks { writer, mount, claim });
+                section.rare_links.push(rare);
             }
             section.names.push_str(name);
             section.nodes.push(TreeNode { depth: depth as u16, name_bytes: name.len() as u8, file, has_rare_links });
@@ -113,64 +142,37 @@ impl TreeSection {
     }
 }
 
-/// Builds the namespace and the table of files from sections.
+/// Builds the table of files from sections.
 #[derive(Default)]
-pub(super) struct TreeLoader {
-    namespace: NamespaceBuilder,
+pub(super) struct FileLoader {
     files: Files,
+    nodes_count: u32,
     mounts: Vec<MountId>,
     claims: Vec<Claim>,
 }
 
-impl TreeLoader {
-    pub(super) fn load(&mut self, section: TreeSection) -> io::Result<()> {
-        let (mut names, mut rare_links) = (section.names.as_str(), section.rare_links.into_iter());
-        let loaded = section.nodes.iter().try_for_each(|node| {
-            let name;
-            (name, names) = names.split_at_checked(node.name_bytes.into())?;
-            let file = match node.file {
-                Some((profile, particulars)) => Some((*section.profiles.get(usize::from(profile))?, particulars)),
-                None => None,
-            };
-            let rare_links = if node.has_rare_links { rare_links.next()? } else { RareLinks::default() };
-            self.push(node.depth.into(), name, file, rare_links)
-        });
-        loaded.ok_or_else(no_tree)
-    }
-
-    /// Loads all nodes of a snapshot of version 1 to 5.
-    pub(super) fn load_by_slot(&mut self, mut nodes: Vec<SlotNode>) -> io::Result<()> {
-        // The root is its own parent and has no name, so it comes first.
-        nodes.sort_unstable_by(|one, other| (one.parent, &one.name).cmp(&(other.parent, &other.name)));
-        let mut stack = vec![(0, 0)];
-        for _ in 0..nodes.len() {
-            let (at, depth) = stack.pop().ok_or_else(no_tree)?;
-            let node = &mut nodes[at];
-            let file = node.file.take().map(|file| file.into_file(Inode::ROOT).0.split());
-            self.push(depth, &node.name, file, std::mem::take(&mut node.rare_links)).ok_or_else(no_tree)?;
-            let slot = node.slot;
-            let first = nodes.partition_point(|node| node.parent < slot).max(1);
-            let count = nodes[first..].iter().take_while(|node| node.parent == slot).count();
-            stack.extend((first..first + count).rev().map(|child| (child, depth + 1)));
+impl FileLoader {
+    pub(super) fn load(&mut self, section: &TreeSection) -> io::Result<()> {
+        let mut rare_links = section.rare_links.iter();
+        for node in &section.nodes {
+            let inode = NamespaceBuilder::inode_of(count_up(&mut self.nodes_count));
+            if let Some((profile, particulars)) = node.file {
+                let profile = section.profiles.get(usize::from(profile)).ok_or_else(no_tree)?;
+                self.files.store_complete(inode, (*profile, particulars));
+            }
+            if node.has_rare_links {
+                let RareLinks { writer, mount, claim } = rare_links.next().ok_or_else(no_tree)?;
+                self.mounts.extend(mount);
+                self.claims.extend(claim);
+                if let Some((file, write)) = writer.clone().map(|record| record.into_file(inode)) {
+                    self.files.store_write(file, write);
+                }
+            }
         }
         Ok(())
     }
 
-    fn push(&mut self, depth: usize, name: &str, file: Option<(Profile, Particulars)>, rare: RareLinks) -> Option<()> {
-        let RareLinks { writer, mount, claim } = rare;
-        self.mounts.extend(mount);
-        self.claims.extend(claim);
-        self.namespace.push(depth, name, |inode| {
-            let file = file.map(|file| self.files.store_complete(inode, file));
-            let writer = writer.map(|record| {
-                let (file, write) = record.into_file(inode);
-                self.files.store_write(file, write)
-            });
-            Links { file, writer, mount, claim }
-        })
-    }
-
-    /// Puts names and files into a state that has its mounts, rings and intents already.
+    /// Puts the files into a state that has its mounts, rings and intents already.
     pub(super) fn finish(mut self, state: &mut State) -> io::Result<()> {
         if !self.mounts.iter().all(|mount| state.mount(*mount).is_some())
             || !self.claims.iter().all(|claim| state.intent(claim.intent).is_some())
@@ -180,10 +182,50 @@ impl TreeLoader {
         if !self.files.index_keys() || !self.files.epochs().all(|(epoch, files)| state.workers.pin_ring(epoch, files)) {
             return Err(invalid("a file has no ring, or appears twice"));
         }
-        state.namespace = self.namespace.finish().ok_or_else(no_tree)?;
         state.files = self.files;
         Ok(())
     }
+}
+
+/// Builds the tree of names from the sections that [`NamelessState::read`](super::NamelessState::read) hands out.
+#[derive(Default)]
+pub struct NameLoader {
+    namespace: NamespaceBuilder,
+    complete_count: u32,
+    writes_count: u32,
+    is_damaged: bool,
+}
+
+impl NameLoader {
+    /// Adds the next section. If it is damaged, [`NamelessState::with_names`](super::NamelessState::with_names) fails.
+    pub fn load(&mut self, section: &TreeSection) {
+        self.is_damaged = self.is_damaged || self.try_load(section).is_none();
+    }
+
+    fn try_load(&mut self, section: &TreeSection) -> Option<()> {
+        let (mut names, mut rare_links) = (section.names.as_str(), section.rare_links.iter());
+        section.nodes.iter().try_for_each(|node| {
+            let name;
+            (name, names) = names.split_at_checked(node.name_bytes.into())?;
+            let file = node.file.is_some().then(|| FileSlot::of_complete(count_up(&mut self.complete_count)));
+            let mut links = Links { file, ..Links::default() };
+            if node.has_rare_links {
+                let RareLinks { writer, mount, claim } = rare_links.next()?;
+                let writer = writer.is_some().then(|| FileSlot::of_write(count_up(&mut self.writes_count)));
+                links = Links { file, writer, mount: *mount, claim: *claim };
+            }
+            self.namespace.push(node.depth.into(), name, links)
+        })
+    }
+
+    pub(super) fn finish(self) -> io::Result<Namespace> {
+        self.namespace.finish().filter(|_| !self.is_damaged).ok_or_else(no_tree)
+    }
+}
+
+/// Increments a count, and returns what it was before.
+fn count_up(count: &mut u32) -> u32 {
+    std::mem::replace(count, *count + 1)
 }
 
 impl FileRecord {

@@ -75,7 +75,7 @@ fn apply(tree: &mut Namespace, model: &mut PathMap, step: &Step) {
         Step::Restore => {
             let mut builder = NamespaceBuilder::default();
             for (depth, name, links) in tree.in_order() {
-                builder.push(depth, name, |_| links).unwrap();
+                builder.push(depth, name, links).unwrap();
             }
             let restored = builder.finish().unwrap();
             assert!(restored.in_order().eq(tree.in_order()));
@@ -150,7 +150,7 @@ proptest! {
 fn invalid_trees_are_not_restored() {
     let restores = |nodes: &[(usize, &str)]| {
         let mut builder = NamespaceBuilder::default();
-        let pushed = nodes.iter().try_for_each(|(depth, name)| builder.push(*depth, name, |_| Links::default()));
+        let pushed = nodes.iter().try_for_each(|(depth, name)| builder.push(*depth, name, Links::default()));
         pushed.and_then(|()| builder.finish()).is_some()
     };
     assert!(restores(&[(0, ""), (1, "a"), (2, "c"), (1, "b")]));
