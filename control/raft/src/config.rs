@@ -46,7 +46,7 @@ pub struct Config {
     pub chunk_bytes: usize,
     /// Bytes of the latest entries that stay in memory (16 to 256 MiB in production).
     pub cache_bytes: usize,
-    /// Bytes of log after which the next snapshot is taken. If a quarter of the last snapshot is more, that counts
+    /// Bytes of log after which the next snapshot is taken. If an eighth of the last snapshot is more, that counts
     /// instead.
     pub snapshot_log_bytes: u64,
     /// Size of the pieces in which a snapshot is sent, up to 1 MiB.

@@ -46,10 +46,10 @@ impl LogGrowth {
     }
 }
 
-/// The growth of the log after which a snapshot is due. Replaying a byte of log takes much longer than restoring a byte of
-/// snapshot, so snapshots may write up to four times as much as the log.
+/// The growth of the log after which a snapshot is due. Replaying a byte of log takes about three times as long as restoring
+/// a byte of snapshot, so the log is about a quarter of a restart. In return, snapshots write up to eight times as much as the log.
 pub(crate) fn bytes_due(log_bytes_min: u64, snapshot_bytes: u64) -> u64 {
-    log_bytes_min.max(snapshot_bytes / 4)
+    log_bytes_min.max(snapshot_bytes / 8)
 }
 
 /// Takes snapshots until the log closes.
