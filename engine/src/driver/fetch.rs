@@ -89,6 +89,7 @@ impl Shard {
             let (hold, memory) = self.hold_block(file, wanted, fill).await?;
             if !self.is_cached(wanted) {
                 let store = self.store(file.right.mount).await?;
+                self.check_cacheable(file, &store, wanted).await?;
                 let range = self.take_pages(&hold, &memory, wanted, fill).await?;
                 if self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
                     store.traffic().count_saved(1);
@@ -101,6 +102,22 @@ impl Shard {
             }
         }
         Err(keeps_being_freed(file))
+    }
+
+    /// Refuses a local file that another program is writing. Each piece of the read-ahead would find that out too, but only
+    /// after it has taken pages, and again for each read.
+    async fn check_cacheable(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        store: &Arc<dyn UnderStore>,
+        wanted: &BlockRange,
+    ) -> Result<(), Failure> {
+        let is_read_locally =
+            store.capabilities().descriptors && !file.is_pending() && self.disk_file(wanted).is_none();
+        if is_read_locally && let Some(open) = self.open(file, store).await? {
+            self.check_open(file, &open, Use::Cache)?;
+        }
+        Ok(())
     }
 
     /// Holds a block. If it is not in the index, it is added with nothing valid yet.

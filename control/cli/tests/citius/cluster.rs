@@ -146,6 +146,23 @@ fn workers_leave_while_files_are_read() {
     });
 }
 
+/// Regression: each read took memory for its whole read-ahead, and then found that none of it may be cached.
+#[test]
+fn a_file_that_another_program_writes_takes_no_memory() {
+    let cluster = Cluster::start(1);
+    let (log, content) = (cluster.data.path().join("log"), noise(LENGTH, 1));
+    put(&log, &content);
+    let _writer = std::fs::File::options().append(true).open(log).unwrap();
+    assert!(read(&cluster.client(Local::Never), "/data/log") == content);
+    let used_bytes = poll("the worker has reported the reads", || {
+        let worker = &cluster.master.client().cluster().unwrap().workers[0];
+        (worker.counters.fetched_bytes >= LENGTH as u64)
+            .then_some(worker.counters.memory_used_bytes)
+            .ok_or(format!("{worker:?}"))
+    });
+    assert_eq!(used_bytes, 0);
+}
+
 /// Regression: readers waited for a worker that hung until their own time limit, though another could serve.
 #[test]
 fn files_of_a_hanging_worker_are_read_from_others() {
