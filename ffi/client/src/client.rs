@@ -55,7 +55,7 @@ pub(crate) struct ClientInner {
 impl Client {
     /// Connects to the master and authenticates.
     ///
-    /// Asks each master once and blocks for at most [`Config::connect_timeout`], so that a wrong address is reported
+    /// Asks each master, and waits for silent ones for [`Config::connect_timeout`], so that a wrong address is reported
     /// at once. Workers are connected to when they are first needed.
     ///
     /// # Errors
@@ -90,11 +90,17 @@ impl Client {
             peers,
         };
         let deadline = Deadline::after(shared.config.timeout);
-        match shared.checkout_leader(Usage::Call, deadline) {
+        let patience = deadline.at_most(shared.config.connect_timeout);
+        let mut leader = shared.checkout_leader(Usage::Call, deadline);
+        // One of several masters gets only a part of the time in each round.
+        while matches!(leader, Err(Fault::TimedOut(_))) && patience.remaining().is_some() {
+            leader = shared.checkout_leader(Usage::Call, patience);
+        }
+        match leader {
             Ok(leader) => leader.release(&shared.dialer),
             // The first call waits for the election.
             Err(fault) if fault.status() == Status::NotLeader => {}
-            Err(fault) => return Err(Error::from_fault(fault, &endpoint.master)),
+            Err(fault) => return Err(Error::from_fault(fault.within(patience), &endpoint.master)),
         }
         Ok(Self(Arc::new(shared)))
     }
@@ -164,7 +170,7 @@ impl ClientInner {
                 },
                 Err(fault) => (fault, false),
             };
-            let waited = retry.wait_after(fault, &self.masters.leader(), was_idle);
+            let waited = retry.wait_after(fault.within(deadline), &self.masters.leader(), was_idle);
             waited.map_err(|error| FailedCall { error, is_unanswered })?;
         }
     }

@@ -77,6 +77,11 @@ impl Fault {
         }
     }
 
+    /// Makes a timeout name the time of the whole call instead of that of its last attempt.
+    pub(crate) fn within(self, call: Deadline) -> Self {
+        if matches!(self, Self::TimedOut(_)) { Self::TimedOut(call.allowed()) } else { self }
+    }
+
     /// Whether the connection can be used for further requests.
     pub fn leaves_connection_whole(&self) -> bool {
         match self {

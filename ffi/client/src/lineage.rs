@@ -2,7 +2,9 @@
 
 use crate::client::Client;
 use crate::error::Error;
-use citius_wire::{LineageId, LineageInfo, LineageOperation, LineageSpec, LineageState, Operation, Outcome, RunReport};
+use citius_wire::{
+    LineageId, LineageInfo, LineageOperation, LineageSpec, LineageState, Operation, Outcome, RunReport, Status,
+};
 use std::time::{Duration, Instant};
 
 /// A waiting client asks the master after this part of the time that it has waited, within the limits below.
@@ -48,7 +50,10 @@ impl Client {
     pub fn lineage_wait_for(&self, id: LineageId, timeout: Duration) -> Result<Option<LineageInfo>, Error> {
         let started = Instant::now();
         loop {
-            let info = self.lineage(id)?;
+            let info = self.lineage(id).map_err(|error| match error.status() {
+                Status::NotFound => error,
+                _ => error.with_remark(&format!("the work goes on when the cluster is back: see lineage record {id}")),
+            })?;
             match (info.state, &info.failure) {
                 (_, Some(failure)) => return Err(failure.clone().into()),
                 (LineageState::MemoryOnly | LineageState::Persisted | LineageState::Obsolete, _) => {

@@ -412,3 +412,15 @@ fn next_worker_attaches_to_an_application_and_does_not_submit_it_again() {
     assert!(arguments.contains(&run.external_id.unwrap()));
     assert_eq!((run.number, cluster.take_runs().len(), &*cluster.cat("1")), (1, 1, "source\n"));
 }
+
+#[test]
+fn a_wait_that_loses_the_master_says_that_the_work_goes_on() {
+    let cluster = Cluster::start(1);
+    let id = cluster.client.lineage_submit(&cluster.step("0", "1")).unwrap().id;
+    let impatient =
+        cluster.master.client_with(Config { timeout: std::time::Duration::from_secs(3), ..Config::default() });
+    cluster.master.signal("STOP");
+    let error = impatient.lineage_wait(id).unwrap_err();
+    cluster.master.signal("CONT");
+    assert!(error.message().contains("goes on when the cluster is back"), "{error}");
+}
