@@ -34,6 +34,7 @@ impl Interrupt {
                         () = tokio::time::sleep(CLEANUP_TIMEOUT), if flag.load(Ordering::Relaxed) => {}
                     }
                     if flag.swap(true, Ordering::Relaxed) {
+                        eprint_line!("exiting before that is done: changes that were under way may still take effect");
                         std::process::exit(i32::from(CliError::interrupted().code()));
                     }
                     eprint_line!("interrupted: {cleanup}; press Ctrl-C again to exit immediately");

@@ -99,20 +99,46 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
 }
 
 /// Processes all paths, also after one has failed. Returns all failures; the exit code is `Partial` if some paths
-/// succeeded.
+/// succeeded. Stops when two paths in a row find a service unavailable, because each of the others would wait as long.
 fn for_each<T>(paths: &[T], mut process: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {
-    let mut failed = Vec::new();
-    for path in paths {
-        match process(path) {
+    let (mut failed, mut tried, mut outages) = (Vec::new(), 0, 0);
+    while tried < paths.len() && outages < 2 {
+        let result = process(&paths[tried]);
+        tried += 1;
+        outages = if result.as_ref().is_err_and(CliError::is_unavailable) { outages + 1 } else { 0 };
+        match result {
             Ok(()) => {}
             Err(error) if error.is_closed_pipe() => return Err(error),
             Err(error) => failed.push(error),
         }
     }
+    let (count, untried) = (failed.len(), paths.len() - tried);
     let Some(last) = failed.pop() else { return Ok(()) };
-    if failed.len() + 1 == paths.len() {
+    if count == paths.len() {
         return Err(last.with_previous(failed));
     }
-    let message = format!("{} ({} of {} paths failed)", last.message(), failed.len() + 1, paths.len());
-    Err(CliError::partial(message).with_previous(failed))
+    let rest = if untried > 0 { format!(", {untried} not tried") } else { String::new() };
+    let message = format!("{} ({count} of {} paths failed{rest})", last.message(), paths.len());
+    let error = if count == tried { CliError::unavailable(message) } else { CliError::partial(message) };
+    Err(error.with_previous(failed))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use citius_client::ExitCode;
+
+    #[test]
+    fn remaining_paths_are_skipped_only_in_a_lasting_outage() {
+        let run = |paths: &[&str]| {
+            let process = |path: &&str| if *path == "up" { Ok(()) } else { Err(CliError::unavailable("down")) };
+            for_each(paths, process).map_err(|error| (error.message().to_owned(), error.code())).unwrap_err()
+        };
+        let (partial, unavailable) = (ExitCode::Partial as u8, ExitCode::Unavailable as u8);
+        assert_eq!(run(&["down", "up", "down", "up"]), ("down (2 of 4 paths failed)".into(), partial));
+        assert_eq!(run(&["up", "down", "down", "up"]), ("down (2 of 4 paths failed, 1 not tried)".into(), partial));
+        assert_eq!(run(&["down"; 9]), ("down (2 of 9 paths failed, 7 not tried)".into(), unavailable));
+        assert_eq!(run(&["down"; 2]), ("down".into(), unavailable));
+    }
 }

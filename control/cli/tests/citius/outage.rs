@@ -498,7 +498,8 @@ fn interrupt_at_every_request(local: &Process, change: &Change) {
             names => Err(format!("{requests}: {names:?} after {command:?} said {said}")),
         });
         for name in expected {
-            local.run(&["stat", &format!("{mount}/{name}")]);
+            let stat = local.try_run(&["stat", &format!("{mount}/{name}")]);
+            assert!(stat.status.success(), "{requests}: {stat:?} after {command:?} said {said}");
             // `d` is a directory without content.
             assert!(*name == "d" || prefix.get(name).unwrap() == content, "{name}");
         }
