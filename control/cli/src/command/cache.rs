@@ -37,5 +37,6 @@ pub(crate) fn pin(client: &Client, global: &GlobalArgs, args: &PinArgs) -> Resul
 
 /// Removes pins.
 pub(crate) fn unpin(client: &Client, args: &UnpinArgs) -> Result<(), CliError> {
-    super::for_each(&cache::set_pinned(client, &args.paths, false)?, |result| Ok(result.clone()?))
+    let results = cache::set_pinned(client, &args.paths, false)?;
+    super::combine(results.len(), results.into_iter().map(|result| Ok(result?)))
 }

@@ -98,27 +98,36 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
     }
 }
 
-/// Processes all paths, also after one has failed. Returns all failures; the exit code is `Partial` if some paths
-/// succeeded. Stops when two paths in a row find a service unavailable, because each of the others would wait as long.
+/// Processes all paths, also after one has failed, and combines the results. Stops when two paths in a row find a service
+/// unavailable, because each of the others would wait as long.
 fn for_each<T>(paths: &[T], mut process: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {
-    let (mut failed, mut tried, mut outages) = (Vec::new(), 0, 0);
-    while tried < paths.len() && outages < 2 {
-        let result = process(&paths[tried]);
+    let results = paths.iter().scan(0, |outages, path| {
+        let result = (*outages < 2).then(|| process(path))?;
+        *outages = if result.as_ref().is_err_and(CliError::is_unavailable) { *outages + 1 } else { 0 };
+        Some(result)
+    });
+    combine(paths.len(), results)
+}
+
+/// Returns all failures among the results of `total` paths; the exit code is `Partial` if some succeeded. Paths without a
+/// result were not tried, because of an outage.
+fn combine(total: usize, results: impl Iterator<Item = Result<(), CliError>>) -> Result<(), CliError> {
+    let (mut failed, mut tried) = (Vec::new(), 0);
+    for result in results {
         tried += 1;
-        outages = if result.as_ref().is_err_and(CliError::is_unavailable) { outages + 1 } else { 0 };
         match result {
             Ok(()) => {}
             Err(error) if error.is_closed_pipe() => return Err(error),
             Err(error) => failed.push(error),
         }
     }
-    let (count, untried) = (failed.len(), paths.len() - tried);
+    let (count, untried) = (failed.len(), total - tried);
     let Some(last) = failed.pop() else { return Ok(()) };
-    if count == paths.len() {
+    if count == total {
         return Err(last.with_previous(failed));
     }
     let rest = if untried > 0 { format!(", {untried} not tried") } else { String::new() };
-    let message = format!("{} ({count} of {} paths failed{rest})", last.message(), paths.len());
+    let message = format!("{} ({count} of {total} paths failed{rest})", last.message());
     let error = if count == tried { CliError::unavailable(message) } else { CliError::partial(message) };
     Err(error.with_previous(failed))
 }
@@ -140,5 +149,12 @@ mod tests {
         assert_eq!(run(&["up", "down", "down", "up"]), ("down (2 of 4 paths failed, 1 not tried)".into(), partial));
         assert_eq!(run(&["down"; 9]), ("down (2 of 9 paths failed, 7 not tried)".into(), unavailable));
         assert_eq!(run(&["down"; 2]), ("down".into(), unavailable));
+    }
+
+    #[test]
+    fn results_that_exist_already_are_all_reported() {
+        let down = || Err(CliError::unavailable("down"));
+        let error = combine(3, [down(), down(), Ok(())].into_iter()).unwrap_err();
+        assert_eq!((error.message(), error.code()), ("down (2 of 3 paths failed)", ExitCode::Partial as u8));
     }
 }

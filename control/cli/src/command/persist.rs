@@ -23,7 +23,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
         job::run_attached(client, global, spec, &Interrupt::watch(job::CANCELLING)?)?.errors
     };
     let (has_failed, mut errors) = (!errors.is_empty(), errors.iter().cycle());
-    super::for_each(&started, |(path, backlog)| {
+    let results = started.iter().map(|(path, backlog)| {
         let backlog = backlog.clone()?;
         // The job has an error for each path that it could not finish, in order.
         if backlog.files > 0
@@ -41,5 +41,6 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> R
             eprint_line!("{} is persisted; waited for {files} ({bytes})", escape_unprintable(path));
         }
         Ok(())
-    })
+    });
+    super::combine(started.len(), results)
 }
