@@ -74,7 +74,7 @@ fn a_timeout_reports_the_error_that_used_up_the_time() {
     assert_eq!(error.status(), Status::Busy, "{error}");
 }
 
-/// Bug: `mv` reported only that an earlier attempt could not look at its source. The master then carried out the last one.
+/// Bug: only the failure of an earlier attempt was reported, although the master could still carry out the last one.
 #[test]
 fn a_change_without_a_reply_is_reported_as_uncertain() {
     let server = Server::start(1, "x");
