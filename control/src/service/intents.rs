@@ -329,10 +329,12 @@ impl Service {
             Progress::Interrupted => conclude(&*store, &intent, &at, &to, may_be_missing).await,
         };
         self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
+        let cause = || self.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
         match outcome {
-            Ok(ChangedScope::Nothing) => {
-                let cause = self.pending_intents.cause(id);
-                Attempt::Finished(Err(cause.unwrap_or_else(|| interrupted_failure(&intent))))
+            Ok(ChangedScope::Nothing) => Attempt::Finished(Err(cause())),
+            // Not a retryable status: a retry would only report that the source is missing.
+            Ok(ChangedScope::Unknown) => {
+                Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
             }
             Ok(ChangedScope::Name | ChangedScope::Tree) => Attempt::Finished(Ok(())),
             Err(error) => {
@@ -437,6 +439,8 @@ enum ChangedScope {
     Name,
     /// Possibly the whole subtree.
     Tree,
+    /// The store looks the same whether the change happened or not.
+    Unknown,
 }
 
 type StoreResult = citius_understore::Result<ChangedScope>;
@@ -518,12 +522,18 @@ async fn conclude(
         Action::Rename { .. } => {}
     }
     let is_source_left = source.as_ref().is_some_and(|stat| is_prior(stat, &prior.source));
-    let has_target_changed = find(store, to).await?.is_some_and(|stat| match &prior.target {
-        Some(version) => !is_prior(&stat, &Some(version.clone())),
+    let target = find(store, to).await?;
+    let has_target_changed = target.as_ref().is_some_and(|stat| match &prior.target {
+        Some(_) => !is_prior(stat, &prior.target),
         None => stat.is_file() == prior.source.is_some(),
     });
     match (is_source_left, has_target_changed) {
         (false, false) if source.is_none() && may_be_missing => Ok(ChangedScope::Tree),
+        // An ETag is a digest, so a file that is replaced by the same content keeps its version. The source had another
+        // version if it was uploaded in parts, but also if another program deleted it before it was copied.
+        (false, false) if source.is_none() && target.is_some_and(|stat| stat.is_file()) && prior.target.is_some() => {
+            Ok(if prior.source == prior.target { ChangedScope::Name } else { ChangedScope::Unknown })
+        }
         (_, false) => Ok(ChangedScope::Nothing),
         // As for a deletion, another version at the source proves nothing.
         (false, true) if source.is_some() => Ok(ChangedScope::Nothing),
@@ -532,6 +542,8 @@ async fn conclude(
             match store.finish_rename(at, to, intent.began_ms).await {
                 // The target is no copy of the source, so both stay.
                 Err(StoreError::AlreadyExists { .. }) => Ok(ChangedScope::Nothing),
+                // The store may have executed the delete of the first attempt only now.
+                Err(error) if is_missing(&error) => Ok(ChangedScope::Unknown),
                 finished => finished.map(|_| ChangedScope::Tree),
             }
         }
@@ -642,6 +654,23 @@ mod tests {
 
     use super::*;
 
+    fn intent(action: Action, versions: PriorVersions) -> Intent {
+        let mut paths = action.paths().map(|path| path[1..].to_owned());
+        let (store_path, store_path_to) = (paths.next().unwrap(), paths.next().unwrap_or_default());
+        drop(paths);
+        Intent {
+            id: IntentId(std::num::NonZero::<u64>::MIN),
+            caller: None,
+            mount: MountId(1),
+            action,
+            store_path,
+            store_path_to,
+            moves_overlay_file: false,
+            versions,
+            began_ms: 0,
+        }
+    }
+
     /// A rename once reported success if another program deleted the source between the check and the rename.
     #[tokio::test]
     async fn rename_of_a_deleted_source_fails() {
@@ -657,21 +686,31 @@ mod tests {
         let bucket = Bucket::default();
         let store = bucket.mount("");
         let (path, nowhere) = (StorePath::parse("file").unwrap(), StorePath::parse("").unwrap());
-        let intent = Intent {
-            id: IntentId(std::num::NonZero::<u64>::MIN),
-            caller: None,
-            mount: MountId(1),
-            action: Action::Delete { path: "/file".into(), recursive: false },
-            store_path: "file".into(),
-            store_path_to: String::new(),
-            moves_overlay_file: false,
-            versions: PriorVersions { source: Some(b"another".to_vec()), target: None },
-            began_ms: 0,
-        };
+        let versions = PriorVersions { source: Some(b"another".to_vec()), target: None };
+        let intent = intent(Action::Delete { path: "/file".into(), recursive: false }, versions);
         bucket.put_object("file", "content");
         assert_eq!(conclude(&*store, &intent, &path, &nowhere, false).await.unwrap(), ChangedScope::Nothing);
         store.delete_file(&path).await.unwrap();
         assert_eq!(conclude(&*store, &intent, &path, &nowhere, false).await.unwrap(), ChangedScope::Tree);
+    }
+
+    /// A rename onto the same content once counted as not done, so that the client's retry reported a missing source.
+    #[tokio::test]
+    async fn interrupted_rename_may_leave_the_version_of_its_target_unchanged() {
+        let bucket = Bucket::default();
+        let store = bucket.mount("");
+        let (from, to) = (StorePath::parse("from").unwrap(), StorePath::parse("to").unwrap());
+        bucket.put_object("to", "content");
+        let version = store.stat(&to).await.unwrap().token.as_bytes().to_vec();
+        let conclude_with_source = async |source: &[u8]| {
+            let action = Action::Rename { from: "/from".into(), to: "/to".into(), overwrite: true };
+            let versions = PriorVersions { source: Some(source.to_vec()), target: Some(version.clone()) };
+            conclude(&*store, &intent(action, versions), &from, &to, false).await.unwrap()
+        };
+        assert_eq!(conclude_with_source(&version).await, ChangedScope::Name);
+        assert_eq!(conclude_with_source(b"another").await, ChangedScope::Unknown);
+        bucket.put_object("from", "content");
+        assert_eq!(conclude_with_source(&version).await, ChangedScope::Nothing, "the source is still there");
     }
 
     /// A store that cannot copy one object reports the same error as a store that is down. The copy was once retried for
