@@ -58,7 +58,7 @@ const SETTLE_BACKOFF_MAX: Duration = Duration::from_secs(10);
 const WRITING: &str = "writing";
 const PUBLISHING: &str = "publishing";
 const COPYING: &str = "copying";
-/// Error message for further steps of a failed publication, while its staged data is removed.
+/// Ends the error message of a failed publication. Further steps get only this, while its staged data is removed.
 const WRITE_FAILED: &str = "the write has failed: write the file again";
 
 /// A version of a file in an under-store.
@@ -336,10 +336,8 @@ impl Publication<'_> {
             return Ok(());
         }
         let file = self.right.file;
-        self.node
-            .master
-            .report(Operation::StageStarted { file, record: record.encode() }, file, MASTER_TIMEOUT)
-            .await?;
+        let started = Operation::StageStarted { file, record: record.encode() };
+        self.node.master.report(started, file, MASTER_TIMEOUT).await.map_err(not_logged)?;
         self.is_upload_logged = true;
         Ok(())
     }
@@ -364,7 +362,7 @@ impl Publication<'_> {
         };
         // From here on the log may have the intent, even if the reply is lost.
         self.unsettled_intent = Some(record.clone());
-        let condition = match self.node.master.operate(intent, MASTER_TIMEOUT).await? {
+        let condition = match self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(not_logged)? {
             Outcome::Intent { replaces: None } => Condition::MustNotExist,
             Outcome::Intent { replaces: Some(token) } => {
                 Condition::Replaces(VersionToken::new(&token).map_err(|error| self.failed(PUBLISHING, &error))?)
@@ -510,7 +508,17 @@ fn final_failure(failure: Failure) -> Failure {
     if !failure.status.is_retryable() {
         return failure;
     }
-    Failure::new(Status::UnderStore, format!("{}; the write has failed: write the file again", failure.message))
+    Failure::new(Status::UnderStore, format!("{}; {WRITE_FAILED}", failure.message))
+}
+
+/// The failure for a step that no master has logged within [`MASTER_TIMEOUT`]. Like [`final_failure`] it is not retryable,
+/// but it does not blame the under-store.
+fn not_logged(failure: Failure) -> Failure {
+    if !failure.status.is_retryable() && failure.status != Status::TimedOut {
+        return failure;
+    }
+    let words = format!("no master has logged the write within {MASTER_TIMEOUT:?} ({failure}); {WRITE_FAILED}");
+    Failure::new(Status::TimedOut, words)
 }
 
 /// The failure for a publication with an unknown outcome. Not retryable: a retry would get the same answer.

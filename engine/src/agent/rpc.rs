@@ -108,10 +108,7 @@ impl RpcConnection {
                 if let Some(pending) = lock(&self.pending).as_mut() {
                     pending.remove(&id);
                 }
-                Err(Failure::new(
-                    Status::TimedOut,
-                    format!("{} did not answer {:?} within {timeout:?}", self.address, R::KIND),
-                ))
+                Err(Failure::new(Status::TimedOut, format!("{} did not answer within {timeout:?}", self.address)))
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::support::{Process, citius, noise, poll};
 use citius_client::{Client, CreateOptions, Endpoint, Error, Status, WriteType};
+use citius_testbed::servers::Ports;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
@@ -217,6 +218,27 @@ fn a_minority_refuses_requests_and_the_cluster_restarts_in_any_order() {
     cluster.masters[0].restart();
     cluster.masters[1].kill();
     cluster.masters[0].run(&["rm", "-r", "/kept"]);
+}
+
+/// The failure once had the status and the exit code of a fault of the under-store.
+#[test]
+fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {
+    let ports = Ports::<1>::take().unwrap();
+    let mut cluster = Cluster::of(Process::start(&["master", "--listen", &format!("127.0.0.1:{}", ports[0])]));
+    cluster.add_worker(None);
+    let client = cluster.masters[0].client();
+    let mut writer = client.create("/file", CreateOptions::default()).unwrap();
+    writer.append(b"first").unwrap();
+    cluster.masters[0].kill();
+    let error = writer.close().unwrap_err();
+    assert_eq!(error.status(), Status::TimedOut, "{error}");
+    assert!(error.to_string().starts_with("/file: no master has logged the write within"), "{error}");
+
+    cluster.masters[0].restart();
+    let client = cluster.masters[0].client();
+    // It does not overwrite, so it fails if the first file was published.
+    poll("the path is free", || write(&client, "/file", b"second", WriteType::Through).map_err(|it| it.to_string()));
+    assert_eq!(read(&client, "/file"), b"second");
 }
 
 /// A removed master once said that it was ready without being a member, and clients used the new cluster of a wiped one.
