@@ -21,6 +21,8 @@ class Server:
 
     def start(self, address="127.0.0.1:0"):
         arguments = ["--listen", address, "--memory", "512MiB", "--shards", "1", "--keep-memory", "0", "--home", self.home]
+        # Beside a fixed port, these would take their default ports.
+        arguments += ["--data-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log

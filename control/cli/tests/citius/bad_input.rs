@@ -290,6 +290,7 @@ fn home_or_port_in_use_and_home_of_another_version_are_reported() {
         let mut arguments = SMALL.to_vec();
         if flag == "--listen" {
             arguments[1] = &port_in_use;
+            arguments.extend(["--data-listen=127.0.0.1:0", "--http-listen=127.0.0.1:0"]);
         } else {
             arguments.extend([flag, &port_in_use]);
         }

@@ -127,6 +127,10 @@ impl Process {
         let log = std::fs::File::options().create(true).append(true).open(&self.log).unwrap();
         let command = self.program.as_ref().map(Command::new).map_or_else(citius, isolated);
         let mut command = if self.is_limited { limited(&command) } else { command };
+        // Beside a fixed port, HTTP would take its default port, which another test may hold. A flag overrides this.
+        if !self.arguments.iter().any(|argument| argument.ends_with("127.0.0.1:0")) {
+            command.env("CITIUS_HTTP_LISTEN", "127.0.0.1:0");
+        }
         let child = command
             .args(&self.arguments)
             .envs(self.environment.iter().copied())
