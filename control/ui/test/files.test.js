@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { request } from "node:http";
 import { gzipSync } from "node:zlib";
+import { build } from "esbuild";
 import { parquetWriteBuffer } from "hyparquet-writer";
 import { browserTests, eventually } from "./browser.js";
 import { Server } from "./server.js";
@@ -228,12 +229,15 @@ browserTest(
   "the grid reaches rows beyond the browser's limit of height",
   { link: server.origin },
   async (user, page) => {
-    await page.evaluate(async () => {
-      const { h, render } = await import("/ui/vendor/preact.js");
-      const { VirtualGrid } = await import("/ui/components/virtual-grid.js");
+    const contents = `
+      import { h, render } from "preact";
+      import { VirtualGrid } from "../src/components/virtual-grid.js";
       const grid = h(VirtualGrid, { total: 1_000_000, cells: String, onRange() {}, keys: {} });
-      render(h("main", null, h("div", { class: "directory" }, grid)), document.getElementById("app"));
-    });
+      const root = document.createElement("div");
+      document.getElementById("app").replaceWith(Object.assign(root, { id: "app" }));
+      render(h("main", null, h("div", { class: "directory" }, grid)), root);`;
+    const script = await build({ stdin: { contents, resolveDir: import.meta.dirname }, bundle: true, write: false });
+    await page.evaluate(script.outputFiles[0].text);
     async function seesRow(index) {
       const row = await page.getByText(String(index), { exact: true }).boundingBox();
       const grid = await user.find("grid").boundingBox();

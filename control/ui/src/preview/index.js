@@ -1,5 +1,6 @@
-// The beginning of a file, as text, a table or an image. Decoders are loaded when they are first needed.
+// The beginning of a file, as text, a table or an image.
 
+import { dsvFormat } from "d3-dsv";
 import { read } from "../api.js";
 import { Card, Pending } from "../components/elements.js";
 import { bytes, plural } from "../format.js";
@@ -20,7 +21,7 @@ async function readText({ path, length }, signal) {
 }
 
 const readDelimited = (delimiter) => async (file, signal) => {
-  const [head, { dsvFormat }] = await Promise.all([readText(file, signal), import("../vendor/dsv.js")]);
+  const head = await readText(file, signal);
   const [names, ...records] = dsvFormat(delimiter).parseRows(head.text ?? "");
   if (head.isCut) records.pop();
   // A table would hide the fields that have no heading.
@@ -48,6 +49,7 @@ const readImage =
     return { image: image.src, note: `${image.naturalWidth} × ${image.naturalHeight} pixels` };
   };
 
+// Imported late, so that the decompressors do not build their tables before the first page.
 const readParquet = async (file, signal) => (await import("./parquet.js")).readHead(file, TABLE_MAX, signal);
 
 /** By extension. All other files are tried as text. */

@@ -1,8 +1,10 @@
 // The first rows of a Parquet file, from its footer and the first pages of each column.
 
+import { gunzipSync as gunzip } from "fflate";
+import { decompress as unzstd } from "fzstd";
+import { parquetMetadataAsync, parquetReadObjects, parquetSchema } from "hyparquet";
 import { read } from "../api.js";
 import { bytes, plural } from "../format.js";
-import { gunzip, parquetMetadataAsync, parquetReadObjects, parquetSchema, unzstd } from "../vendor/parquet.js";
 
 /** Room for a dictionary and a data page of the sizes that most writers choose. */
 const CHUNK_BYTES_MAX = 4n * 1024n ** 2n;

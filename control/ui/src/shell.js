@@ -2,23 +2,30 @@
 
 import { signOut } from "./api.js";
 import { CurrentDialog, closeDialog } from "./components/dialog.js";
-import { Badge, Failure, Icon, IconButton, PageHeader, Pending } from "./components/elements.js";
+import { Badge, Failure, Icon, IconButton, PageHeader } from "./components/elements.js";
 import { Toasts } from "./components/toasts.js";
 import { outage, useCluster } from "./live.js";
+import { Configuration } from "./pages/configuration.js";
+import { Files } from "./pages/files/index.js";
+import { Jobs } from "./pages/jobs.js";
+import { Lineage } from "./pages/lineage/index.js";
+import { Mounts } from "./pages/mounts.js";
+import { Overview } from "./pages/overview.js";
+import { Workers } from "./pages/workers.js";
 import { route } from "./router.js";
-import { useQuery, useStore } from "./store.js";
+import { useStore } from "./store.js";
 import { setTheme, theme } from "./theme.js";
 import { html, useErrorBoundary, useLayoutEffect } from "./vendor/preact.js";
 
-/** Each `module` exports a component with the name of the title, which gets the `path` of the address. */
+/** Each `view` is a component that gets the `path` of the address. */
 const PAGES = [
-  { name: "overview", title: "Overview", icon: "Gauge", module: "./pages/overview.js" },
-  { name: "files", title: "Files", icon: "Folder", module: "./pages/files/index.js" },
-  { name: "jobs", title: "Jobs", icon: "Zap", module: "./pages/jobs.js" },
-  { name: "workers", title: "Workers", icon: "Server", module: "./pages/workers.js" },
-  { name: "mounts", title: "Mounts", icon: "Database", module: "./pages/mounts.js" },
-  { name: "lineage", title: "Lineage", icon: "Workflow", module: "./pages/lineage/index.js" },
-  { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", module: "./pages/configuration.js" },
+  { name: "overview", title: "Overview", icon: "Gauge", view: Overview },
+  { name: "files", title: "Files", icon: "Folder", view: Files },
+  { name: "jobs", title: "Jobs", icon: "Zap", view: Jobs },
+  { name: "workers", title: "Workers", icon: "Server", view: Workers },
+  { name: "mounts", title: "Mounts", icon: "Database", view: Mounts },
+  { name: "lineage", title: "Lineage", icon: "Workflow", view: Lineage },
+  { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", view: Configuration },
 ];
 
 const HEALTH = {
@@ -27,18 +34,7 @@ const HEALTH = {
   unavailable: { tone: "danger", label: "Unavailable" },
 };
 
-const PREFETCH_DELAY_MS = 1000;
-
 const NotFound = () => html`<${PageHeader} title="No such page" subtitle="Choose one from the menu." />`;
-
-async function loadView(name) {
-  const page = PAGES.find((page) => page.name === name);
-  return page ? (await import(page.module))[page.title] : NotFound;
-}
-
-/** Browsers do not retry a failed import, so pages are fetched before an outage can hit them, but after the first one. */
-export const prefetchPages = () =>
-  setTimeout(() => Promise.allSettled(PAGES.map(({ name }) => loadView(name))), PREFETCH_DELAY_MS);
 
 const focusMain = () => document.querySelector("main").focus({ preventScroll: true });
 
@@ -70,14 +66,13 @@ function Sidebar({ page }) {
 
 function Page({ page, path }) {
   const [crash] = useErrorBoundary(console.error);
-  const { data: view, error = crash } = useQuery(() => loadView(page), [page]);
+  const view = PAGES.find(({ name }) => name === page)?.view ?? NotFound;
   useLayoutEffect(() => {
-    if (!view) return;
     scrollTo(0, 0);
     focusMain();
     return closeDialog;
-  }, [view]);
-  return error || !view ? html`<${Pending} error=${error} />` : html`<${view} path=${path} />`;
+  }, []);
+  return crash ? html`<${Failure} error=${crash} />` : html`<${view} path=${path} />`;
 }
 
 export function Shell() {
