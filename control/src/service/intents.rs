@@ -529,10 +529,11 @@ async fn conclude(
     });
     match (is_source_left, has_target_changed) {
         (false, false) if source.is_none() && may_be_missing => Ok(ChangedScope::Tree),
-        // An ETag is a digest, so a file that is replaced by the same content keeps its version. The source had another
-        // version if it was uploaded in parts, but also if another program deleted it before it was copied.
+        // In an object store, a version may be a digest: a file that is replaced by the same content keeps it. The source
+        // had another version if it was uploaded in parts, but also if another program deleted it before it was copied.
         (false, false) if source.is_none() && target.is_some_and(|stat| stat.is_file()) && prior.target.is_some() => {
-            Ok(if prior.source == prior.target { ChangedScope::Name } else { ChangedScope::Unknown })
+            let is_same_content = prior.source == prior.target && !store.capabilities().native_rename;
+            Ok(if is_same_content { ChangedScope::Name } else { ChangedScope::Unknown })
         }
         (_, false) => Ok(ChangedScope::Nothing),
         // As for a deletion, another version at the source proves nothing.

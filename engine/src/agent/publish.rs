@@ -337,7 +337,7 @@ impl Publication<'_> {
         }
         let file = self.right.file;
         let started = Operation::StageStarted { file, record: record.encode() };
-        self.node.master.report(started, file, MASTER_TIMEOUT).await.map_err(not_logged)?;
+        self.node.master.report(started, file, MASTER_TIMEOUT).await.map_err(unconfirmed)?;
         self.is_upload_logged = true;
         Ok(())
     }
@@ -362,7 +362,7 @@ impl Publication<'_> {
         };
         // From here on the log may have the intent, even if the reply is lost.
         self.unsettled_intent = Some(record.clone());
-        let condition = match self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(not_logged)? {
+        let condition = match self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(unconfirmed)? {
             Outcome::Intent { replaces: None } => Condition::MustNotExist,
             Outcome::Intent { replaces: Some(token) } => {
                 Condition::Replaces(VersionToken::new(&token).map_err(|error| self.failed(PUBLISHING, &error))?)
@@ -511,13 +511,13 @@ fn final_failure(failure: Failure) -> Failure {
     Failure::new(Status::UnderStore, format!("{}; {WRITE_FAILED}", failure.message))
 }
 
-/// The failure for a step that no master has logged within [`MASTER_TIMEOUT`]. Like [`final_failure`] it is not retryable,
+/// The failure for a step that no master has confirmed within [`MASTER_TIMEOUT`]. Like [`final_failure`] it is not retryable,
 /// but it does not blame the under-store.
-fn not_logged(failure: Failure) -> Failure {
+fn unconfirmed(failure: Failure) -> Failure {
     if !failure.status.is_retryable() && failure.status != Status::TimedOut {
         return failure;
     }
-    let words = format!("no master has logged the write within {MASTER_TIMEOUT:?} ({failure}); {WRITE_FAILED}");
+    let words = format!("no master has confirmed the write within {MASTER_TIMEOUT:?} ({failure}); {WRITE_FAILED}");
     Failure::new(Status::TimedOut, words)
 }
 

@@ -79,7 +79,8 @@ struct Oracle {
 }
 
 impl Oracle {
-    /// Records what a writer knows about a path. Returns `false` if its round is over.
+    /// Records what a writer knows about a path. Returns `false` if its round is over: the writer must not make the change
+    /// then, because the master may have survived the kill.
     fn record(&self, round: u64, path: &str, change: impl FnOnce(&mut Possible)) -> bool {
         let mut paths = self.paths.lock().unwrap();
         let is_current = self.round.load(Ordering::Relaxed) == round;
@@ -276,7 +277,9 @@ fn run_writer(client: &Client, writer: u64, round: u64, seed: u64, noise: &[u8],
             _ => format!("/w{writer}-{i}"),
         };
         if random(&mut state).is_multiple_of(12) {
-            oracle.record(round, &path, |possible| possible.add(Content::Nothing, true));
+            if !oracle.record(round, &path, |possible| possible.add(Content::Nothing, true)) {
+                return;
+            }
             match client.delete(&path, false) {
                 Ok(()) => drop(oracle.record(round, &path, |possible| possible.set(Content::Nothing, true))),
                 Err(error) if matches!(error.status(), Status::NotFound | Status::FileBusy) => {}
@@ -312,8 +315,7 @@ fn run_writer(client: &Client, writer: u64, round: u64, seed: u64, noise: &[u8],
         if file.append(&noise[start..start + length]).is_err() {
             return;
         }
-        oracle.record(round, &path, |possible| possible.add(content, in_store));
-        if file.close().is_err() {
+        if !oracle.record(round, &path, |possible| possible.add(content, in_store)) || file.close().is_err() {
             return;
         }
         oracle.record(round, &path, |possible| possible.set(content, in_store));

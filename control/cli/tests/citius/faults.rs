@@ -425,9 +425,8 @@ fn guarantees_hold_under_thousands_of_bucket_faults() {
     let options = ["--sync-interval", "0", "--option", "request_timeout=3s", "--option", "retry_timeout=15s"];
     prefix.mount_through(&storm.endpoint(), &local, "/data", &options);
     let started = Instant::now();
-    // The default timeout of commands. It is longer than the time for which the master lets a change wait for another
-    // one.
-    let config = Config { timeout: Duration::from_secs(60), ..Config::default() };
+    // Longer than a change may wait for another one and then for each of its requests, so that every error has a cause.
+    let config = Config { timeout: Duration::from_secs(180), ..Config::default() };
     let (client, unmapped) = (local.client_with(config.clone()), local.client_with(Config { map: false, ..config }));
     let truth = Truth::new();
     let workload = Workload {

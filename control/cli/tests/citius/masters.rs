@@ -232,7 +232,7 @@ fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {
     cluster.masters[0].kill();
     let error = writer.close().unwrap_err();
     assert_eq!(error.status(), Status::TimedOut, "{error}");
-    assert!(error.to_string().starts_with("/file: no master has logged the write within"), "{error}");
+    assert!(error.to_string().starts_with("/file: no master has confirmed the write within"), "{error}");
 
     cluster.masters[0].restart();
     let client = cluster.masters[0].client();

@@ -260,7 +260,9 @@ fn breaker_opens_for_a_dead_server_and_closes_when_it_is_back() {
         let said = local.fails(5, &["--timeout", "100ms", "ls", "/data"]);
         let after = local.under_store("/data");
         let grew = |count: &str| after[count].as_u64().unwrap() > before[count].as_u64().unwrap();
-        if grew("barred") && !grew("other_requests") { Ok(said) } else { Err(format!("{before} {after} {said}")) }
+        // On a busy machine, the refusal may come after the command's timeout.
+        let is_refused = grew("barred") && !grew("other_requests") && !said.contains("did not answer within");
+        if is_refused { Ok(said) } else { Err(format!("{before} {after} {said}")) }
     });
     for words in ["/data", "has not answered for a while", "refused", "it is asked again in", "check that it runs"] {
         assert!(said.contains(words), "{words}: {said}");
@@ -286,9 +288,16 @@ fn outage_errors_name_path_and_operation() {
     }
     let local = prefix.local_at(&format!("http://{}", proxy.address()));
     let client = local.client_with(Config { timeout: Duration::from_secs(5), ..Config::default() });
-    let file = client.open("/data/read").unwrap();
+    let file = poll("the file is open", || client.open("/data/read").map_err(|error| error.to_string()));
     proxy.close();
     type Attempt<'a> = &'a (dyn Fn() -> Result<(), citius_client::Error> + Sync);
+    // On a busy machine, the client's timeout may come first.
+    let first_answer = |attempt: Attempt<'_>| {
+        poll("an answer", || match attempt().unwrap_err().to_string() {
+            said if said.contains("did not answer within 5s") => Err(said),
+            said => Ok(said),
+        })
+    };
     let tried: [(&str, &str, Attempt<'_>); 6] = [
         ("/data/read", "reading read", &|| file.read_at(&mut [0; 1000], 0).map(drop)),
         ("/data/unseen", "looking at /data/unseen", &|| client.stat("/data/unseen").map(drop)),
@@ -301,8 +310,7 @@ fn outage_errors_name_path_and_operation() {
         ("/data/made", "looking at /data/made", &|| client.mkdir("/data/made", false)),
     ];
     std::thread::scope(|scope| {
-        let tries =
-            tried.map(|(path, words, attempt)| scope.spawn(move || (path, words, attempt().unwrap_err().to_string())));
+        let tries = tried.map(|(path, words, attempt)| scope.spawn(move || (path, words, first_answer(attempt))));
         for (path, words, said) in tries.map(|tried| tried.join().unwrap()) {
             assert!(said.contains(path) && said.contains(words) && said.contains("does not answer"), "{words}: {said}");
         }

@@ -288,9 +288,12 @@ impl Process {
         self.client_with(citius_client::Config::default())
     }
 
-    /// Connects a client with a configuration of its own.
+    /// Connects a client with a configuration of its own. Its timeout may be too short for a busy machine.
     pub(crate) fn client_with(&self, config: citius_client::Config) -> citius_client::Client {
-        citius_client::Client::connect(citius_client::Endpoint::from_home(&self.home).unwrap(), config).unwrap()
+        let endpoint = || citius_client::Endpoint::from_home(&self.home).unwrap();
+        poll("a connection", move || {
+            citius_client::Client::connect(endpoint(), config.clone()).map_err(|it| it.to_string())
+        })
     }
 }
 
