@@ -71,7 +71,19 @@ impl Cluster {
     }
 
     fn create(&self, spec: &LineageSpec) -> LineageState {
-        self.client.lineage_create(spec).unwrap().state
+        let state = self.client.lineage_create(spec).unwrap().state;
+        self.wait_for_job_ends();
+        state
+    }
+
+    /// A job ends a moment after its outputs are there. A loss in that moment starts a recovery without a reader, before
+    /// the master knows all that is lost.
+    fn wait_for_job_ends(&self) {
+        poll("the jobs of finished runs end", || {
+            let records = self.client.lineages().unwrap();
+            let open = records.iter().find(|record| record.state == LineageState::MemoryOnly && record.job.is_some());
+            open.map_or(Ok(()), |record| Err(format!("record {}", record.id)))
+        });
     }
 
     /// The names of the commands that have started since the last call.
@@ -97,6 +109,7 @@ impl Cluster {
     }
 
     fn lose_memory(&mut self) {
+        self.wait_for_job_ends();
         self.workers.iter_mut().for_each(Process::kill);
         self.workers.iter_mut().for_each(Process::restart);
     }
