@@ -70,7 +70,7 @@ impl Shard {
     /// As [`Shard::map`].
     pub(crate) async fn load(self: &Rc<Self>, file: &Rc<AttachedFile>, index: u32) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
-        let hold = self.load_rested(file, &wanted, MapMode::Complete).await?;
+        let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, MapMode::Complete).await).await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
         Ok(())
     }

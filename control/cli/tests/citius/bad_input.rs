@@ -355,6 +355,15 @@ fn full_memory_tier_refuses_writes_and_serves_reads() {
     local.run(&["cp", "--write-type", "must-cache", &source, "/again"]);
     assert!(local.run(&["cat", "/again"]) == noise(9 << 20, 4));
     local.run(&["load", "/data/cold"]);
+    // So does a load. Several rounds, because a heartbeat may come in time by chance.
+    let client = local.client();
+    for _ in 0..3 {
+        let names: Vec<String> = (1..kept).map(|i| format!("/k{i}")).collect();
+        names.iter().for_each(|name| drop(local.run(&["cp", "--write-type", "must-cache", &source, name])));
+        client.open("/data/cold").unwrap().free().unwrap();
+        names.iter().for_each(|name| client.delete(name, false).unwrap());
+        client.open("/data/cold").unwrap().load().unwrap();
+    }
     assert_no_panic(&local.log());
 }
 
