@@ -128,8 +128,7 @@ impl MasterClient {
                 ),
                 Err(failure) => failure,
             };
-            let again = failure.status.is_retryable() || failure.status == Status::TimedOut;
-            if !again || Instant::now() + backoff > deadline {
+            if !is_transient(&failure) || Instant::now() + backoff > deadline {
                 return Err(failure);
             }
             sleep(backoff).await;
@@ -144,6 +143,11 @@ impl MasterClient {
             other => Err(unexpected_outcome(&other, file)),
         }
     }
+}
+
+/// Whether a failure leaves an operation undecided: no leader has answered, or it asked for a retry.
+pub(crate) fn is_transient(failure: &Failure) -> bool {
+    failure.status.is_retryable() || failure.status == Status::TimedOut
 }
 
 /// The failure for an outcome that does not fit its operation.

@@ -22,7 +22,7 @@
 //!   a temporary file follows from the file's id.
 
 use crate::agent::Node;
-use crate::agent::master::unexpected_outcome;
+use crate::agent::master::{is_transient, unexpected_outcome};
 use crate::driver::{ShardMessage, keeps_blocks};
 use citius_understore::{Condition, FileId, Settled, Staged, StagedBody, StagedRecord, StorePath, VersionToken};
 use citius_wire::{Failure, FileKey, Operation, Outcome, Right, Status};
@@ -463,7 +463,7 @@ impl Publication<'_> {
             // Only the writer may renew its lease, so this failure proves that the lease exists.
             Err(failure) if failure.status == Status::PermissionDenied => Ok(()),
             // If the master does not answer, the file was not aborted.
-            Err(failure) if failure.status.is_retryable() || failure.status == Status::TimedOut => Ok(()),
+            Err(failure) if is_transient(&failure) => Ok(()),
             Err(failure) => Err(failure),
         }
     }
@@ -514,7 +514,7 @@ fn final_failure(failure: Failure) -> Failure {
 /// The failure for a step that no master has confirmed within [`MASTER_TIMEOUT`]. Like [`final_failure`] it is not retryable,
 /// but it does not blame the under-store.
 fn unconfirmed(failure: Failure) -> Failure {
-    if !failure.status.is_retryable() && failure.status != Status::TimedOut {
+    if !is_transient(&failure) {
         return failure;
     }
     let words = format!("no master has confirmed the write within {MASTER_TIMEOUT:?} ({failure}); {WRITE_FAILED}");
