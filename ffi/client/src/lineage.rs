@@ -30,8 +30,8 @@ impl Client {
         self.lineage_record(LineageOperation::Create(Box::new(spec.normalized()?)))
     }
 
-    /// Blocks, without a time limit, until the outputs of a record exist and are either persisted or can be recomputed
-    /// within its bound.
+    /// Blocks, without a time limit, until the job of a record has ended, and its outputs are either persisted or can be
+    /// recomputed within its bound.
     ///
     /// # Errors
     /// The failure of the record, or as [`Client::lineage`].
@@ -56,7 +56,10 @@ impl Client {
             })?;
             match (info.state, &info.failure) {
                 (_, Some(failure)) => return Err(failure.clone().into()),
-                (LineageState::MemoryOnly | LineageState::Persisted | LineageState::Obsolete, _) => {
+                // A job ends a moment after its outputs are there. Until then, the death of its worker repeats it.
+                (LineageState::MemoryOnly | LineageState::Persisted | LineageState::Obsolete, _)
+                    if info.job.is_none() =>
+                {
                     return Ok(Some(info));
                 }
                 (LineageState::Lost, _) => self.lineage_start_recompute(id)?,

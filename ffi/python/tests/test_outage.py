@@ -31,10 +31,11 @@ def test_calls_wait_for_a_restarted_server(own_server):
 
 
 def test_calls_end_at_their_time_limit_and_name_the_server(own_server):
-    client = citius.connect(own_server.address, own_server.token, timeout=0.5)
-    with client.open("/x", "wb") as file:
+    patient = citius.connect(own_server.address, own_server.token)
+    with patient.open("/x", "wb") as file:
         file.write(b"content")
-    memory = client.open("/x").map()
+    memory = patient.open("/x").map()
+    client = citius.connect(own_server.address, own_server.token, timeout=3)
     file = client.open("/x")
     address = own_server.address
     own_server.kill()

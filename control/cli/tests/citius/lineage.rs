@@ -71,13 +71,13 @@ impl Cluster {
     }
 
     fn create(&self, spec: &LineageSpec) -> LineageState {
-        let state = self.client.lineage_create(spec).unwrap().state;
-        self.wait_for_job_ends();
-        state
+        let record = self.client.lineage_create(spec).unwrap();
+        assert_eq!(record.job, None, "a kill after this call must find no job to repeat");
+        record.state
     }
 
-    /// A job ends a moment after its outputs are there. A loss in that moment starts a recovery without a reader, before
-    /// the master knows all that is lost.
+    /// Readers get recomputed outputs a moment before their job ends. A loss in that moment starts a recovery without a
+    /// reader, before the master knows all that is lost.
     fn wait_for_job_ends(&self) {
         poll("the jobs of finished runs end", || {
             let records = self.client.lineages().unwrap();
