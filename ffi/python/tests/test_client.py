@@ -37,24 +37,12 @@ def test_namespace(client, folder):
     assert "/tests" in [entry.path for entry in client.list("/")]
 
 
-def load(client, path):
-    """Loads files again that were just written. For 20 ms after a change, a worker does not read a file into its memory."""
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            return client.load(path)
-        except OSError as error:
-            if error.errno != errno.ENOSPC or time.monotonic() > deadline:
-                raise
-        time.sleep(0.01)
-
-
 def test_load_and_free(client, folder):
     for name in ["a", "b/c", "b/d/e"]:
         put(client, f"{folder}/{name}", b"x" * 100_000)
     assert client.free(folder) > 0
     assert client.free(folder) == 0
-    assert load(client, folder) == 300_000
+    assert client.load(folder) == 300_000
     assert client.free(f"{folder}/a") > 0
     with pytest.raises(FileNotFoundError):
         client.load(f"{folder}/missing")
