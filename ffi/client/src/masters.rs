@@ -66,6 +66,8 @@ impl ClientInner {
                 }
                 // An answer says more than silence, and a follower's says that the cluster is there.
                 Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
+                // A silent master may only be slow, which is worth waiting for.
+                Err(silence @ Fault::TimedOut(_)) if matches!(fault, Fault::Refused(_)) => fault = silence,
                 Err(_) => {}
             }
         }

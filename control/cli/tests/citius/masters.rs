@@ -1,7 +1,8 @@
 //! Several masters: failover under load, changes of members, upgrades, and the playground.
 
-use crate::support::{Process, citius, noise, poll};
-use citius_client::{Client, CreateOptions, Endpoint, Error, Status, WriteType};
+use crate::support::{Process, TIMEOUT, citius, noise, poll};
+use citius_client::raw::wire::LEADER_PROBE_INTERVAL;
+use citius_client::{Client, Config, CreateOptions, Endpoint, Error, Status, WriteType};
 use citius_testbed::servers::Ports;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -168,6 +169,19 @@ fn clients_and_workers_leave_a_leader_that_hangs() {
     hung.signal("CONT");
     assert_eq!(latecomer.stat("/memory").unwrap_err().status(), Status::NotFound, "the old leader must not answer");
     assert_eq!(read(&latecomer, "/renamed"), b"only here");
+}
+
+#[test]
+fn a_new_client_waits_for_a_slow_master_after_a_dead_one() {
+    let master = Process::start(&MASTER);
+    let mut endpoint = Endpoint::from_home(&master.home).unwrap();
+    endpoint.master.insert_str(0, "127.0.0.1:1,");
+    master.signal("STOP");
+    let connecting =
+        std::thread::spawn(|| Client::connect(endpoint, Config { connect_timeout: TIMEOUT, ..Config::default() }));
+    std::thread::sleep(2 * LEADER_PROBE_INTERVAL);
+    master.signal("CONT");
+    connecting.join().unwrap().unwrap().stat("/").unwrap();
 }
 
 #[test]
