@@ -9,12 +9,14 @@ use crate::share::{self, Entry};
 use citius_client::{CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType};
 use citius_wire::{JobKind, JobOperation, Moved};
 use std::cell::RefCell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Size of a read or write.
 const CHUNK_BYTES: usize = 4 << 20;
 /// How often a move copies a file that changes meanwhile.
 const COPIES_MAX: u32 = 3;
+/// How often a repeated task tries a target that is being written.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
     let files = share::list(attempt, &|dir| create_directory(attempt, dir))?;
@@ -127,7 +129,7 @@ impl Transfer<'_> {
     /// Returns the versions of source and copy.
     fn copy_file(&mut self) -> Result<(FileKey, FileKey), Error> {
         let source = self.attempt.client.open(&self.file.path)?;
-        let copy = match self.write(&source) {
+        let copy = match self.write_when_free(&source) {
             // An earlier attempt may have written it.
             Err(exists) if exists.status() == Status::AlreadyExists && self.attempt.task.retries > 0 => {
                 let target = self.attempt.client.open(&self.to)?;
@@ -137,6 +139,19 @@ impl Transfer<'_> {
             written => written?,
         };
         Ok((source.info().version, copy))
+    }
+
+    /// A write of an earlier attempt holds the target until the master has learnt whether it was published.
+    fn write_when_free(&mut self, source: &File) -> Result<FileKey, Error> {
+        let (attempt, started) = (self.attempt, Instant::now());
+        let may_wait = || attempt.task.retries > 0 && started.elapsed() < Duration::from_millis(attempt.job.timeout_ms);
+        loop {
+            match self.write(source) {
+                Err(busy) if busy.status() == Status::FileBusy && may_wait() => attempt.check()?,
+                written => return written,
+            }
+            std::thread::sleep(BUSY_INTERVAL);
+        }
     }
 
     fn write(&mut self, source: &File) -> Result<FileKey, Error> {

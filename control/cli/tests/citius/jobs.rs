@@ -116,6 +116,25 @@ fn a_copy_outlives_its_shell_and_the_cluster() {
     assert_eq!(count_copies(&to), SLOW_FILES - 1);
 }
 
+/// The open file stands for a copy of the first attempt whose publication the master has not settled yet.
+#[test]
+fn a_repeated_copy_waits_for_a_target_that_is_being_written() {
+    let mut local = Process::local(&[]);
+    let (_bucket, to) = (mount_slow_bucket(&local, "job-busy"), mount_folder(&local, "/to"));
+    local.run(&["cp", "-r", "--detach", "/slow/d", "/to"]);
+    wait_for_job(&local, "1", is_under_way);
+    local.kill();
+    local.restart();
+    // The last file of the walk.
+    let mut writer = local.client().create("/to/d/2/8", CreateOptions::default()).unwrap();
+    speed_up(&local);
+    wait_for_job(&local, "1", |job| job["files"] == SLOW_FILES - 1);
+    writer.append(&noise(SLOW_FILE_BYTES, 8)).unwrap();
+    writer.close().unwrap();
+    complete(&local, "1");
+    assert_eq!(count_copies(&to), SLOW_FILES);
+}
+
 #[test]
 fn a_move_survives_a_new_master_and_a_worker_that_was_taken_for_dead() {
     let mut master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
@@ -198,7 +217,7 @@ fn only_detached_jobs_wait_for_a_worker() {
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     let data = mount_folder(&master, "/data");
     put(data.path().join("f"), b"f");
-    assert!(master.fails(5, &["--timeout", "3s", "cp", "/data/f", "/data/attached"]).contains("start `citius worker`"));
+    assert!(master.fails(5, &["--timeout", "6s", "cp", "/data/f", "/data/attached"]).contains("start `citius worker`"));
     assert_eq!(master.json(&["cp", "--detach", "/data/f", "/data/detached"])["state"], "waiting");
     master.fails(2, &["cp", "--detach", "/data/f", "./f"]);
     let _worker = worker(&master);
