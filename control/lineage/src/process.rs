@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 /// How often a silent process is checked for cancellation and its time limit.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long output is read after the exit: a daemon that has left the process group may keep the pipe open.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often output is waited for after the exit: a daemon that has left the process group may keep the pipe open. It is
+/// a count and not a time, so that a worker that stalls loses no output.
+const DRAIN_ROUNDS: usize = 40;
 /// The time limit of a query with `yarn` or `kubectl`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that are kept of the answer to a query.
@@ -87,9 +88,7 @@ fn execute(
     }
     // This closes its standard input first.
     let status = child.wait().map_err(os_error)?;
-    let exited = Instant::now();
-    while let Some(chunk) = DRAIN_TIMEOUT.checked_sub(exited.elapsed()).and_then(|left| output.recv_timeout(left).ok())
-    {
+    for chunk in (0..DRAIN_ROUNDS).filter_map(|_| output.recv_timeout(CHECK_INTERVAL).ok()) {
         on_output(&chunk);
     }
     checked?;
