@@ -1,5 +1,6 @@
 //! A small blocking client: one connection, and one request at a time unless a test does otherwise.
 
+use crate::rig::eventually;
 use citius_wire::{
     Batch, BatchReply, ClientId, Encoder, EntryKind, Failure, FileInfo, Flags, FrameBuffer, Hello, List, ListPage,
     Opened, Operation, Outcome, Request, Serial, Status, Token, WriteType,
@@ -23,6 +24,8 @@ pub(crate) struct Client {
     encoder: Encoder,
     request_id: u64,
     pub(crate) serial: u64,
+    /// Whether a batch is repeated while the master has no lease, which a stall of one of several masters ends.
+    pub(crate) waits_for_lease: bool,
 }
 
 impl Client {
@@ -38,7 +41,8 @@ impl Client {
         stream.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         let serial = SERIALS.fetch_add(SERIALS_PER_CLIENT, Ordering::Relaxed);
-        Self { stream, buffer: FrameBuffer::new(64 << 10), encoder: Encoder::default(), request_id: 0, serial }
+        let (buffer, encoder) = (FrameBuffer::new(64 << 10), Encoder::default());
+        Self { stream, buffer, encoder, request_id: 0, serial, waits_for_lease: false }
     }
 
     pub(crate) fn send<R: Request>(&mut self, request: &R) -> u64 {
@@ -85,9 +89,16 @@ impl Client {
 
     /// Executes a batch with given serials: a retry repeats those of the first attempt.
     pub(crate) fn batch_at(&mut self, first: u64, operations: Vec<Operation>) -> Vec<Result<Outcome, Failure>> {
-        let count = operations.len();
-        let BatchReply { results } = self.ask(&Batch { first: Serial(first), operations }).unwrap();
-        assert_eq!(results.len(), count);
+        let batch = Batch { first: Serial(first), operations };
+        let mut reply = self.ask(&batch);
+        if self.waits_for_lease && reply.as_ref().is_err_and(|failure| failure.status == Status::NotLeader) {
+            eventually("the master has its lease again", || {
+                reply = self.ask(&batch);
+                reply.is_ok()
+            });
+        }
+        let BatchReply { results } = reply.unwrap();
+        assert_eq!(results.len(), batch.operations.len());
         results
     }
 

@@ -39,7 +39,9 @@ fn a_newcomer_gets_a_snapshot_and_then_holds_the_same_state() {
 
     let hash = |master| format!("{:?}", digest(master)).split_once("hash").map(|(_, hash)| hash.to_owned());
     let before = hash(rig.master());
-    churn(&mut rig.client_as(3), "after", 5);
+    let mut client = rig.client_as(3);
+    client.waits_for_lease = true;
+    churn(&mut client, "after", 5);
     assert_ne!(hash(rig.master()), before);
     let deadline = Instant::now() + Duration::from_secs(20);
     while hash(&newcomer) != hash(rig.master()) {

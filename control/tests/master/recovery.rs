@@ -236,7 +236,9 @@ fn deletes_orphaned_temporary_files() {
     let mut orphaned = active;
     orphaned.0[4..].fill(0xdd);
     let foreign = FileKey([!active.0[0]; 16]);
-    rig.runtime.as_ref().unwrap().block_on(async {
+    // A running master may still be sweeping after the registration.
+    rig.crash();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
         for file in [active, orphaned, foreign] {
             let store = rig.root_store();
             let mut staged = store.stage(&store_path("x"), FileId(file.0), None).await.unwrap();
@@ -245,7 +247,6 @@ fn deletes_orphaned_temporary_files() {
         }
     });
     assert_eq!(rig.temporary_files().len(), 3);
-    rig.crash();
     rig.start(|_| {});
     eventually("the orphaned file is deleted", || {
         let left = rig.temporary_files();

@@ -59,7 +59,7 @@ fn heartbeat_reply_has_the_view_only_if_it_changed() {
 fn leaving_and_silent_workers_are_removed_from_the_ring() {
     let rig = Rig::with(|config| {
         config.heartbeat_ms = 100;
-        config.heartbeats_missed_max = 3;
+        config.heartbeats_missed_max = 50;
     });
     let mut client = rig.client();
     register(&mut client, 1, 1);

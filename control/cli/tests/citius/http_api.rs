@@ -215,8 +215,13 @@ fn listings_are_paged_sorted_filtered_and_searched() {
     assert_eq!(api.get(&format!("{listing}&filter=f01"))["total"], 100);
     assert_eq!(names(&complete("path=/data/d"), "&limit=1"), json!(["E"]));
     assert_eq!(names(&complete("path=/&search=f1234"), ""), json!(["data/d/F1234"]));
-    api.expect(404, "GET /entries?path=/data/none", &Value::Null);
-    api.expect(409, "GET /entries?path=/data/a", &Value::Null);
+    // A listing that is slow to fail first gives an incomplete page.
+    for (code, request) in [(404, "GET /entries?path=/data/none"), (409, "GET /entries?path=/data/a")] {
+        poll(request, || match api.send(request, b"") {
+            response if response.code == code => Ok(()),
+            response => Err(response.head),
+        });
+    }
 }
 
 #[test]

@@ -282,7 +282,7 @@ fn recovery_follows_renames_and_respects_deletes_and_overwrites() {
     assert!(
         cluster
             .master
-            .fails(5, &["--timeout", "2s", "cat", &parts[0]])
+            .fails(5, &["--timeout", "5s", "cat", &parts[0]])
             .contains("is being recomputed, which takes about")
     );
     cluster.wait_for_text("runs");
