@@ -155,6 +155,7 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>) {
             // Without the lease, the state may lack the files of a successor.
             service.check_read_lease().is_err()
                 || !id.starts_with(&key_prefix)
+                || service.staged_puts.contains(FileId(id))
                 || service.is_attempt(FileKey(id))
                 || service.state(|state| state.file(FileKey(id)).is_some())
         };

@@ -190,6 +190,8 @@ impl Service {
         let batch_cache = BatchCache::new(group.len(), self.key_prefix());
         let mut prepared =
             join_bounded(group.len(), CONCURRENT_MAX, |i| self.prepare_or_replay(&group[i], &batch_cache)).await;
+        let small_files = prepared.iter().flatten().filter_map(|prepared| prepared.small_file.as_ref());
+        let _kept_from_sweeps = self.staged_puts.insert(small_files.map(|small| small.file.file_id).collect());
         let mut staged_files = self.stage_small_files(&mut prepared).await;
         let mut commands = Vec::with_capacity(group.len());
         let proposed: Vec<Result<Option<Published>, Result<Outcome, Failure>>> = (prepared.into_iter().zip(&group))

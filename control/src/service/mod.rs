@@ -12,6 +12,7 @@
 //! | `cache_rules` | pins and quotas |
 //! | `batch` | batches of operations, executed in groups that share one log entry |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
+//! | `staged_puts` | ids of small files that are being written, which sweeps must not delete |
 //! | `create_many` | a shortcut for batches that create many files in one directory |
 //! | `join` | a bounded join of futures |
 //! | `locks` | path locks |
@@ -56,6 +57,7 @@ mod reading;
 mod registry;
 mod report;
 mod resolve;
+mod staged_puts;
 mod state_machine;
 mod task_board;
 mod workers;
@@ -92,6 +94,7 @@ use locks::PathLocks;
 use mounts::{MountTable, Mounted};
 use pending_intents::PendingIntents;
 use registry::WorkerRegistry;
+use staged_puts::StagedPuts;
 use writers::ClientAddresses;
 
 /// How long an operation waits for the locks on its paths.
@@ -148,6 +151,7 @@ pub(crate) struct Service {
     output_readers: lineage::OutputReaders,
     /// Small files that are staged, by the intent that will publish them.
     staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
+    pub(crate) staged_puts: StagedPuts,
     registry: WorkerRegistry,
 }
 
@@ -176,6 +180,7 @@ impl Service {
             dispatch: Dispatch::default(),
             output_readers: lineage::OutputReaders::default(),
             staged_files: Mutex::default(),
+            staged_puts: StagedPuts::default(),
             registry: WorkerRegistry::default(),
             config,
         })

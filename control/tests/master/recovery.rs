@@ -254,6 +254,29 @@ fn deletes_orphaned_temporary_files() {
     });
 }
 
+/// Regression: the sweep after a change of the ring deleted the temporary files of puts in progress, which then failed.
+#[test]
+fn keeps_the_temporary_files_of_puts_in_progress() {
+    let rig = Rig::new();
+    let mut client = rig.client();
+    let putting = std::thread::spawn(move || {
+        for round in 0..10 {
+            let put = |i| Operation::Put {
+                path: format!("/{round}-{i}"),
+                overwrite: false,
+                parents: false,
+                content: vec![1],
+            };
+            client.batch((0..100).map(put).collect()).into_iter().for_each(|result| drop(result.unwrap()));
+        }
+    });
+    let mut worker = rig.client_as(2);
+    for incarnation in (1..).take_while(|_| !putting.is_finished()) {
+        register(&mut worker, 1, incarnation);
+    }
+    putting.join().unwrap();
+}
+
 /// The master deletes the staged data of an aborted write, if the write has logged it.
 #[test]
 fn cleans_up_aborted_writes() {
