@@ -2,7 +2,11 @@
 //! the test.
 
 use citius_understore::MountSpec;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
+use std::collections::BTreeSet;
 use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -60,6 +64,8 @@ pub(crate) struct Process {
     is_limited: bool,
     child: Option<Child>,
     log: PathBuf,
+    /// See [`Process::hold_ports`].
+    held_ports: Vec<OwnedFd>,
     /// Removed after the process has exited.
     dir: Option<TempDir>,
 }
@@ -117,6 +123,7 @@ impl Process {
             is_limited: false,
             child: None,
             log: dir.path().join("log"),
+            held_ports: Vec::new(),
             dir: Some(dir),
         }
     }
@@ -193,6 +200,23 @@ impl Process {
         let mut child = self.child.take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
+        self.hold_ports();
+    }
+
+    /// Keeps the kernel from giving the ports of the ended process to another test, whose server would then answer the
+    /// clients of this one. A socket that is bound but does not listen refuses connections, and allows a restart on its port.
+    fn hold_ports(&mut self) {
+        let hold = |port| {
+            let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
+            sockopt::set_socket_reuseaddr(&socket, true).unwrap();
+            // The log also names the ports of processes that still listen.
+            bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).ok().map(|()| socket)
+        };
+        let log = self.log();
+        let digits =
+            log.split("127.0.0.1:").skip(1).filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
+        let ports: BTreeSet<u16> = digits.filter_map(|digits| digits.parse().ok()).collect();
+        self.held_ports = ports.into_iter().filter_map(hold).collect();
     }
 
     /// Sends SIGTERM, waits for the exit, and returns the exit code.
@@ -202,6 +226,7 @@ impl Process {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = child.try_wait().unwrap() {
+                self.hold_ports();
                 return status.code();
             }
             if Instant::now() > deadline {

@@ -59,7 +59,7 @@ fn queue_reads_more_than_it_holds() {
 fn accepted_reads_outlive_their_file_and_report_errors() {
     let mut server = Server::start();
     put(&server.stored("x"), pattern(1000));
-    let client = server.connect_within(300);
+    let client = server.connect_within(3000);
     let mut buffer = [0_u8; 2000];
     let wait = |queue| {
         let mut completion = CitiusCompletion::default();

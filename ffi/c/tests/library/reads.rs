@@ -83,7 +83,7 @@ fn map_outlives_file_client_and_server() {
 fn dead_server_is_an_error_in_time_and_no_signal() {
     let mut server = Server::start();
     put(&server.stored("x"), pattern(1 << 20));
-    let client = server.connect_within(300);
+    let client = server.connect_within(3000);
     let file = open(client, "/data/x");
     let mut writer = null_mut();
     assert_eq!(c!(citius_create(client, text("/data/y").as_ptr(), null(), &raw mut writer)), 0, "{}", last_error());

@@ -1,6 +1,7 @@
 //! Runs `citius local` for a test, and connects to it through the library.
 
 use citius::*;
+use citius_testbed::servers::Ports;
 use core::ffi::{CStr, c_int};
 use core::ptr::null_mut;
 use std::ffi::CString;
@@ -16,6 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Server {
     child: Child,
     dir: TempDir,
+    /// No other test gets them, also after the server was killed.
+    _ports: Ports<2>,
 }
 
 /// The folder in which cargo has put the tests of this run, and the library beside them.
@@ -43,12 +46,14 @@ impl Server {
             command.env_remove(name);
         }
         let mount = format!("/data={}", dir.path().join("folder").display());
+        let ports = Ports::take().unwrap();
         let child = command
             .args([
                 "local",
                 "--keep-memory=0",
-                "--listen",
-                "127.0.0.1:0",
+                &format!("--listen=127.0.0.1:{}", ports[0]),
+                &format!("--data-listen=127.0.0.1:{}", ports[1]),
+                "--http-listen=127.0.0.1:0",
                 "--memory",
                 "256MiB",
                 "--shards",
@@ -63,7 +68,7 @@ impl Server {
             .stderr(std::fs::File::create(dir.path().join("log")).unwrap())
             .spawn()
             .unwrap();
-        let mut server = Self { child, dir };
+        let mut server = Self { child, dir, _ports: ports };
         let deadline = Instant::now() + TIMEOUT;
         while !server.home().join("endpoint").exists() {
             let exited = server.child.try_wait().unwrap();
