@@ -9,6 +9,7 @@ use citius_wire::{
     Hello, Incarnation, Kind, MacKey, Member, MountId, MountSecret, Origin, Place, Register, Registered, Right, Ring,
     Task, Token, Welcome, Work, WorkerId, WriteType,
 };
+use rustix::time::{ClockId, clock_gettime};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
@@ -16,6 +17,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
 use tempfile::TempDir;
 
 pub(crate) const TOKEN: Token = Token([7; 32]);
@@ -151,8 +153,10 @@ impl Cluster {
     /// Creates a file in the folder, and returns the right to read its current version.
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Right {
         std::fs::write(self.folder.path().join("data").join(name), bytes).unwrap();
-        // A file that was just changed is not cached.
-        std::thread::sleep(std::time::Duration::from_millis(30));
+        // A file that was just changed is not cached. The worker judges that by the coarse clock, which may lag.
+        let rested = UNIX_EPOCH.elapsed().unwrap() + Duration::from_millis(21);
+        let coarse_now = || Duration::try_from(clock_gettime(ClockId::RealtimeCoarse)).unwrap();
+        wait_until("the file has rested", || coarse_now() >= rested);
         self.right_to(name)
     }
 
@@ -239,7 +243,7 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         if condition() {
             return;
         }
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(5));
     }
     panic!("timed out waiting until {what}");
 }

@@ -117,7 +117,11 @@ fn parts_of_a_block_add_up_on_disk() {
     let rig = Rig::new(8, &[64], &[&[12 * MIB + 5][..], &[FILE_BYTES; 8]].concat());
     let parts = [MIB..MIB + 10, 12 * MIB - 7..12 * MIB + 5];
     for (part, others) in parts.iter().zip([1..5, 5..9]) {
-        assert!(rig.read_range(0, ReadMode::Cache, part.clone()) > 0);
+        // A read that gets no memory within a second, because the disk is slow, bypasses the cache.
+        wait_until("the part is cached", || {
+            assert!(rig.read_range(0, ReadMode::Cache, part.clone()) > 0);
+            rig.resident(0).is_some_and(|block| block.memory_bytes > 0)
+        });
         rig.load(others);
         rig.wait_until_only_in(0, "ssd");
     }

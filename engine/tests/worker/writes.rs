@@ -98,9 +98,11 @@ fn dropping_a_file_aborts_its_write_and_frees_memory() {
     let handle = peer.attach(&right);
     peer.write(handle, 0, &noise(MIB, 4)).unwrap();
     peer.ask(&Seal { handle, index: 0, length: MIB as u32 }).unwrap();
+    // The second block is open for certain, whether the half frame or the task arrives first.
     let second = u64::from(BLOCK_BYTES);
+    peer.write(handle, second, &noise(MIB, 5)).unwrap();
     let mut frame = Vec::new();
-    citius_wire::Encoder::default().request(&mut frame, 60, &Write { handle, offset: second }, MIB);
+    citius_wire::Encoder::default().request(&mut frame, 60, &Write { handle, offset: second + MIB as u64 }, MIB);
     peer.send_bytes(&frame);
     peer.send_bytes(&noise(MIB, 5)[..MIB / 2]);
     cluster.run_task(Work::Drop { file: right.file });

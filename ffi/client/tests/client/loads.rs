@@ -122,8 +122,8 @@ fn protocol_violations_are_reported() {
 fn times_out_on_a_silent_worker() {
     let server = Server::start(1, "x");
     let paths = put_files(&server, 3);
-    server.inject(Kind::Warm, [InjectedFault::Delay(Duration::from_secs(2))]);
-    let short = Duration::from_millis(200);
+    server.inject(Kind::Warm, [InjectedFault::Delay(Duration::from_secs(20))]);
+    let short = Duration::from_secs(2);
     let client = connect(&server, Config { timeout: short, transfer_timeout: short, ..config(Local::Never) });
     let results = load(&client, 8, &paths);
     assert!(results["/f0"].is_ok());
@@ -139,7 +139,7 @@ fn fails_with_a_reason_if_no_worker_runs() {
     let server = Server::start(1, "x");
     let paths = put_files(&server, 500);
     server.set_ring(2, &[]);
-    let client = connect(&server, Config { timeout: Duration::from_millis(300), ..config(Local::Never) });
+    let client = connect(&server, Config { timeout: Duration::from_secs(2), ..config(Local::Never) });
     for (path, result) in load(&client, 64, &paths) {
         if length(path[2..].parse().unwrap()) > 0 {
             let error = result.unwrap_err();
@@ -163,7 +163,7 @@ fn does_not_wait_for_a_worker_that_left_the_ring() {
         }
         // It is not known which of the two workers is frozen, so the next ring is empty. The one after has both again.
         server.set_ring(2, &[]);
-        std::thread::sleep(Duration::from_secs(3));
+        std::thread::sleep(Duration::from_secs(7));
         server.set_ring(3, &[0, 1]);
         results.join().unwrap()
     });

@@ -33,7 +33,7 @@ fn uses_the_unix_socket_of_a_local_worker() {
     // The socket cannot be connected to, so TCP is used unless the configuration forbids it.
     server.remove_sockets();
     assert_eq!(by(Local::Auto), (0, 1));
-    let client = connect(&server, Config { timeout: std::time::Duration::from_millis(200), ..config(Local::Always) });
+    let client = connect(&server, Config { timeout: Duration::from_secs(2), ..config(Local::Always) });
     let error = client.open("/f").unwrap().read_at(&mut [0; 10], 0).unwrap_err();
     assert_eq!(error.status(), Status::Unavailable);
     assert!(error.to_string().contains(&server.members[0].socket_path), "{error}");
@@ -154,10 +154,10 @@ fn reads_of_a_late_block_get_the_time_limit_of_a_transfer() {
     let bytes = pattern(BLOCK as usize);
     server.put("/f", bytes.clone(), BLOCK);
     server.mark_all_blocks_partial("/f");
-    let client = connect(&server, Config { timeout: Duration::from_millis(500), ..config(Local::Always) });
+    let client = connect(&server, Config { timeout: Duration::from_secs(2), ..config(Local::Always) });
     let file = client.open("/f").unwrap();
     for kind in [Kind::Map, Kind::Read] {
-        server.inject(kind, [InjectedFault::Delay(Duration::from_millis(700))]);
+        server.inject(kind, [InjectedFault::Delay(Duration::from_secs(3))]);
     }
     check(&file, &bytes, 0, bytes.len());
     assert_eq!(client.stats().inline_bytes, u64::from(BLOCK));

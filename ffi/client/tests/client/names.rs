@@ -67,9 +67,9 @@ fn a_retried_change_is_executed_once() {
 #[test]
 fn a_timeout_reports_the_error_that_used_up_the_time() {
     let server = Server::start(1, "x");
-    let client = connect(&server, Config { timeout: Duration::from_millis(400), ..config(Local::Never) });
+    let client = connect(&server, Config { timeout: Duration::from_secs(2), ..config(Local::Never) });
     server.state.busy.store(1, Ordering::Relaxed);
-    server.inject(Kind::Batch, [InjectedFault::Delay(Duration::ZERO), InjectedFault::Delay(Duration::from_secs(2))]);
+    server.inject(Kind::Batch, [InjectedFault::Delay(Duration::ZERO), InjectedFault::Delay(Duration::from_secs(20))]);
     let error = client.mkdir("/busy", false).unwrap_err();
     assert_eq!(error.status(), Status::Busy, "{error}");
 }

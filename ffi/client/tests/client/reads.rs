@@ -202,13 +202,13 @@ fn retries_only_retryable_errors() {
 fn a_timeout_names_the_worker_that_did_not_answer() {
     let server = Server::start(1, "elsewhere");
     server.put("/f", pattern(100), BLOCK);
-    let client = connect(&server, Config { timeout: Duration::from_millis(300), ..config(Local::Never) });
+    let client = connect(&server, Config { timeout: Duration::from_secs(2), ..config(Local::Never) });
     let file = client.open("/f").unwrap();
-    server.inject(Kind::Read, [InjectedFault::Delay(Duration::from_secs(3))]);
+    server.inject(Kind::Read, [InjectedFault::Delay(Duration::from_secs(20))]);
     let error = file.read_at(&mut [0; 100], 0).unwrap_err();
     assert_eq!(error.status(), Status::TimedOut);
     assert!(error.to_string().contains(&server.members[0].data_address), "{error}");
-    assert!(error.to_string().contains("300ms"), "{error}");
+    assert!(error.to_string().contains("within 2s"), "{error}");
 }
 
 /// Bug: each rejected part restarted the deadline of the others, so the read never ended.
@@ -216,7 +216,7 @@ fn a_timeout_names_the_worker_that_did_not_answer() {
 fn a_large_read_of_an_unavailable_store_ends_in_time() {
     let server = Server::start(1, "elsewhere");
     server.put("/f", pattern(4 << 20), 4 << 20);
-    let client = connect(&server, Config { timeout: Duration::from_millis(300), ..config(Local::Never) });
+    let client = connect(&server, Config { timeout: Duration::from_secs(2), ..config(Local::Never) });
     let file = client.open("/f").unwrap();
     let away = InjectedFault::Fail(Failure::new(Status::Unavailable, "the store is away"));
     server.inject(Kind::Read, std::iter::repeat_n(away, 10_000));
