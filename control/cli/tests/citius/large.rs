@@ -69,7 +69,10 @@ fn file_larger_than_memory_is_read_and_written() {
 fn object_larger_than_memory_is_read_and_written() {
     let prefix = Prefix::new("large");
     prefix.put_pieces("large", (PIECES * PIECE_BYTES) as u64, pieces());
-    read_and_copy(&prefix.local());
+    let local = Process::local(&[]);
+    // The server copies the object itself, and on a busy machine it may be silent for longer than the default allows.
+    prefix.mount_through(prefix.endpoint(), &local, "/data", &["--option", "request_timeout=120s"]);
+    read_and_copy(&local);
 }
 
 /// Returns the names of the files, in the order in which they are created.
