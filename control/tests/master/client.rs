@@ -90,14 +90,14 @@ impl Client {
     /// Executes a batch with given serials: a retry repeats those of the first attempt.
     pub(crate) fn batch_at(&mut self, first: u64, operations: Vec<Operation>) -> Vec<Result<Outcome, Failure>> {
         let batch = Batch { first: Serial(first), operations };
-        let mut reply = self.ask(&batch);
-        if self.waits_for_lease && reply.as_ref().is_err_and(|failure| failure.status == Status::NotLeader) {
-            eventually("the master has its lease again", || {
-                reply = self.ask(&batch);
-                reply.is_ok()
-            });
-        }
-        let BatchReply { results } = reply.unwrap();
+        let mut results = Vec::new();
+        eventually("the master has its lease", || match self.ask(&batch) {
+            Err(failure) if self.waits_for_lease && failure.status == Status::NotLeader => false,
+            reply => {
+                BatchReply { results } = reply.unwrap();
+                true
+            }
+        });
         assert_eq!(results.len(), batch.operations.len());
         results
     }

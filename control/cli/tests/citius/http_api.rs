@@ -217,9 +217,14 @@ fn listings_are_paged_sorted_filtered_and_searched() {
     assert_eq!(names(&complete("path=/&search=f1234"), ""), json!(["data/d/F1234"]));
     // A listing that is slow to fail first gives an incomplete page.
     for (code, request) in [(404, "GET /entries?path=/data/none"), (409, "GET /entries?path=/data/a")] {
-        poll(request, || match api.send(request, b"") {
-            response if response.code == code => Ok(()),
-            response => Err(response.head),
+        poll(request, || {
+            let response = api.send(request, b"");
+            let body: Value = serde_json::from_slice(&response.body).unwrap();
+            if response.code == 200 {
+                return Err(body.to_string());
+            }
+            assert_eq!(response.code, code, "{request}: {body}");
+            Ok(())
         });
     }
 }
