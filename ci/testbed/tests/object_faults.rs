@@ -495,6 +495,10 @@ fn is_reported_as(error: &Error, reported: &str, fault: RequestFault) -> bool {
     match fault {
         // An object in a stale listing does not exist when it is requested.
         RequestFault::StaleKeys if error.is_not_found() => true,
+        // A deletion names the version that it was told.
+        RequestFault::OtherVersion if matches!(error, Error::Conflict { .. }) && reported.starts_with("deleting") => {
+            true
+        }
         _ => message_of(fault).is_some_and(|words| reported.contains(words)),
     }
 }

@@ -1,4 +1,4 @@
-//! Interrupted renames by copy and delete, and how they are finished.
+//! Interrupted renames by copy and delete, and how they are finished; deletions that meet other writers.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use citius_testbed::{Bucket, EmulatedStore, Request, RequestFault};
-use citius_understore::{Condition, Error, StorePath};
+use citius_understore::{Condition, Depth, Error, StorePath};
 
 /// Later than every object of these tests.
 const NOW_MS: u64 = u64::MAX;
@@ -149,4 +149,28 @@ async fn files_that_came_after_the_rename_are_not_moved() {
     assert_eq!(bucket.all_keys(), ["d/a", "d/new", "e/a", "e/b"]);
     assert_eq!(bucket.object("e/a").unwrap(), "old");
     assert_eq!(bucket.object("d/a").unwrap(), "a week of work");
+}
+
+/// A deletion that was held up once listed its directory again and again, and removed what had been written there since.
+#[tokio::test(start_paused = true)]
+async fn deletions_spare_what_is_written_after_they_have_looked() {
+    for (target, written) in [("d", "d/new"), ("d", "d/old"), ("d/old", "d/old")] {
+        let bucket = Bucket::default();
+        bucket.put_object("d/old", "old");
+        let (other, is_first) = (bucket.clone(), AtomicU64::new(1));
+        let hook = move |request, _: &str| {
+            if request == Request::Delete && is_first.swap(0, Relaxed) == 1 {
+                other.put_object(written, "new");
+            }
+            RequestFault::None
+        };
+        let store = bucket.client_with_faults(hook).mount("");
+        let deleted = match target {
+            "d" => store.delete_dir(&path(target), Depth::Recursive).await,
+            _ => store.delete_file(&path(target)).await,
+        };
+        assert!(matches!(deleted, Err(Error::NotEmpty { .. } | Error::Conflict { .. })), "{written}: {deleted:?}");
+        assert_eq!(bucket.all_keys(), [written]);
+        assert_eq!(bucket.object(written).unwrap(), "new");
+    }
 }

@@ -29,8 +29,8 @@ use crate::service::{REOPEN_INTERVAL, Service};
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often recovery runs without a notification.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Interrupted intents that are looked into at the same time.
-const CONCURRENT_INTENTS_MAX: usize = 16;
+/// Interrupted intents that are looked into at the same time. Most of that time they wait for late requests.
+const CONCURRENT_INTENTS_MAX: usize = 256;
 
 /// Starts all tasks on `runtime`. They end when `stop` is set.
 pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Receiver<bool>) {

@@ -124,7 +124,7 @@ async fn settle_in_store(service: &Service, write: &UnfinishedWrite) -> ControlF
     let file = write.file;
     let Some(store) = store_of(service, write.mount) else { return ControlFlow::Break(()) };
     let record = match StagedRecord::decode(&write.record) {
-        Ok(record) => record,
+        Ok(record) => record.imported(service.now_ms()),
         Err(error) => {
             tracing::error!(%file, %error, "cannot decode the record of a staged write; leaving its data in place");
             return ControlFlow::Continue(None);

@@ -7,13 +7,16 @@
 //!
 //! An intent acts once. After an interruption nothing is deleted or replaced any more: the client has seen the failure, and
 //! what is at the paths then may be new.
+//!
+//! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its requests can
+//! take effect any more, and a successor assumes such requests for each intent that it finds.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use citius_understore::{
-    Condition, Depth, Error as StoreError, Kind, Settled, Staged, StagedRecord, Stat, StorePath, UnderStore,
-    VersionToken,
+    Condition, Depth, Error as StoreError, Fence, Kind, Lease, Settled, Staged, StagedRecord, Stat, StorePath,
+    UnderStore, VersionToken,
 };
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use futures::StreamExt;
@@ -55,6 +58,8 @@ enum Progress {
     Acted(StoreResult),
     /// An earlier attempt may have done it, or a part of it.
     Interrupted,
+    /// An earlier leader may have done it, or a part of it, and its requests may still be in transit.
+    Inherited,
 }
 
 /// The outcome of one attempt at an intent.
@@ -195,13 +200,14 @@ impl Service {
         if self.crashes_at(FaultPoint::IntentLogged) {
             return crash(ids.len(), guard);
         }
-        let published = self.publish_small_files(&ids).await;
+        let (published, mut fences) = self.publish_small_files(&ids).await;
+        let fences: Vec<Fence> = ids.iter().map(|id| fences.remove(id).unwrap_or_else(|| self.fence())).collect();
         let attempts: Vec<Attempt> = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
             let progress = match published.lock().remove(&ids[i]) {
                 Some(result) => Progress::Acted(result),
                 None => Progress::New,
             };
-            self.execute(ids[i], progress)
+            self.execute(ids[i], progress, &fences[i])
         })
         .await;
         if self.crashes_at(FaultPoint::IntentActed) {
@@ -213,12 +219,12 @@ impl Service {
         });
         let mut logged = self.propose_all(&finished.collect::<Vec<_>>()).await.into_iter();
         let (mut results, mut retried) = (Vec::with_capacity(ids.len()), Vec::new());
-        for (id, attempt) in ids.into_iter().zip(attempts) {
+        for ((id, fence), attempt) in ids.into_iter().zip(fences).zip(attempts) {
             results.push(match attempt {
                 // Success is reported only after the result is logged.
                 Attempt::Finished(result) => logged.next().expect("each command has a reply").and(result),
                 Attempt::Retry(failure) => {
-                    retried.push(id);
+                    retried.push((id, fence));
                     Err(failure)
                 }
             });
@@ -226,9 +232,8 @@ impl Service {
         if !retried.is_empty() {
             let service = Arc::clone(self);
             self.runtime.spawn(async move {
-                for id in retried {
-                    service.settle(id).await;
-                }
+                let settle = |i: usize| service.settle(retried[i].0, || Progress::Interrupted, &retried[i].1);
+                join_bounded(retried.len(), CONCURRENT_MAX, settle).await;
                 drop(guard);
             });
         }
@@ -246,15 +251,15 @@ impl Service {
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
         let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
         let guard = self.locks.lock(&requests).await;
-        self.settle(id).await;
+        self.settle(id, || Progress::Inherited, &self.fence()).await;
         drop(guard);
     }
 
     /// Waits until the store tells what became of an interrupted intent, and logs that. The caller holds its locks.
-    async fn settle(&self, id: IntentId) {
+    async fn settle(&self, id: IntentId, progress: fn() -> Progress, fence: &Fence) {
         let mut backoff = RETRY_BACKOFF;
         while !self.has_ended() {
-            match self.execute(id, Progress::Interrupted).await {
+            match self.execute(id, progress(), fence).await {
                 Attempt::Finished(result) => {
                     if let Err(failure) = &result {
                         tracing::warn!(%failure, "gave up on an intent; its partial changes stay in the under-store");
@@ -272,12 +277,33 @@ impl Service {
         }
     }
 
+    /// A fence for changes of under-stores that end with the term of this service.
+    pub(super) fn fence(&self) -> Fence {
+        let (raft, term) = (self.raft.clone(), self.term);
+        Fence::new(move || match raft.read_lease() {
+            Ok(()) => Lease::Held,
+            Err(_) if raft.stopped_by().is_none() && *raft.leadership().borrow() == Some(term) => Lease::Lapsed,
+            Err(_) => Lease::Ended,
+        })
+    }
+
+    /// Makes a fence wait for the requests of the previous leader, which sent none after this term had begun.
+    fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
+        // The predecessor of the only master has ended, and its connections were reset.
+        let lifetime = if self.began_alone { Duration::ZERO } else { store.request_lifetime() };
+        fence.expect_requests_until((self.started + lifetime).into());
+    }
+
     fn done_command(&self, intent: IntentId, result: Result<(), Failure>) -> Command {
         Command { caller: None, change: Change::IntentDone { intent, result } }
     }
 
-    /// Publishes the small files of these intents, those of a mount together. Returns the results.
-    async fn publish_small_files(&self, ids: &[IntentId]) -> Mutex<HashMap<IntentId, StoreResult>> {
+    /// Publishes the small files of these intents, those of a mount together. Returns the results, and the fences of the
+    /// requests.
+    async fn publish_small_files(
+        &self,
+        ids: &[IntentId],
+    ) -> (Mutex<HashMap<IntentId, StoreResult>>, HashMap<IntentId, Fence>) {
         let mut by_mount: HashMap<MountId, StagedOfMount> = HashMap::new();
         for id in ids {
             let Some(staged) = self.staged_files.lock().remove(id) else { continue };
@@ -288,29 +314,29 @@ impl Service {
             of_mount.ids.push(*id);
             of_mount.files.push((staged, condition));
         }
-        let mut results = HashMap::new();
+        let (mut results, mut fences) = (HashMap::new(), HashMap::new());
         for (mount, StagedOfMount { ids, mut files }) in by_mount {
             // Without a store the intents are concluded later.
             let Some(store) = self.mounts.get(mount).and_then(|mounted| mounted.open().cloned()) else { continue };
-            let published = store.publish_all(&mut files).await;
+            let fence = self.fence();
+            let Some(published) = fence.run(store.publish_all(&mut files)).await else { break };
             for ((id, published), (staged, _)) in ids.into_iter().zip(published).zip(files) {
                 let result = match published {
                     Ok(_) => Ok(ChangedScope::Name),
-                    Err(error) => settle_failed_put(&*store, staged, error).await,
+                    Err(error) => settle_failed_put(&*store, staged, error, &fence).await,
                 };
                 results.insert(id, result);
+                fences.insert(id, fence.clone());
             }
         }
-        Mutex::new(results)
+        (Mutex::new(results), fences)
     }
 
     /// Carries out an intent in its under-store, once. After an interruption, finds out what has happened instead; see
     /// [`conclude`].
-    async fn execute(&self, id: IntentId, progress: Progress) -> Attempt {
+    async fn execute(&self, id: IntentId, progress: Progress, fence: &Fence) -> Attempt {
         let Some(intent) = self.state(|state| state.intent(id).cloned()) else { return Attempt::Finished(Ok(())) };
         let target = async {
-            // A successor may already have concluded that this intent did not happen.
-            self.check_read_lease()?;
             let mounted = self.mounts.find(intent.mount)?;
             let store = Arc::clone(mounted.store()?);
             let parse = |path: &str| StorePath::parse(path).map_err(|error| failure::of_mount(&error));
@@ -323,10 +349,21 @@ impl Service {
         };
         // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
-        let outcome = match progress {
-            Progress::New => act(&*store, &intent, &at, &to, may_be_missing).await,
-            Progress::Acted(result) => result,
-            Progress::Interrupted => conclude(&*store, &intent, &at, &to, may_be_missing).await,
+        let attempt = async {
+            match progress {
+                Progress::New => return act(&*store, &intent, &at, &to, may_be_missing).await,
+                Progress::Acted(result) => return result,
+                Progress::Interrupted => {}
+                Progress::Inherited => self.expect_inherited_requests(fence, &*store),
+            }
+            fence.wait_until_quiet(&*store).await?;
+            let age_ms = self.now_ms().saturating_sub(intent.began_ms);
+            let began_ms =
+                store.traffic().server_now_ms().map_or(intent.began_ms, |now_ms| now_ms.saturating_sub(age_ms));
+            conclude(&*store, &Intent { began_ms, ..intent.clone() }, &at, &to, may_be_missing).await
+        };
+        let Some(outcome) = fence.run(attempt).await else {
+            return self.retry_later(&intent, &Failure::new(Status::NotLeader, "this master no longer leads"), 0);
         };
         self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
         let cause = || self.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
@@ -341,12 +378,13 @@ impl Service {
                 let failure = to_failure(&error, &mounted, &intent);
                 let failures = failure_weight(&*store, &error).await;
                 let is_over_limit = failures > 0 && self.pending_intents.failure_count(id) + failures >= FAILURES_MAX;
-                match (error.is_transient(), is_over_limit) {
-                    (true, false) => self.retry_later(&intent, &failure, failures),
-                    // Not a retryable status: waiting clients must get the error, not repeat the operation.
-                    (true, true) => Attempt::Finished(Err(Failure::new(Status::UnderStore, failure.message))),
-                    (false, _) => Attempt::Finished(Err(failure)),
+                let is_final = is_over_limit || !error.is_transient();
+                if !is_final || !matches!(fence.run(fence.wait_until_quiet(&*store)).await, Some(Ok(()))) {
+                    return self.retry_later(&intent, &failure, failures);
                 }
+                // Not a retryable status: waiting clients must get the error, not repeat the operation.
+                let status = if error.is_transient() { Status::UnderStore } else { failure.status };
+                Attempt::Finished(Err(Failure { status, ..failure }))
             }
         }
     }
@@ -446,21 +484,27 @@ enum ChangedScope {
 type StoreResult = citius_understore::Result<ChangedScope>;
 
 /// Handles the error of a small file that was perhaps not published: removes the temporary file, or finds out what happened.
-async fn settle_failed_put(store: &dyn UnderStore, mut staged: Box<dyn Staged>, error: StoreError) -> StoreResult {
+async fn settle_failed_put(
+    store: &dyn UnderStore,
+    mut staged: Box<dyn Staged>,
+    error: StoreError,
+    fence: &Fence,
+) -> StoreResult {
     if error.refuses_publication() {
         // If this fails, the next sweep removes the temporary file.
         let _ = staged.abandon().await;
         return Err(error);
     }
-    match store.settle(&staged.record()).await? {
+    fence.wait_until_quiet(store).await?;
+    match store.settle(&staged.record().not_published_since(0)).await? {
         Settled::Published(_) => Ok(ChangedScope::Name),
         Settled::Absent => Err(error),
     }
 }
 
-/// Finds out whether a small file was published, and makes sure that this stays true.
+/// Finds out whether a small file was published, and makes sure that this stays true. No request for it may be in flight.
 async fn settle_put(store: &dyn UnderStore, record: &[u8]) -> StoreResult {
-    match store.settle(&StagedRecord::decode(record)?).await? {
+    match store.settle(&StagedRecord::decode(record)?.not_published_since(0)).await? {
         Settled::Published(_) => Ok(ChangedScope::Name),
         Settled::Absent => Ok(ChangedScope::Nothing),
     }
@@ -493,7 +537,7 @@ async fn act(
 /// change has seen it fail. A client that still waits is told to try again.
 ///
 /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that were
-/// there when it began.
+/// there when it began; `began_ms` must be by the clock of the store.
 async fn conclude(
     store: &dyn UnderStore,
     intent: &Intent,

@@ -137,6 +137,8 @@ pub(crate) struct Service {
     pub(crate) config: ServiceConfig,
     pub(crate) addresses: Addresses,
     term: u64,
+    /// Whether this master was the only one when the term began.
+    began_alone: bool,
     pub(crate) client_addresses: ClientAddresses,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
     pub(crate) recovery_needed: Notify,
@@ -168,6 +170,7 @@ impl Service {
             raft: raft.for_term(term),
             addresses,
             term,
+            began_alone: raft.members().len() == 1,
             client_addresses: ClientAddresses::new(),
             recovery_needed: Notify::new(),
             started: Instant::now(),

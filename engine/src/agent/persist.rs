@@ -10,7 +10,7 @@ use super::master::unexpected_outcome;
 use super::publish::MASTER_TIMEOUT;
 use super::{Node, subject_of};
 use citius_slow_log::Timer;
-use citius_understore::{Condition, FileId, Staged, StagedBody, StorePath};
+use citius_understore::{Condition, FileId, Staged, StagedBody, StagedRecord, StorePath};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Operation, Outcome, PersistJob, PersistReport, Status};
 use std::collections::HashMap;
@@ -92,11 +92,8 @@ impl Attempt {
         let token = match staged.publish(&Condition::Any).await {
             Ok(token) => token.as_bytes().to_vec(),
             Err(error) => {
-                if error.refuses_publication() {
-                    // No request is in flight, so the master need not keep the path locked until one would expire.
-                    let record = staged.record().not_published_since(0);
-                    let _ = self.log_intent(record.encode()).await;
-                }
+                // No further request is sent, so the master keeps the path locked only for those in flight.
+                let _ = self.log_intent(staged.record().after_failure(&error)).await;
                 return Err(self.failed(&error));
             }
         };
@@ -130,10 +127,11 @@ impl Attempt {
             written.map_err(|error| self.failed(&error))?;
         }
         let record = staged.seal().await.map_err(|error| self.failed(&error))?;
-        self.log_intent(record.encode()).await
+        self.log_intent(record).await
     }
 
-    async fn log_intent(&self, record: Vec<u8>) -> Result<(), Failure> {
+    async fn log_intent(&self, record: StagedRecord) -> Result<(), Failure> {
+        let record = self.node.export(record);
         let (file, length) = (self.job.attempt, self.job.source.length);
         let (worker, incarnation) = (self.node.worker, self.node.incarnation);
         self.log(Operation::PublishIntent { file, length, record, worker, incarnation }).await

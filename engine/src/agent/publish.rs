@@ -161,6 +161,13 @@ impl Publisher {
     }
 }
 
+impl Node {
+    /// Encodes a record for the log, with its time limit by the master's clock.
+    pub(super) fn export(&self, record: StagedRecord) -> Vec<u8> {
+        record.exported(self.clock.now_ms()).encode()
+    }
+}
+
 /// The task of one file: runs until the file is published, fails or is aborted.
 async fn run(node: &Arc<Node>, right: Arc<Right>, mut steps: mpsc::Receiver<Step>) {
     let mut publication = Publication {
@@ -336,7 +343,7 @@ impl Publication<'_> {
             return Ok(());
         }
         let file = self.right.file;
-        let started = Operation::StageStarted { file, record: record.encode() };
+        let started = Operation::StageStarted { file, record: self.node.export(record) };
         self.node.master.report(started, file, MASTER_TIMEOUT).await.map_err(unconfirmed)?;
         self.is_upload_logged = true;
         Ok(())
@@ -356,7 +363,7 @@ impl Publication<'_> {
         let intent = Operation::PublishIntent {
             file,
             length,
-            record: record.encode(),
+            record: self.node.export(record.clone()),
             worker: self.node.worker,
             incarnation: self.node.incarnation,
         };
@@ -414,12 +421,7 @@ impl Publication<'_> {
             Ok(token) => return Ok(token),
             Err(error) => error,
         };
-        let record = if error.refuses_publication() {
-            // The store refused the publication, so there is none in flight to wait for.
-            self.unsettled_intent.insert(record.clone().not_published_since(0)).clone()
-        } else {
-            record.clone()
-        };
+        let record = self.unsettled_intent.insert(record.clone().after_failure(&error)).clone();
         match self.settle(&record, OUTCOME_TIMEOUT).await {
             Ok(Settled::Published(token)) => {
                 tracing::info!(file = %self.right.file, %error, "a file was published in spite of an error");

@@ -24,20 +24,28 @@ use reqwest::{
     redirect::Policy,
 };
 
-use super::{chain, text::is_true};
+use tower::util::MapResponseLayer;
+
+use super::{chain, reset::reset_on_close, text::is_true};
 
 /// The name that servers see.
 const USER_AGENT: &str = concat!("citius/", env!("CARGO_PKG_VERSION"));
 
-/// Starts a client that uses the same cryptography as every TLS connection of this process.
+/// Starts a client that uses the same cryptography as every TLS connection of this process, and whose connections end with
+/// a reset.
 pub fn client_builder() -> reqwest::ClientBuilder {
     // The provider is already installed if this fails.
     drop(rustls::crypto::ring::default_provider().install_default());
-    Client::builder()
+    Client::builder().connector_layer(MapResponseLayer::new(reset_on_close))
 }
 
-/// Creates a client that also trusts the given authorities.
-pub fn client(options: &ClientOptions, trusted: &[Certificate]) -> Result<HttpClient, String> {
+/// Creates a client that also trusts the given authorities. Data that the server has not accepted after `delivery_timeout` is
+/// dropped.
+pub fn client(
+    options: &ClientOptions,
+    trusted: &[Certificate],
+    delivery_timeout: Duration,
+) -> Result<HttpClient, String> {
     let text = |key| options.get_config_value(&key);
     let is_set = |key: Key| text(key).is_some_and(|value| is_true(&value));
     let time = |key| parsed(options, key, humantime::parse_duration);
@@ -45,6 +53,7 @@ pub fn client(options: &ClientOptions, trusted: &[Certificate]) -> Result<HttpCl
 
     let mut builder = client_builder()
         .redirect(Policy::none())
+        .tcp_user_timeout(delivery_timeout)
         // Lengths and ranges refer to the content as it is stored, so it must not be compressed in transit.
         .no_gzip()
         .no_brotli()

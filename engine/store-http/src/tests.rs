@@ -99,7 +99,7 @@ async fn proxy_that_is_down_is_named() {
     let options =
         object_store::ClientOptions::new().with_allow_http(true).with_proxy_url(format!("http://me:secret@{nobody}"));
     let client = HttpClient::new(TrafficClient::new(
-        super::client(&options, &[]).unwrap(),
+        super::client(&options, &[], Duration::from_secs(10)).unwrap(),
         Traffic::new(TrafficSettings { retry_timeout: Duration::ZERO, ..TrafficSettings::default() }),
     ));
     let error = super::chain(&client.execute(ranged()).await.unwrap_err());

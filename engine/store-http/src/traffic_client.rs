@@ -18,7 +18,7 @@ use std::{
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll},
-    time::{Duration, SystemTime},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -74,7 +74,7 @@ impl TrafficConnector {
 impl HttpConnector for TrafficConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let failed = |reason: String| object_store::Error::Generic { store: "HTTP", source: reason.into() };
-        let inner = client(options, &self.trusted).map_err(failed)?;
+        let inner = client(options, &self.trusted, self.traffic.settings().delivery_timeout()).map_err(failed)?;
         let traffic = self.traffic.for_other_server();
         let number = self.made.fetch_add(1, Relaxed) + 1;
         let client =
@@ -142,6 +142,9 @@ impl HttpService for TrafficClient {
         let limit = self.traffic.settings().request_timeout;
         let (response, permit) =
             self.traffic.begin(&call, sends, limit, send, judge).await.map_err(|failed| failed.0)?;
+        if let Some(date) = response.headers().get(header::DATE).and_then(|date| parse_date(date.to_str().ok()?)) {
+            self.traffic.set_server_time(date.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+        }
         Ok(response.map(|body| HttpResponseBody::new(LimitedBody::new(body, permit))))
     }
 }
@@ -197,12 +200,13 @@ pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
     let wait = match text.parse() {
         Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => {
-            let date = SystemTime::from(chrono::DateTime::parse_from_rfc2822(text).ok()?);
-            date.duration_since(now).unwrap_or_default()
-        }
+        Err(_) => parse_date(text)?.duration_since(now).unwrap_or_default(),
     };
     Some(wait.min(RETRY_AFTER_MAX))
+}
+
+fn parse_date(text: &str) -> Option<SystemTime> {
+    chrono::DateTime::parse_from_rfc2822(text).ok().map(SystemTime::from)
 }
 
 /// An HTTP error into which a [`TrafficError`] can be converted.

@@ -229,7 +229,7 @@ pub enum Error {
         path: String,
     },
     /// Another program changed the target between the creation and the publication of a file.
-    #[error("{path}: changed in the under-store since it was created here ({reason}); nothing was overwritten")]
+    #[error("{path}: changed in the under-store meanwhile ({reason}); nothing was overwritten or deleted")]
     Conflict {
         /// The path.
         path: String,
@@ -352,8 +352,8 @@ pub enum Error {
         /// The defect.
         reason: &'static str,
     },
-    /// The job was dropped before it ended, because the runtime shut down or the sink panicked.
-    #[error("{path}: the fetch was cancelled; try again")]
+    /// The job was dropped before it ended: the runtime shut down, the sink panicked, or a [`Fence`](crate::Fence) stopped it.
+    #[error("{path}: the request was cancelled; try again")]
     Cancelled {
         /// The path.
         path: String,

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `store.rs` | [`UnderStore`]: the contract |
 //! | `staged.rs` | [`Staged`], [`StagedRecord`]: staged writes, and how they are settled after a crash |
+//! | `fence.rs` | [`Fence`]: keeps a change from outliving the right to make it |
 //! | `mount.rs` | [`MountSpec`]: a URI and its options |
 //! | `registry.rs` | [`Registry`]: opens the store of a URI |
 //! | `alias.rs`, `spelling.rs` | other programs' names for options; suggestions for misspelt names |
@@ -30,6 +31,7 @@ pub mod alias;
 mod bridge;
 mod diagnose;
 mod error;
+mod fence;
 mod local;
 mod mount;
 mod mounted;
@@ -47,6 +49,7 @@ pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
 pub use citius_wire::Secret;
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use error::{Advice, Error, Result, Source};
+pub use fence::{Fence, Lease, catch_up_time};
 pub use local::{CallTimeouts, LocalDirectory, LocalStore, LocalVersion, Stability};
 pub use mount::{MountSpec, with_lowercase_scheme};
 pub use path::{COMPONENT_BYTES_MAX, PATH_BYTES_MAX, STAGING, StorePath, check_component, is_reserved};
@@ -55,7 +58,7 @@ pub use secret::{is_shown, redact};
 pub use spelling::{did_you_mean, nearest};
 pub use staged::{
     COPY, FileId, OrphanedWrite, PARTS_MAX, Part, Settled, Staged, StagedBody, StagedRecord, SweepReport,
-    ordered_parts, staging_path, staging_path_beside,
+    ordered_parts, staging_path, staging_path_beside, steady_now_ms,
 };
 pub use store::{
     Capabilities, Condition, ConditionalWrite, Depth, Entry, Kind, LocalReads, LocalStat, PAGE_ENTRIES_MAX, Page,

@@ -22,10 +22,15 @@
 //! body 4 timed   publish_by_ms u64 | as upload
 //! ```
 
-use std::fmt;
+use std::{
+    fmt,
+    sync::LazyLock,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::{Condition, Error, Result, STAGING, StorePath, VersionToken};
 
@@ -97,7 +102,7 @@ pub enum StagedBody {
     },
     /// The memory of the process that staged it.
     Small {
-        /// No publish request is sent after this time (milliseconds since 1970), so that `settle` can wait until then.
+        /// No publish request is sent after this time (by [`steady_now_ms`]), so that `settle` can wait until then.
         /// See [`StagedRecord::not_published_since`].
         publish_by_ms: u64,
     },
@@ -188,18 +193,55 @@ pub trait Staged: Send + Sync {
     async fn abandon(&mut self) -> Result<()>;
 }
 
+/// The clock of time limits in records: milliseconds since 1970 at its first use in this process, and steady from then on,
+/// whatever happens to the clock of the machine. It also counts the time in which the machine is suspended.
+pub fn steady_now_ms() -> u64 {
+    static START: LazyLock<(Duration, Duration)> =
+        LazyLock::new(|| (since_boot(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()));
+    let (boot, wall) = *START;
+    (wall + since_boot().saturating_sub(boot)).as_millis() as u64
+}
+
+fn since_boot() -> Duration {
+    let now = clock_gettime(ClockId::Boottime);
+    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
+}
+
 impl StagedRecord {
     /// Creates a record of a write of which only path and id are known.
     pub fn named(path: StorePath, file_id: FileId) -> Self {
         Self { path, file_id, len: 0, body: StagedBody::Named }
     }
 
-    /// Lowers the time limit of the record to `since_ms` (milliseconds since 1970), because no publish request was sent
-    /// after it. `settle` then waits no longer than that. Zero for a write that was refused.
-    pub fn not_published_since(mut self, since_ms: u64) -> Self {
+    /// Lowers the time limit of the record to `since_ms` (by [`steady_now_ms`]), because no publish request was sent
+    /// after it. `settle` then waits only for requests from before. Zero if none is in flight.
+    pub fn not_published_since(self, since_ms: u64) -> Self {
+        self.map_time_limit(|publish_by_ms| since_ms.min(publish_by_ms))
+    }
+
+    /// The record after [`Staged::publish`] has failed with `error`, for a caller that will not try again.
+    pub fn after_failure(self, error: &Error) -> Self {
+        self.not_published_since(if error.refuses_publication() { 0 } else { steady_now_ms() })
+    }
+
+    /// Expresses the time limit by a clock that shows `now_ms` now, for a record that leaves this process.
+    pub fn exported(self, now_ms: u64) -> Self {
+        self.shift_time_limit(steady_now_ms(), now_ms)
+    }
+
+    /// The inverse of [`Self::exported`], for a record that comes from another process.
+    pub fn imported(self, now_ms: u64) -> Self {
+        self.shift_time_limit(now_ms, steady_now_ms())
+    }
+
+    fn shift_time_limit(self, from_ms: u64, to_ms: u64) -> Self {
+        self.map_time_limit(|ms| if ms == 0 { 0 } else { ms.saturating_add(to_ms).saturating_sub(from_ms) })
+    }
+
+    fn map_time_limit(mut self, change: impl FnOnce(u64) -> u64) -> Self {
         match &mut self.body {
             StagedBody::Small { publish_by_ms } | StagedBody::Upload { publish_by_ms: Some(publish_by_ms), .. } => {
-                *publish_by_ms = since_ms.min(*publish_by_ms);
+                *publish_by_ms = change(*publish_by_ms);
             }
             StagedBody::Named | StagedBody::Temp { .. } | StagedBody::Upload { publish_by_ms: None, .. } => {}
         }

@@ -11,7 +11,7 @@
 //!
 //! To add a system, implement [`UnderStore`] and add a line to the crate's table of [`Backend`](crate::Backend)s.
 
-use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc};
+use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -226,7 +226,8 @@ pub enum Condition {
 pub enum Depth {
     /// Deletes the directory only if it is empty.
     Empty,
-    /// Deletes the directory with everything in it. Can be repeated after a failure, and then continues.
+    /// Deletes the directory with everything in it. Can be repeated after a failure, and then continues. Object stores keep
+    /// what other programs write there meanwhile, and then report `NotEmpty`.
     Recursive,
 }
 
@@ -241,6 +242,11 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// The request counters, limits and retries of this store.
     fn traffic(&self) -> &Traffic;
+
+    /// How long a request can still take effect after its sender has stopped waiting for it, or has died.
+    fn request_lifetime(&self) -> Duration {
+        self.traffic().settings().request_timeout
+    }
 
     /// Finds out within seconds whether the mount works: the connection, the keys, the bucket or folder, the
     /// permissions.
@@ -297,7 +303,7 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         Ok(None)
     }
 
-    /// Deletes a file.
+    /// Deletes a file. If the store can compare versions, a request that arrives late does not delete a newer one.
     async fn delete_file(&self, path: &StorePath) -> Result<()>;
 
     /// Deletes a directory.
@@ -307,7 +313,7 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// stores that copy, [`Self::finish_rename`] continues after a failure.
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat>;
 
-    /// Continues a rename that an earlier call began at `began_ms` (since 1970), if the store renames by copying
+    /// Continues a rename that an earlier call began at `began_ms` (since 1970, by the clock of the store), if the store renames by copying
     /// ([`Capabilities::native_rename`]). Copies that exist are kept. What has changed in a source directory since then
     /// stays there. If another program has created the target, that stays too, and the rename fails with
     /// `AlreadyExists`.

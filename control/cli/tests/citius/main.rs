@@ -20,6 +20,7 @@ mod jobs;
 mod kept_memory;
 mod kill_loop;
 mod large;
+mod late_requests;
 mod lineage;
 mod load;
 mod manual;

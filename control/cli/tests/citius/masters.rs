@@ -13,8 +13,8 @@ const CLIENTS: usize = 8;
 const KILLS_DEFAULT: usize = 6;
 const MASTER: [&str; 3] = ["master", "--listen", "127.0.0.1:0"];
 
-struct Cluster {
-    masters: Vec<Process>,
+pub(crate) struct Cluster {
+    pub(crate) masters: Vec<Process>,
     workers: Vec<Process>,
     token_file: String,
 }
@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     /// Three masters, and a worker that was told only of the first.
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let mut cluster = Self::of(Process::start(&MASTER));
         cluster.add_worker(None);
         cluster.add_master(0);
@@ -44,7 +44,7 @@ impl Cluster {
         self.workers.push(Process::start_program(program, &[&flags[..], &sizes].concat()));
     }
 
-    fn leader(&self, client: &Client) -> usize {
+    pub(crate) fn leader(&self, client: &Client) -> usize {
         poll("a leader", || {
             let leader = client.masters().unwrap().into_iter().find(|master| master.is_leader).ok_or("none")?;
             let has_address =
@@ -116,13 +116,13 @@ impl Load {
     }
 }
 
-fn write(client: &Client, path: &str, bytes: &[u8], write_type: WriteType) -> Result<(), Error> {
+pub(crate) fn write(client: &Client, path: &str, bytes: &[u8], write_type: WriteType) -> Result<(), Error> {
     let mut writer = client.create(path, CreateOptions { write_type, ..CreateOptions::default() })?;
     writer.append(bytes)?;
     writer.close().map(drop)
 }
 
-fn read(client: &Client, path: &str) -> Vec<u8> {
+pub(crate) fn read(client: &Client, path: &str) -> Vec<u8> {
     let file = client.open(path).unwrap();
     let mut bytes = vec![0; file.len() as usize];
     file.read_exact_at(&mut bytes, 0).unwrap();

@@ -134,7 +134,7 @@ impl Proxy {
 }
 
 /// Forwards bytes until `may_forward` refuses some or a side closes the connection.
-fn forward(mut from: TcpStream, mut to: TcpStream, may_forward: impl Fn(&[u8]) -> bool) {
+pub(crate) fn forward(mut from: TcpStream, mut to: TcpStream, may_forward: impl Fn(&[u8]) -> bool) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(bytes @ 1..) = from.read(&mut buffer) {
         if !may_forward(&buffer[..bytes]) || to.write_all(&buffer[..bytes]).is_err() {

@@ -121,6 +121,8 @@ impl Session {
         let stream = stream.map_err(|error| target.unreachable(error.to_string()))?;
         // Requests are small and wait for their answers.
         stream.set_nodelay(true).map_err(|error| target.unreachable(error.to_string()))?;
+        // A request that was given up must not be delivered after the socket is closed.
+        stream.set_zero_linger().map_err(|error| target.unreachable(error.to_string()))?;
         set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS).map_err(|error| target.unreachable(error.to_string()))?;
         let timed_out = |_| target.unreachable(format!("no login within {} s", LOGIN_TIMEOUT.as_secs()));
         tokio::time::timeout(LOGIN_TIMEOUT, Self::begin(target, stream)).await.map_err(timed_out)?

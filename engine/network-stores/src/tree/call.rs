@@ -103,8 +103,7 @@ impl Inner {
         F: Future<Output = Result<T>>,
     {
         let request_timeout = self.traffic.settings().request_timeout;
-        let changes = matches!(call.operation(), Operation::Change | Operation::Write);
-        let limit = if changes { change_timeout(request_timeout) } else { request_timeout };
+        let limit = if call.is_change() { change_timeout(request_timeout) } else { request_timeout };
         let send = || {
             let sent = send();
             async { sent.await.map_err(CallError::Failed) }

@@ -269,6 +269,10 @@ impl UnderStore for Tree {
         &self.inner.traffic
     }
 
+    fn request_lifetime(&self) -> Duration {
+        call::change_timeout(self.inner.traffic.settings().request_timeout)
+    }
+
     async fn check(&self) -> Result<()> {
         let timed_out = || Error::Unreachable {
             endpoint: self.inner.protocol.endpoint().to_owned(),

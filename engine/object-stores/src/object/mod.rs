@@ -355,7 +355,8 @@ impl UnderStore for ObjectStore {
         if !stat.is_file() {
             return Err(Error::IsADirectory { path: path.to_string() });
         }
-        self.inner.protocol.delete(&self.inner.object_key(path)?, None).await
+        let version = version_text(&stat.token).expect("the token was made of a text");
+        self.inner.protocol.delete_seen(&self.inner.object_key(path)?, version).await
     }
 
     async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {

@@ -223,10 +223,19 @@ pub trait Protocol: Send + Sync {
     /// `Conflict` if the object has another version.
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()>;
 
-    /// Deletes keys of any version with one request, at most [`Rules::delete_keys_max`]. Missing keys are no error.
-    async fn delete_all(&self, keys: &[String]) -> Result<()> {
-        for key in keys {
-            self.delete(key, None).await?;
+    /// Deletes a key that was just seen in this version. Unlike [`Protocol::delete`], it spends no request on a check: the
+    /// version only keeps a request that arrives late from deleting a newer object, in stores that compare versions.
+    ///
+    /// # Errors
+    /// `Conflict` if the store has found another version.
+    async fn delete_seen(&self, key: &str, version: &str) -> Result<()> {
+        self.delete(key, Some(version).filter(|_| self.rules().replace == ConditionalWrite::Atomic)).await
+    }
+
+    /// Deletes keys with their versions like [`Protocol::delete_seen`], at most [`Rules::delete_keys_max`] with one request.
+    async fn delete_all_seen(&self, objects: &[(String, String)]) -> Result<()> {
+        for (key, version) in objects {
+            self.delete_seen(key, version).await?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream::FuturesUnordered};
 
 use super::{
     Inner,
@@ -19,16 +19,19 @@ use citius_understore::{Condition, Depth, Error, Result, Stat, StorePath};
 
 /// Copies or deletions of one directory in flight at once.
 const REQUESTS_IN_FLIGHT_MAX: usize = 8;
-/// How much later than the master's clock the store's may be. Object stores refuse requests at larger differences.
+/// How far the servers of a store may disagree about the time.
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 60_000;
-/// Rounds of a recursive deletion that may find the same keys again.
+/// Keys that a recursive deletion lists before it deletes them, in about 200 MB. Then the same listing goes on.
+const LISTED_KEYS_MAX: usize = 1_000_000;
+/// Listings after a recursive deletion that may still show deleted keys, and the pause between them.
 const DELETE_IDLE_ROUNDS_MAX: usize = 10;
+const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state in which a rename of a directory starts.
 pub(super) struct MoveBegun {
     /// The keys of copies that exist already, with the versions of their sources.
     pub(super) copied: HashMap<String, String>,
-    /// When the rename began, in milliseconds since 1970; `None` if it begins now.
+    /// When the rename began, in milliseconds since 1970 by the clock of the store; `None` if it begins now.
     pub(super) at_ms: Option<u64>,
 }
 
@@ -152,7 +155,7 @@ impl Inner {
             self.put_markers(&markers).await?;
             let left = objects.iter().filter(|it| begun.copied.get(&it.target) != Some(&it.object.version));
             let copies: Vec<_> = left.map(|it| self.copy_into_dir(it, create_only)).collect();
-            stream::iter(copies).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<Object>>().await?;
+            run_all(copies).await?;
             deletions.extend(markers.into_iter().map(|it| (it.key, None)));
             deletions.extend(objects.into_iter().map(|it| (it.key, Some(it.object.version))));
             match more {
@@ -160,7 +163,7 @@ impl Inner {
                 None => break,
             }
         }
-        self.delete_keys(deletions).await?;
+        self.delete_copied(deletions).await?;
         if is_emptied {
             self.delete_marker_without_slash(&from_key).await?;
         }
@@ -221,29 +224,26 @@ impl Inner {
         markers.sort_by_key(depth);
         for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
             let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
-            stream::iter(puts).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
+            run_all(puts).await?;
         }
         Ok(())
     }
 
-    /// Deletes objects in parallel, each only in the given version. Then deletes keys that end in a slash, deepest
-    /// first, because a store with real directories keeps a directory that has entries.
-    async fn delete_keys(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
-        let (mut markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
-        let keys_max = self.protocol.rules().delete_keys_max;
-        // A bulk deletion cannot name versions, and its XML cannot contain every character.
-        let (batched, single): (Vec<_>, Vec<_>) = objects
-            .into_iter()
-            .partition(|(key, version)| keys_max > 1 && version.is_none() && key.chars().all(is_valid_in_xml));
-        single.iter().chain(&markers).try_for_each(|(key, _)| check_dot_segments(key))?;
-        let batched: Vec<_> = batched.into_iter().map(|(key, _)| key).collect();
-        let batched: Vec<Vec<_>> = batched.chunks(keys_max.max(1)).map(<[_]>::to_vec).collect();
-        let batched = batched.into_iter().map(|keys| async move { self.protocol.delete_all(&keys).await });
-        stream::iter(batched).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
-        let single = single
-            .into_iter()
-            .map(|(key, version)| async move { self.protocol.delete(&key, version.as_deref()).await });
-        stream::iter(single).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
+    /// Deletes the sources of copies, each only in the copied version.
+    async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
+        let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
+        run_all(
+            objects
+                .into_iter()
+                .map(|(key, version)| async move { self.protocol.delete(&key, version.as_deref()).await }),
+        )
+        .await?;
+        self.delete_markers(markers).await
+    }
+
+    /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that has
+    /// entries.
+    async fn delete_markers(&self, mut markers: Vec<(String, Option<String>)>) -> Result<()> {
         markers.sort();
         for (marker, version) in markers.iter().rev() {
             self.protocol.delete(marker, version.as_deref()).await?;
@@ -259,34 +259,105 @@ impl Inner {
         }
     }
 
-    /// Each round lists the remaining keys from the start, so a failed call can simply be repeated.
+    /// Deletes the objects that a directory has now. They are listed before the first is deleted, and only once, so objects
+    /// that are written meanwhile stay. A failed call can simply be repeated.
     async fn delete_tree(&self, dir_key: &str) -> Result<()> {
-        let mut last = None;
-        let mut idle_rounds = 0;
+        let mut listed = ListedTree::default();
+        let mut next = Some(ListStart::First);
+        while let Some(from) = next {
+            if listed.objects.len() + listed.markers.len() >= LISTED_KEYS_MAX {
+                self.delete_listed(std::mem::take(&mut listed)).await?;
+            }
+            let (keys, more) = self.keys(dir_key, false, KEYS_MAX, &from).await?;
+            listed.add(keys)?;
+            next = more.map(ListStart::Token);
+        }
+        self.delete_listed(listed).await?;
+        self.delete_emptied_tree(dir_key).await
+    }
+
+    async fn delete_listed(&self, ListedTree { objects, markers }: ListedTree) -> Result<()> {
+        let keys_max = self.protocol.rules().delete_keys_max;
+        // The XML of a bulk deletion cannot contain every character.
+        let (batched, single): (Vec<_>, Vec<_>) =
+            objects.into_iter().partition(|(key, _)| keys_max > 1 && key.chars().all(is_valid_in_xml));
+        let in_urls = single.iter().map(|(key, _)| key).chain(markers.iter().map(|(key, _)| key));
+        in_urls.map(String::as_str).try_for_each(check_dot_segments)?;
+        let batches: Vec<_> =
+            batched.chunks(keys_max.max(1)).map(|batch| self.protocol.delete_all_seen(batch)).collect();
+        run_all(batches).await?;
+        run_all(
+            single.into_iter().map(|(key, version)| async move { self.protocol.delete_seen(&key, &version).await }),
+        )
+        .await?;
+        self.delete_markers(markers).await
+    }
+
+    /// Checks that a directory has no objects left. A store with real directories lists those that have just become empty, and
+    /// they are deleted too.
+    async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
+        let (mut last_markers, mut idle_rounds) = (Vec::new(), 0);
         loop {
             let (keys, _) = self.keys(dir_key, false, KEYS_MAX, &ListStart::First).await?;
             if keys.is_empty() {
                 return self.delete_marker_without_slash(dir_key).await;
             }
-            let names = keys.into_iter().map(|found| {
-                found.name.map(|key| (key, None)).map_err(|path| Error::InvalidName {
-                    path,
-                    reason: "its key is not UTF-8, so it cannot be deleted here; use the store's own tools".into(),
-                })
-            });
-            let names = names.collect::<Result<Vec<_>>>()?;
+            let mut left = ListedTree::default();
+            left.add(keys)?;
             // Deleted keys may stay in listings for a moment, but not for ever.
-            if last.as_ref() == Some(&names) {
+            if left.markers == last_markers || !left.objects.is_empty() {
                 idle_rounds += 1;
                 if idle_rounds > DELETE_IDLE_ROUNDS_MAX {
                     return Err(Error::NotEmpty { path: dir_key.to_owned() });
                 }
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(DELETE_IDLE_INTERVAL).await;
             }
-            self.delete_keys(names.clone()).await?;
-            last = Some(names);
+            if left.objects.is_empty() {
+                last_markers.clone_from(&left.markers);
+                self.delete_listed(left).await?;
+            }
         }
     }
+}
+
+/// Keys of a directory that is deleted.
+#[derive(Default)]
+struct ListedTree {
+    /// Keys with their versions.
+    objects: Vec<(String, String)>,
+    /// Keys that end in a slash. They are deleted in any version.
+    markers: Vec<(String, Option<String>)>,
+}
+
+impl ListedTree {
+    fn add(&mut self, keys: Vec<Key>) -> Result<()> {
+        for Key { name, object } in keys {
+            let key = name.map_err(|path| Error::InvalidName {
+                path,
+                reason: "its key is not UTF-8, so it cannot be deleted here; use the store's own tools".into(),
+            })?;
+            match object {
+                Some(object) if !key.ends_with('/') => self.objects.push((key, object.version)),
+                _ => self.markers.push((key, None)),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs requests, [`REQUESTS_IN_FLIGHT_MAX`] at a time. After an error no further one begins, but those in flight are awaited:
+/// a dropped request could still take effect.
+async fn run_all<T>(requests: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<()> {
+    let mut requests = requests.into_iter();
+    let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(REQUESTS_IN_FLIGHT_MAX).collect();
+    let mut result = Ok(());
+    while let Some(answer) = in_flight.next().await {
+        result = result.and(answer.map(drop));
+        if result.is_ok() {
+            in_flight.extend(requests.next());
+        }
+    }
+    result
 }
 
 /// Refuses a key with `.` or `..` between slashes, which no URL can contain, before its directory is changed.

@@ -4,22 +4,18 @@
 //! small write is buffered and sent as one PUT at publication. The parts of a larger write are sent while it is
 //! written. The store itself fills the parts of a copy.
 //!
-//! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be cancelled, so it
+//! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
 //! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
-//! time and [`PUBLISH_GRACE_PERIOD`] (for the server to finish, and for differences between clocks) are over before it
-//! returns `Absent`. If the object is found and is ours, it does not wait. A caller that knows when the publisher died
-//! may lower `publish_by_ms` to that time. If a store cannot be made to refuse an upload ([`UploadFencing::Deadline`]),
-//! its completion has the same deadline. Its parts are removed only after the upload is known to be unpublished,
-//! because they may be the published content.
+//! time and the lifetime of a request are over before it returns `Absent`. If the object is found and is ours, it does
+//! not wait. If a store cannot be made to refuse an upload ([`UploadFencing::Deadline`]), its completion has the same
+//! deadline. Its parts are removed only after the upload is known to be unpublished, because they may be the published
+//! content.
 //!
 //! **Leftovers of a crash.** An upload that was started but not yet logged remains. [`Inner::sweep`] lists all uploads
 //! under the prefix. Most stores show neither the metadata nor the creator of an unfinished upload, so the caller must
 //! decide by upload id and age; see [`OrphanedWrite::Upload`].
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -37,14 +33,13 @@ use super::{
 };
 use citius_understore::{
     COPY, Condition, ConditionalWrite, Error, FileId, OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged,
-    StagedBody, StagedRecord, StorePath, SweepReport, VersionToken, ordered_parts, time_to_send,
+    StagedBody, StagedRecord, StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts, steady_now_ms,
+    time_to_send,
 };
 
 /// A publication that is fenced only by a deadline must be answered within this time after its seal, plus the time to
 /// send its bytes.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time after the deadline of a publication in which its object could still appear.
-const PUBLISH_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Time for which a request in the middle of a write is retried while its server is unavailable. A restart takes less.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two such retries.
@@ -219,7 +214,7 @@ impl Staged for StagedObject {
         };
         // The deadline is counted from here, because only the publication remains.
         let bytes_to_send = if uploaded.is_some() { 0 } else { self.len };
-        let limit_ms = now_ms() + publish_timeout(bytes_to_send).as_millis() as u64;
+        let limit_ms = steady_now_ms() + publish_timeout(bytes_to_send).as_millis() as u64;
         let body = match uploaded {
             Some((upload_id, parts)) => {
                 let is_timed = self.inner.protocol.rules().upload_fencing == UploadFencing::Deadline;
@@ -447,10 +442,10 @@ impl Inner {
         if upload_fencing == UploadFencing::Abort {
             abort().await?;
         }
+        let timeout = publish_timeout(if upload_id.is_some() { 0 } else { record.len });
         let mut settled = self.published(record).await?;
         if let (None, Some(publish_by_ms)) = (&settled, publish_by_ms)
-            && wait_until_expired(publish_by_ms, publish_timeout(if upload_id.is_some() { 0 } else { record.len }))
-                .await
+            && wait_until_expired(publish_by_ms, timeout, self.traffic.settings().request_timeout).await
         {
             settled = self.published(record).await?;
         }
@@ -519,7 +514,7 @@ async fn publish_before<T>(
     publish_timeout: Duration,
     publication: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let left_ms = publish_by_ms.saturating_sub(now_ms());
+    let left_ms = publish_by_ms.saturating_sub(steady_now_ms());
     if left_ms == 0 {
         return Err(Error::Expired { path: path.to_string() });
     }
@@ -528,16 +523,15 @@ async fn publish_before<T>(
     tokio::time::timeout(limit, publication).await.map_err(late)?
 }
 
-/// Waits until no publication with this deadline can succeed any more. Returns whether it had to wait.
-async fn wait_until_expired(publish_by_ms: u64, publish_timeout: Duration) -> bool {
-    let safe_after_ms = publish_by_ms.saturating_add(PUBLISH_GRACE_PERIOD.as_millis() as u64);
-    // The limit keeps a damaged record, or a clock that was set back, from blocking a recovery for ever.
-    let wait =
-        Duration::from_millis(safe_after_ms.saturating_sub(now_ms())).min(publish_timeout + PUBLISH_GRACE_PERIOD);
-    tokio::time::sleep(wait).await;
-    !wait.is_zero()
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+/// Waits until no publication with this deadline can succeed any more, in a store that has just answered. Returns whether it
+/// had to wait.
+async fn wait_until_expired(publish_by_ms: u64, publish_timeout: Duration, request_lifetime: Duration) -> bool {
+    if publish_by_ms == 0 {
+        return false;
+    }
+    let safe_after_ms = publish_by_ms.saturating_add(request_lifetime.as_millis() as u64);
+    let wait = Duration::from_millis(safe_after_ms.saturating_sub(steady_now_ms()));
+    // The upper limit keeps a damaged record from blocking a recovery for ever.
+    tokio::time::sleep(wait.clamp(catch_up_time(request_lifetime), publish_timeout + request_lifetime)).await;
+    true
 }

@@ -33,6 +33,7 @@
 //! |---|---|
 //! | `put.rs` | conditional PUTs, and detection of stores that ignore conditions |
 //! | `copy.rs` | copies; large objects are copied in parts |
+//! | `delete.rs` | deletions, with versions as conditions |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
 //! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
 //! | `signers.rs`, `v4.rs` | sources of access keys; signatures |
@@ -46,6 +47,7 @@ mod aws_role;
 mod client;
 mod connect;
 mod copy;
+mod delete;
 mod dialect;
 mod gcs;
 mod oss;
@@ -63,10 +65,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode};
-use md5::{Digest, Md5};
+use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -78,12 +78,10 @@ pub(crate) use self::{
 };
 use self::{
     client::{Client, Failure, Request},
+    delete::VersionCheck,
     dialect::Version,
     put::{ConditionForm, ConditionSupport, Put, is_header_rejected},
-    xml::{
-        CompleteAnswer, DeleteAnswer, DeleteError, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer,
-        complete_body, delete_body,
-    },
+    xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body},
 };
 use crate::object::{
     Content, Head, Keys, ListQuery, ListStart, Object, Protocol, ReadRange, Rules, Uploads, UploadsStart,
@@ -106,15 +104,17 @@ pub(crate) struct S3 {
     rules: Rules,
     /// Whether the service documents that it checks all conditions. If not, the target is checked with a HEAD request
     /// before each conditional change.
+    has_guaranteed_conditions: bool,
     /// Whether the store is Ceph, once that is known.
     is_ceph: OnceCell<bool>,
-    has_guaranteed_conditions: bool,
     /// How this store handles `If-None-Match: *` on PUT.
     create_support: Mutex<ConditionSupport>,
     /// How this store handles `If-Match` on PUT.
     replace_support: Mutex<ConditionSupport>,
     /// Whether a DELETE cannot have a condition. The version is then checked just before.
     has_no_conditional_delete: AtomicBool,
+    /// Whether a bulk deletion cannot name ETags.
+    has_no_conditional_bulk_delete: AtomicBool,
     /// Whether the server refuses the header that asks for checksums, as Backblaze does.
     has_no_checksum_mode: AtomicBool,
     /// Whether the server cannot copy parts (UploadPartCopy), as Storj cannot.
@@ -136,6 +136,7 @@ impl S3 {
             create_support: Mutex::new(condition_support),
             replace_support: Mutex::new(condition_support),
             has_no_conditional_delete: AtomicBool::new(false),
+            has_no_conditional_bulk_delete: AtomicBool::new(false),
             has_no_checksum_mode: AtomicBool::new(false),
             has_no_part_copy: AtomicBool::new(false),
         }
@@ -250,19 +251,6 @@ impl S3 {
                 Error::AlreadyExists { path: key.to_owned() }
             }
             _ => Error::Conflict { path: key.to_owned(), reason: format!("the store says {}", failure.text()) },
-        }
-    }
-
-    /// Whether an object still has this version; `false` if it was deleted.
-    ///
-    /// # Errors
-    /// `Conflict` if it has another version.
-    async fn has_version(&self, key: &str, version: &str) -> Result<bool> {
-        match self.head(key).await {
-            Ok(head) if head.object.version == version => Ok(true),
-            Ok(_) => Err(Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() }),
-            Err(Error::NotFound { .. }) => Ok(false),
-            Err(other) => Err(other),
         }
     }
 
@@ -391,31 +379,15 @@ impl Protocol for S3 {
     }
 
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
-        loop {
-            let name = self.client.dialect.delete_condition.filter(|_| !self.has_no_conditional_delete.load(Relaxed));
-            let condition = name.zip(version);
-            // MinIO and older gateways of Ceph ignore the condition and delete any version.
-            let is_checked_by_store = condition.is_some() && self.has_guaranteed_conditions;
-            if let Some(version) = version.filter(|_| !is_checked_by_store)
-                && !self.has_version(key, version).await?
-            {
-                return Ok(());
-            }
-            let delete =
-                Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
-            let Some(failure) = Failure::of(&self.client.send(&delete).await?) else { return Ok(()) };
-            match (failure.status.as_u16(), condition) {
-                (404, _) if failure.code != "NoSuchBucket" => return Ok(()),
-                // An earlier attempt whose answer was lost may have deleted the object, or the store did not understand
-                // the condition.
-                (412, Some((_, version))) if !self.has_version(key, version).await? => return Ok(()),
-                (412, Some(_)) => self.has_no_conditional_delete.store(true, Relaxed),
-                (_, Some((name, _))) if failure.rejects_header(name) => {
-                    self.has_no_conditional_delete.store(true, Relaxed)
-                }
-                _ => return Err(self.client.to_error(key, &failure)),
-            }
-        }
+        self.delete_object(key, version, VersionCheck::Always).await
+    }
+
+    async fn delete_seen(&self, key: &str, version: &str) -> Result<()> {
+        self.delete_object(key, Some(version), VersionCheck::OnlyByStore).await
+    }
+
+    async fn delete_all_seen(&self, objects: &[(String, String)]) -> Result<()> {
+        self.delete_objects(objects).await
     }
 
     async fn copy(&self, from: &str, object: &Object, to: &str, create_only: bool) -> Result<Object> {
@@ -493,37 +465,6 @@ impl Protocol for S3 {
             },
             _ => self.complete_error(key, condition, &failure),
         })
-    }
-
-    async fn delete_all(&self, keys: &[String]) -> Result<()> {
-        let content = delete_body(keys);
-        // Amazon and Alibaba require a digest of this body in a header. MD5 is the one that both accept.
-        let digest = BASE64.encode(Md5::digest(&content));
-        let request = Request {
-            query: &[("delete", "")],
-            headers: &[("content-type", "application/xml"), ("content-md5", &digest)],
-            content: vec![content],
-            ..Request::new(Operation::Change, Method::POST, "")
-        };
-        let answer = self.client.send(&request).await?;
-        if !answer.status.is_success() {
-            let failure =
-                Failure::of(&answer).ok_or_else(|| Error::store(&keys[0], "the store sent no error document"))?;
-            return Err(self.client.to_error(&keys[0], &failure));
-        }
-        if answer.body.is_empty() {
-            // Alibaba sends an empty body if all deletions succeeded.
-            return Ok(());
-        }
-        let DeleteAnswer { errors } = answer.document(&keys[0])?;
-        match errors.into_iter().find(|error| error.code != "NoSuchKey") {
-            None => Ok(()),
-            Some(DeleteError { key, code, message }) => {
-                // Map the error of one key to the status that a request for this key alone would have had.
-                let status = if code == "AccessDenied" { StatusCode::FORBIDDEN } else { answer.status };
-                Err(self.client.to_error(&key, &Failure { status, code, message, location: None }))
-            }
-        }
     }
 
     async fn abort_upload(&self, key: &str, upload_id: &str) -> Result<()> {

@@ -190,13 +190,16 @@ impl Document for VersioningAnswer {
     const ROOT: &'static str = "VersioningConfiguration";
 }
 
-/// The body of a DeleteObjects request. The answer lists only failures.
-pub(super) fn delete_body(keys: &[String]) -> Bytes {
+/// The body of a DeleteObjects request for keys and their ETags, which are conditions if `has_etags`. The answer lists only
+/// failures.
+pub(super) fn delete_body(objects: &[(String, String)], has_etags: bool) -> Bytes {
     let mut xml = String::from("<Delete xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Quiet>true</Quiet>");
-    for key in keys {
-        xml.push_str("<Object><Key>");
-        xml.push_str(&quick_xml::escape::escape(key.as_str()));
-        xml.push_str("</Key></Object>");
+    for (key, etag) in objects {
+        xml.extend(["<Object><Key>", &quick_xml::escape::escape(key.as_str()), "</Key>"]);
+        if has_etags && !etag.is_empty() {
+            xml.extend(["<ETag>", &quick_xml::escape::escape(etag.as_str()), "</ETag>"]);
+        }
+        xml.push_str("</Object>");
     }
     xml.push_str("</Delete>");
     xml.into()

@@ -23,7 +23,7 @@ use super::{
     names::Names,
     root::{describe, io_error, to_stat},
 };
-use crate::{Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, StorePath};
+use crate::{Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, StorePath, fence::BlockingChange};
 
 const LINK_TO_ANCESTOR: &str = "a symbolic link back to a folder that it is in";
 
@@ -136,7 +136,7 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
 ///
 /// Subdirectories are opened by their path from the top, in which the kernel refuses links. So a directory that is
 /// replaced by a link meanwhile is not entered. The stack contains only the paths of directories.
-pub(super) fn delete_tree(parent: &OwnedFd, name: &str, shown: &str) -> Result<()> {
+pub(super) fn delete_tree(parent: &OwnedFd, name: &str, shown: &str, change: &BlockingChange) -> Result<()> {
     let failed = |errno| io_error(shown, "delete", errno);
     let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
     let mut stack = vec![name.as_bytes().to_vec()];
@@ -147,8 +147,9 @@ pub(super) fn delete_tree(parent: &OwnedFd, name: &str, shown: &str) -> Result<(
             Err(Errno::NOENT) if path.as_slice() != name.as_bytes() => continue,
             Err(errno) => return Err(failed(errno)),
         };
-        let below = unlink_files(&dir).map_err(failed)?;
+        let below = unlink_files(&dir, shown, change)?;
         if below.is_empty() {
+            change.check(shown)?;
             match fs::unlinkat(parent, path.as_slice(), AtFlags::REMOVEDIR) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(errno) => return Err(failed(errno)),
@@ -162,7 +163,8 @@ pub(super) fn delete_tree(parent: &OwnedFd, name: &str, shown: &str) -> Result<(
 }
 
 /// Deletes everything except directories, and returns the names of the directories.
-fn unlink_files(dir: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
+fn unlink_files(dir: &OwnedFd, shown: &str, change: &BlockingChange) -> Result<Vec<Vec<u8>>> {
+    let failed = |errno| io_error(shown, "delete", errno);
     let mut below = Vec::new();
     let mut buffer = [MaybeUninit::uninit(); 8 << 10];
     // Names are collected before files are deleted, because a directory that changes while it is read may return an
@@ -170,16 +172,18 @@ fn unlink_files(dir: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
     loop {
         let mut files: Vec<Box<CStr>> = Vec::new();
         below.clear();
-        fs::seek(dir, fs::SeekFrom::Start(0))?;
+        fs::seek(dir, fs::SeekFrom::Start(0)).map_err(failed)?;
         let mut entries = RawDir::new(dir, &mut buffer);
         while let Some(entry) = entries.next() {
-            let entry = entry?;
+            let entry = entry.map_err(failed)?;
             let name = entry.file_name();
             if matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
             let kind = match entry.file_type() {
-                FileType::Unknown => FileType::from_raw_mode(fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode),
+                FileType::Unknown => {
+                    FileType::from_raw_mode(fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(failed)?.st_mode)
+                }
                 known => known,
             };
             if kind == FileType::Directory {
@@ -192,9 +196,10 @@ fn unlink_files(dir: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
             return Ok(below);
         }
         for name in files {
+            change.check(shown)?;
             match fs::unlinkat(dir, &*name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
-                Err(errno) => return Err(errno),
+                Err(errno) => return Err(failed(errno)),
             }
         }
     }

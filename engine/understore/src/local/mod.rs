@@ -37,6 +37,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -60,7 +61,7 @@ use self::{
 use crate::{
     Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, LocalReads, LocalStat, OrphanedWrite,
     PATH_BYTES_MAX, Pages, ReadSink, Result, Settled, SmallFile, Staged, StagedRecord, Stat, StorePath, SweepReport,
-    Traffic, UnderStore, VersionToken,
+    Traffic, UnderStore, VersionToken, fence::BlockingChange,
 };
 
 /// How often at most the path of the folder is looked up for metadata of a local file system. A `stat` of a path costs as much
@@ -223,6 +224,17 @@ impl LocalStore {
         self.inner.traffic.count_request();
         self.inner.blocking(call, path.as_str(), work).await
     }
+
+    /// Runs a change of names like [`Self::operation`]. Any of its system calls may take long, so `work` checks its fence just
+    /// before each one that changes something.
+    async fn change<T: Send + 'static>(
+        &self,
+        path: &StorePath,
+        work: impl FnOnce(&Inner, &BlockingChange) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (change, _abandon_on_drop) = BlockingChange::new();
+        self.operation(Call::Long, path, move |inner| work(inner, &change)).await
+    }
 }
 
 #[async_trait]
@@ -252,6 +264,11 @@ impl UnderStore for LocalStore {
 
     fn traffic(&self) -> &Traffic {
         &self.inner.traffic
+    }
+
+    /// Nothing lies between a system call and a file system of this machine.
+    fn request_lifetime(&self) -> Duration {
+        if self.local().is_some() { Duration::ZERO } else { self.inner.traffic.settings().request_timeout }
     }
 
     async fn check(&self) -> Result<()> {
@@ -322,9 +339,10 @@ impl UnderStore for LocalStore {
 
     async fn mkdir(&self, path: &StorePath) -> Result<()> {
         let at = path.clone();
-        self.operation(Call::Long, path, move |inner| {
+        self.change(path, move |inner, change| {
             let parent = inner.root().open_parent(&at)?;
             let mode = Mode::from_raw_mode(0o777);
+            change.check(at.as_str())?;
             fs::mkdirat(&parent, at.name(), mode).map_err(|errno| io_error(at.as_str(), "mkdir", errno))?;
             fs::fsync(&parent).map_err(|errno| io_error(at.as_str(), "fsync", errno))
         })
@@ -333,9 +351,10 @@ impl UnderStore for LocalStore {
 
     async fn delete_file(&self, path: &StorePath) -> Result<()> {
         let at = path.clone();
-        self.operation(Call::Long, path, move |inner| {
+        self.change(path, move |inner, change| {
             let parent = inner.root().open_parent(&at)?;
             let failed = |errno| io_error(at.as_str(), "delete", errno);
+            change.check(at.as_str())?;
             fs::unlinkat(&parent, at.name(), AtFlags::empty()).map_err(failed)?;
             fs::fsync(&parent).map_err(failed)
         })
@@ -345,15 +364,16 @@ impl UnderStore for LocalStore {
     /// Of a link to a directory, only the link is deleted.
     async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
         let at = path.clone();
-        self.operation(Call::Long, path, move |inner| {
+        self.change(path, move |inner, change| {
             let parent = inner.root().open_parent(&at)?;
             let failed = |errno| io_error(at.as_str(), "delete", errno);
             let is_link = fs::statat(&parent, at.name(), AtFlags::SYMLINK_NOFOLLOW)
                 .is_ok_and(|stat| fs::FileType::from_raw_mode(stat.st_mode) == fs::FileType::Symlink);
             let flags = if is_link { AtFlags::empty() } else { AtFlags::REMOVEDIR };
+            change.check(at.as_str())?;
             match fs::unlinkat(&parent, at.name(), flags) {
                 Err(Errno::NOTEMPTY | Errno::EXIST) if depth == Depth::Recursive => {
-                    list::delete_tree(&parent, at.name(), at.as_str())?;
+                    list::delete_tree(&parent, at.name(), at.as_str(), change)?;
                 }
                 other => other.map_err(failed)?,
             }
@@ -364,7 +384,7 @@ impl UnderStore for LocalStore {
 
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
         let (at, to, condition) = (from.clone(), to.clone(), condition.clone());
-        self.operation(Call::Long, from, move |inner| rename(inner, &at, &to, &condition)).await
+        self.change(from, move |inner, change| rename(inner, &at, &to, &condition, change)).await
     }
 
     async fn stage(&self, path: &StorePath, file_id: FileId, _len_hint: Option<u64>) -> Result<Box<dyn Staged>> {
@@ -472,7 +492,13 @@ fn check_version(fd: impl rustix::fd::AsFd, path: &StorePath, token: &VersionTok
     }
 }
 
-fn rename(inner: &Inner, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
+fn rename(
+    inner: &Inner,
+    from: &StorePath,
+    to: &StorePath,
+    condition: &Condition,
+    change: &BlockingChange,
+) -> Result<Stat> {
     if from != to && from.contains(to) {
         let reason = "a directory cannot be moved into itself".to_owned();
         return Err(Error::InvalidName { path: to.to_string(), reason });
@@ -487,6 +513,7 @@ fn rename(inner: &Inner, from: &StorePath, to: &StorePath, condition: &Condition
     let is_dir = fs::FileType::from_raw_mode(stat.st_mode) == fs::FileType::Directory;
     // The kernel would let a directory replace an empty one, but no other store can do that.
     let condition = if is_dir { &Condition::MustNotExist } else { condition };
+    change.check(from.as_str())?;
     staging::rename_checked(inner, (&from_dir, from.name()), (&to_dir, to), condition)?;
     for dir in [&to_dir, &from_dir] {
         fs::fsync(dir).map_err(|errno| io_error(to.as_str(), "fsync", errno))?;

@@ -63,6 +63,7 @@ pub use self::{
     retry::Idempotency,
     settings::TrafficSettings,
 };
+use crate::fence::{UnansweredRequest, quiet_at};
 
 /// Slowest connection for which timeouts allow, in bytes per second, in addition to the time for the answer. Concurrent
 /// requests share a connection's bandwidth.
@@ -88,6 +89,8 @@ struct Shared {
     jitter: Jitter,
     reads: RateLimit,
     writes: RateLimit,
+    /// The time that the server has told last, in milliseconds since 1970, and when that was.
+    server_time: Mutex<Option<(u64, Instant)>>,
 }
 
 /// Reasons why a request was not sent, or was given up.
@@ -144,6 +147,11 @@ impl Call {
         self.0.idempotency
     }
 
+    /// Whether the call changes something in the store.
+    pub fn is_change(&self) -> bool {
+        matches!(self.0.operation, Operation::Change | Operation::Write)
+    }
+
     /// Whether no request of this call was retried after a failure.
     pub fn is_first_try(&self) -> bool {
         self.0.schedule.lock().is_unused()
@@ -185,6 +193,7 @@ impl Traffic {
             jitter: Jitter::new(),
             reads: RateLimit::new(settings.read_bytes_per_second, now),
             writes: RateLimit::new(settings.write_bytes_per_second, now),
+            server_time: Mutex::default(),
             settings,
             counters,
         }))
@@ -198,6 +207,18 @@ impl Traffic {
     /// The error of the last request if the server has not answered since; empty otherwise.
     pub fn silence_reason(&self) -> String {
         self.0.breaker.lock().silence_reason().to_owned()
+    }
+
+    /// Records the time that an answer of the server tells, in milliseconds since 1970.
+    pub fn set_server_time(&self, now_ms: u64) {
+        *self.0.server_time.lock() = Some((now_ms, now()));
+    }
+
+    /// The time by the clock of the server, in milliseconds since 1970, within about a second. The times of its files must be
+    /// compared with this. `None` if the server has never told its time.
+    pub fn server_now_ms(&self) -> Option<u64> {
+        let (told_ms, told_at) = (*self.0.server_time.lock())?;
+        Some(told_ms + now().saturating_duration_since(told_at).as_millis() as u64)
     }
 
     /// Returns the counters and gauges. The caller adds the mount's id.
@@ -291,10 +312,26 @@ impl Traffic {
         F: Future<Output = Result<T, E>>,
     {
         self.0.budget.lock().deposit();
-        let limit = limit + time_to_send(sends);
+        let (lifetime, limit) = (limit, limit + time_to_send(sends));
+        // The end of the lifetime of the last attempt that timed out, if the call changes something.
+        let mut unanswered_until = None;
         loop {
             let permit = self.acquire_permit(call).await?;
+            let sent_at = tokio::time::Instant::now();
+            let request = call.is_change().then(|| UnansweredRequest::new(lifetime));
             let Attempt { outcome, verdict, permit } = self.attempt(call, permit, limit, &send, &judge).await;
+            match (request, verdict) {
+                (None, _) => {}
+                (Some(_), Verdict::Bad { failure: Failure::TimedOut, .. }) => {
+                    unanswered_until = Some(sent_at + lifetime)
+                }
+                (Some(request), Verdict::Bad { failure: Failure::Broken | Failure::Server, .. }) => request.break_off(),
+                (Some(request), _) => request.end(),
+            }
+            if let (Some(until), Verdict::Good) = (unanswered_until, verdict) {
+                // Otherwise the earlier attempt could take effect after the caller's next change of the same path.
+                tokio::time::sleep_until(quiet_at(until, lifetime)).await;
+            }
             let pause = match verdict {
                 Verdict::Good => None,
                 Verdict::Bad { failure, retry_after } => self.next_pause(call, failure, retry_after),

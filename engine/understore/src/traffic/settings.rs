@@ -49,6 +49,14 @@ impl Default for TrafficSettings {
     }
 }
 
+impl TrafficSettings {
+    /// How long the kernel tries to deliver data to an object store (`TCP_USER_TIMEOUT`), also for a process that is paused.
+    /// This is half of the [lifetime of a request](crate::UnderStore::request_lifetime); the server has the other half.
+    pub fn delivery_timeout(&self) -> Duration {
+        self.request_timeout / 2
+    }
+}
+
 /// An option: its name, and the function that parses and sets it.
 struct Setting {
     name: &'static str,

@@ -240,3 +240,17 @@ async fn bandwidth_stays_within_the_limit() {
     it.pace_write(8 << 20).await;
     assert!((3.5..=4.0).contains(&start.elapsed().as_secs_f64()), "{:?}", start.elapsed());
 }
+
+/// The first attempt may still be in the queue of the server, and would then take effect after the caller's next change.
+#[tokio::test(start_paused = true)]
+async fn change_that_succeeds_after_a_timeout_waits_for_its_first_attempt() {
+    let it = Traffic::default();
+    for (operation, waits) in [(Operation::Change, true), (Operation::Stat, false)] {
+        let (start, asked) = (TokioInstant::now(), AtomicU32::new(0));
+        let send = || async {
+            if asked.fetch_add(1, Relaxed) == 0 { Err(TestError::Failed(Failure::TimedOut)) } else { Ok(()) }
+        };
+        it.run(&it.call(operation, Idempotency::Idempotent), send, judge).await.unwrap();
+        assert_eq!(start.elapsed() >= it.settings().request_timeout, waits);
+    }
+}

@@ -1,0 +1,133 @@
+//! Deletions. They name the version of each object, so that a request that arrives late deletes nothing newer.
+//!
+//! Stores that refuse or misread such a condition get further requests without it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
+use http::{Method, StatusCode};
+use md5::{Digest, Md5};
+
+use super::{
+    S3,
+    client::{Failure, Request},
+    xml::{DeleteAnswer, DeleteError, delete_body},
+};
+use crate::object::Protocol;
+use citius_understore::{Error, Operation, Result};
+
+/// When the version of an object is compared before it is deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum VersionCheck {
+    /// With a HEAD request, unless the store guarantees to do it.
+    Always,
+    /// Only if the store does it.
+    OnlyByStore,
+}
+
+impl S3 {
+    pub(super) async fn delete_object(&self, key: &str, version: Option<&str>, check: VersionCheck) -> Result<()> {
+        loop {
+            let name = self.client.dialect.delete_condition.filter(|_| !self.has_no_conditional_delete.load(Relaxed));
+            let condition = name.zip(version);
+            // MinIO and older gateways of Ceph ignore the condition and delete any version.
+            let is_checked_by_store = condition.is_some() && self.has_guaranteed_conditions;
+            if let Some(version) = version.filter(|_| check == VersionCheck::Always && !is_checked_by_store)
+                && !self.has_version(key, version).await?
+            {
+                return Ok(());
+            }
+            let delete =
+                Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
+            let Some(failure) = Failure::of(&self.client.send(&delete).await?) else { return Ok(()) };
+            match (failure.status.as_u16(), condition) {
+                (404, _) if failure.code != "NoSuchBucket" => return Ok(()),
+                // An earlier attempt whose answer was lost may have deleted the object, or the store did not understand
+                // the condition.
+                (412, Some((_, version))) if !self.has_version(key, version).await? => return Ok(()),
+                (412, Some(_)) => self.has_no_conditional_delete.store(true, Relaxed),
+                (_, Some((name, _))) if failure.rejects_header(name) => {
+                    self.has_no_conditional_delete.store(true, Relaxed)
+                }
+                _ => return Err(self.client.to_error(key, &failure)),
+            }
+        }
+    }
+
+    /// Deletes keys with their ETags in one request.
+    pub(super) async fn delete_objects(&self, objects: &[(String, String)]) -> Result<()> {
+        if self.client.dialect.delete_condition.is_some() && !self.has_no_conditional_bulk_delete.load(Relaxed) {
+            let failures = self.send_bulk_delete(objects, true).await?;
+            if !self.are_conditions_misread(objects, failures).await? {
+                return Ok(());
+            }
+            self.has_no_conditional_bulk_delete.store(true, Relaxed);
+        }
+        match self.send_bulk_delete(objects, false).await?.first() {
+            Some((key, failure)) => Err(self.client.to_error(key, failure)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the failures of a bulk deletion show that the store cannot compare ETags in it; `false` if all objects are gone.
+    async fn are_conditions_misread(
+        &self,
+        objects: &[(String, String)],
+        failures: Vec<(String, Failure)>,
+    ) -> Result<bool> {
+        for (key, failure) in failures {
+            let etag = objects.iter().find(|(sent, _)| *sent == key).map(|(_, etag)| etag);
+            match (failure.code.as_str(), etag) {
+                ("MalformedXML" | "NotImplemented" | "InvalidArgument" | "InvalidRequest", _) => return Ok(true),
+                ("PreconditionFailed", Some(etag)) if self.has_version(&key, etag).await? => return Ok(true),
+                ("PreconditionFailed", Some(_)) => {}
+                _ => return Err(self.client.to_error(&key, &failure)),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the keys that were not deleted, with the reasons. A failure of the whole request is given to the first key.
+    async fn send_bulk_delete(&self, objects: &[(String, String)], has_etags: bool) -> Result<Vec<(String, Failure)>> {
+        let (first, content) = (&objects[0].0, delete_body(objects, has_etags));
+        // Amazon and Alibaba require a digest of this body in a header. MD5 is the one that both accept.
+        let digest = BASE64.encode(Md5::digest(&content));
+        let request = Request {
+            query: &[("delete", "")],
+            headers: &[("content-type", "application/xml"), ("content-md5", &digest)],
+            content: vec![content],
+            ..Request::new(Operation::Change, Method::POST, "")
+        };
+        let answer = self.client.send(&request).await?;
+        if !answer.status.is_success() {
+            let failure =
+                Failure::of(&answer).ok_or_else(|| Error::store(first, "the store sent no error document"))?;
+            return Ok(vec![(first.clone(), failure)]);
+        }
+        if answer.body.is_empty() {
+            // Alibaba sends an empty body if all deletions succeeded.
+            return Ok(Vec::new());
+        }
+        let DeleteAnswer { errors } = answer.document(first)?;
+        let failures =
+            errors.into_iter().filter(|error| error.code != "NoSuchKey").map(|DeleteError { key, code, message }| {
+                // Map the error of one key to the status that a request for this key alone would have had.
+                let status = if code == "AccessDenied" { StatusCode::FORBIDDEN } else { answer.status };
+                (key, Failure { status, code, message, location: None })
+            });
+        Ok(failures.collect())
+    }
+
+    /// Whether an object still has this version; `false` if it was deleted.
+    ///
+    /// # Errors
+    /// `Conflict` if it has another version.
+    async fn has_version(&self, key: &str, version: &str) -> Result<bool> {
+        match self.head(key).await {
+            Ok(head) if head.object.version == version => Ok(true),
+            Ok(_) => Err(Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() }),
+            Err(Error::NotFound { .. }) => Ok(false),
+            Err(other) => Err(other),
+        }
+    }
+}
