@@ -21,6 +21,8 @@ mod members;
 mod mounts;
 #[path = "master/names.rs"]
 mod names;
+#[path = "master/ordering.rs"]
+mod ordering;
 #[path = "master/recovery.rs"]
 mod recovery;
 #[path = "master/rig.rs"]

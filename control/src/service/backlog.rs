@@ -3,7 +3,8 @@
 //!
 //! From its intent until it is settled, an attempt holds the lock on the path of its file. The state would refuse
 //! conflicting changes anyway. With the lock they wait in line, so that a busy directory can still be renamed, and a
-//! writer never sees the file change in the under-store between its `stat` and its log entry.
+//! writer never sees the file change in the under-store between its `stat` and its log entry. For the same
+//! reason the end of every other publication is logged under that lock.
 
 use std::sync::Arc;
 
@@ -14,16 +15,15 @@ use citius_wire::{
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::batch::{Prepared, Published};
 use super::batch_cache::BatchCache;
 use super::intents::mkdir_all;
 use super::locks::{LockGuard, LockRequest, LockScope};
-use super::persist_plan::PersistPlan;
+use super::persist_plan::{Failures, PersistPlan};
 use super::reading::CAPABILITY_USER;
 use super::resolve::{PathEntry, not_found, parse_store_path};
-use super::writing::WRITE_MS_MAX;
+use super::writing::{Published, WRITE_MS_MAX};
 use super::{LOCK_TIMEOUT, Service, failure};
-use crate::state::{Change, Command, Reply, State, WorkerIncarnation, WriteOutcome};
+use crate::state::{Change, Command, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
 
 /// New `async-through` writers wait while the backlog has this many files, however small they are.
 const BACKLOG_FILES_MAX: usize = 100_000;
@@ -36,12 +36,20 @@ pub(super) struct Persisting {
     locks: Mutex<HashMap<FileKey, LockGuard>>,
 }
 
+/// Whether a lock waits behind deletes and renames that wait for a directory above it.
+#[derive(Clone, Copy)]
+pub(super) enum Turn {
+    InLine,
+    /// For the end of a publication, without which the state would refuse them.
+    Ahead,
+}
+
 impl Service {
     /// Whether an operation is for [`Service::change_backlog`].
     pub(super) fn is_backlog_change(&self, operation: &Operation) -> bool {
         match operation {
-            Operation::Persist { .. } | Operation::PersistReport(_) => true,
-            Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => self.is_attempt(*file),
+            Operation::Persist { .. } | Operation::PersistReport(_) | Operation::PublishDone { .. } => true,
+            Operation::PublishIntent { file, .. } => self.is_attempt(*file),
             _ => false,
         }
     }
@@ -51,7 +59,7 @@ impl Service {
         self.state(|state| state.backlog().attempt(id).is_some())
     }
 
-    /// Executes an operation on the backlog. All of them can be repeated, so none needs its caller's session.
+    /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its caller's session.
     pub(super) async fn change_backlog(self: &Arc<Self>, operation: &Operation) -> Result<Outcome, Failure> {
         match operation {
             Operation::Persist { path } => self.request_persist(&NamespacePath::parse(path)?).await,
@@ -62,7 +70,7 @@ impl Service {
                 Ok(Outcome::PersistOrders(Box::new(PersistOrders { start, cancel })))
             }
             Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
-                self.outcome(self.log_attempt_step(*file, self.prepare_file(operation)?).await?)
+                self.outcome(self.log_publication_step(*file, self.prepare_file(operation)?.change).await?)
             }
             other => unreachable!("{other:?} does not change the backlog"),
         }
@@ -72,6 +80,7 @@ impl Service {
         if matches!(self.resolve(path, self.now_ms()).await?.entry, PathEntry::Missing) {
             return Err(not_found(path));
         }
+        self.forget_resolved_conflicts(path).await?;
         self.propose(None, Change::PersistRequest { path: path.to_string() }).await?;
         // The user may have removed the cause of earlier failures.
         let mut plan = self.persisting.plan.lock();
@@ -79,20 +88,31 @@ impl Service {
         Ok(Outcome::Done)
     }
 
-    /// Logs the intent or the success of an attempt, under the lock on its path.
-    pub(super) async fn log_attempt_step(&self, id: FileKey, step: Prepared) -> Result<Reply, Failure> {
-        let held = self.persisting.locks.lock().remove(&id);
-        let guard = match (held, self.state(|state| state.backlog().attempt(id).map(|(file, _)| file))) {
-            (None, Some(file)) => self.lock_file(file).await?.map(|(_, guard)| guard),
-            (held, _) => held,
-        };
+    /// Lets the next attempt at a file begin without a pause.
+    pub(super) fn retry_now(&self, file: FileKey) {
+        self.persisting.plan.lock().failures.remove(&file);
+    }
+
+    /// Logs the intent of an attempt, or the success of any publication, under the lock on its path.
+    pub(super) async fn log_publication_step(&self, id: FileKey, step: Change) -> Result<Reply, Failure> {
+        let token = if let Change::PublishDone { token, .. } = &step { Some(token) } else { None };
+        let mut guard = self.persisting.locks.lock().remove(&id);
+        if guard.is_none() {
+            let file = self.state(|state| state.backlog().attempt(id).map_or(id, |(file, _)| file));
+            let turn = if token.is_some() { Turn::Ahead } else { Turn::InLine };
+            guard = self.lock_file(file, turn).await?.map(|(_, guard)| guard);
+        }
         // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
-        if let Some(Published { mount, store_path, found }) = step.published.filter(|_| self.is_attempt(id)) {
+        if let Some(token) = token
+            && let Some(Published { mount, store_path, found }) = self.published_file(id, token)?
+        {
             self.record_change(mount, &store_path, Some(found));
         }
-        let reply = self.propose(None, step.change).await;
-        self.persisting.locks.lock().extend(guard.map(|guard| (id, guard)));
-        self.unlock_settled_attempts();
+        let reply = self.propose(None, step).await;
+        if self.is_attempt(id) {
+            self.persisting.locks.lock().extend(guard.map(|guard| (id, guard)));
+            self.unlock_settled_attempts();
+        }
         reply
     }
 
@@ -103,11 +123,18 @@ impl Service {
     }
 
     /// Locks the path of a file. `None` if the file is gone, or was renamed meanwhile.
-    async fn lock_file(&self, file: FileKey) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
+    pub(super) async fn lock_file(
+        &self,
+        file: FileKey,
+        turn: Turn,
+    ) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
         let current_path = || self.state(|state| state.file(file).map(|file| state.path_of(file)));
         let Some(path) = current_path() else { return Ok(None) };
         let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
-        let locked = tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&request)).await;
+        let locked = match turn {
+            Turn::InLine => tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&request)).await,
+            Turn::Ahead => tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock_ahead(&request)).await,
+        };
         let guard = locked.map_err(|_| self.lock_timed_out(&path))?;
         Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
     }
@@ -139,6 +166,13 @@ impl Service {
                         tracing::warn!(%file, %failure, "cannot create the directory of a file to persist");
                     }
                 });
+            } else if is_obstructed(failure) {
+                let service = Arc::clone(self);
+                self.runtime.spawn(async move {
+                    if let Err(failure) = service.resolve_conflict(file).await {
+                        tracing::warn!(%file, %failure, "cannot resolve the conflict of a file to persist; retrying");
+                    }
+                });
             }
         }
     }
@@ -146,7 +180,7 @@ impl Service {
     /// Creates the directory of a file, which another program has removed. A worker must not do that: without the lock
     /// it could bring back a directory that was just deleted.
     async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
-        let Some((path, _guard)) = self.lock_file(file).await? else { return Ok(()) };
+        let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolve_uncached(&path).await?.mounted;
         let Some(parent) = parse_store_path(&mounted, &path)?.parent() else { return Ok(()) };
         mkdir_all(&**mounted.store()?, &parent).await.map_err(|error| failure::of_store("writing", &error, &path))
@@ -192,17 +226,15 @@ impl Service {
                     info.files += 1;
                     info.bytes = info.bytes.saturating_add(file.length);
                     info.oldest_age_ms = info.oldest_age_ms.max(now_ms.saturating_sub(entry.since_ms));
-                    let failures = plan.failures.get(&key).filter(|_| !state.is_recoverable(file));
-                    failing.extend(failures.map(|failures| (file, failures)));
+                    let failed = |cause: WrittenFile| {
+                        Some((file, cause, plan.failures.get(&cause.key).filter(|_| !state.is_recoverable(cause))?))
+                    };
+                    failing.extend(failed(file).or_else(|| state.files_awaited_by(file).find_map(failed)));
                 }
             }
             info.failing_files = failing.len() as u64;
-            info.failure = failing.iter().max_by_key(|(_, failures)| failures.last_ms).map(|(file, failures)| {
-                Failure::new(
-                    failures.last.status,
-                    format!("cannot persist {}: {}", state.path_of(*file), failures.last),
-                )
-            });
+            let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
+            info.failure = last.map(|&(file, cause, failures)| backlog_failure(state, file, cause, failures));
             if info.files > 0 && state.ring().members.is_empty() {
                 let message = "cannot persist files: no worker is in the ring; start `citius worker`";
                 (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
@@ -224,6 +256,25 @@ impl Service {
     }
 }
 
+/// Whether a failure may mean that another program has put something at the path of a file, or above it.
+fn is_obstructed(failure: &Failure) -> bool {
+    matches!(failure.status, Status::AlreadyExists | Status::Conflict | Status::IsADirectory | Status::NotADirectory)
+}
+
+/// Why a file stays in the backlog. `cause` is the file whose attempts fail: itself, or one that it waits for.
+fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
+    let (path, last) = (state.path_of(cause), &failures.last);
+    let mut message = format!("cannot persist {path}: {last}");
+    if is_obstructed(last) {
+        message +=
+            &format!("; if something of another program is in its way, `citius mv {path} NEW` moves only the file");
+    }
+    if file != cause {
+        message += &format!("; {} waits until that file is persisted or deleted", state.path_of(file));
+    }
+    Failure::new(last.status, message)
+}
+
 fn reporter(report: &PersistReport) -> WorkerIncarnation {
     WorkerIncarnation { worker: report.worker, incarnation: report.incarnation }
 }
@@ -236,6 +287,10 @@ pub(super) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin 
 /// The order for an attempt; `None` if the attempt was refused or is already cancelled.
 fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     let file = state.file(state.backlog().attempt(attempt)?.0)?;
+    // It may have been renamed to a marker since it was chosen. The next report ends an attempt that got no order.
+    if state.files_awaited_by(file).next().is_some() {
+        return None;
+    }
     let source = Right {
         file: file.key,
         place: file.place,

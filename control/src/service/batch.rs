@@ -16,11 +16,10 @@ use hashbrown::{HashMap, HashSet};
 
 use super::batch_cache::BatchCache;
 use super::join::join_bounded;
-use super::locks::{LockRequest, LockScope};
+use super::locks::{LockRequest, LockScope, ancestors};
 use super::mounts::Mounted;
-use super::{LOCK_TIMEOUT, Service, job_checks};
+use super::{FaultPoint, LOCK_TIMEOUT, Service, job_checks};
 use crate::state::{Action, Caller, Change, Command, IntentId, Reply};
-use crate::sync::Found;
 
 /// Largest number of operations in a group.
 const GROUP_OPERATIONS_MAX: usize = 1024;
@@ -40,7 +39,7 @@ enum Class {
     File,
     /// Changes of mounts, executed one by one.
     Mount,
-    /// Changes of the backlog, executed one by one.
+    /// Changes of the backlog and ends of publications, executed one by one.
     Backlog,
     /// Operations on jobs that lock no path, executed one by one.
     Job,
@@ -57,8 +56,6 @@ struct Item {
 /// An operation that is ready to be logged.
 pub(super) struct Prepared {
     pub(super) change: Change,
-    /// The file that the under-store holds, if the change records a publication.
-    pub(super) published: Option<Published>,
     /// The small file that the change will publish.
     pub(super) small_file: Option<PreparedFile>,
 }
@@ -76,16 +73,9 @@ pub(super) struct PreparedFile {
     pub(super) file: SmallFile,
 }
 
-/// A file that was published in its under-store.
-pub(super) struct Published {
-    pub(super) mount: MountId,
-    pub(super) store_path: String,
-    pub(super) found: Found,
-}
-
 impl From<Change> for Prepared {
     fn from(change: Change) -> Self {
-        Self { change, published: None, small_file: None }
+        Self { change, small_file: None }
     }
 }
 
@@ -194,13 +184,13 @@ impl Service {
         let _kept_from_sweeps = self.staged_puts.insert(small_files.map(|small| small.file.file_id).collect());
         let mut staged_files = self.stage_small_files(&mut prepared).await;
         let mut commands = Vec::with_capacity(group.len());
-        let proposed: Vec<Result<Option<Published>, Result<Outcome, Failure>>> = (prepared.into_iter().zip(&group))
+        let proposed: Vec<Result<(), Result<Outcome, Failure>>> = (prepared.into_iter().zip(&group))
             .map(|(prepared, item)| {
-                let Prepared { change, published, .. } = prepared?;
-                commands.push(Command { caller: Some(item.caller), change });
-                Ok(published)
+                commands.push(Command { caller: Some(item.caller), change: prepared?.change });
+                Ok(())
             })
             .collect();
+        self.crashes_at(FaultPoint::ChangesPrepared);
         let mut replies = self.propose_all(&commands).await.into_iter().zip(&commands);
 
         let mut results = Vec::with_capacity(group.len());
@@ -208,7 +198,7 @@ impl Service {
         for (i, proposed) in proposed.into_iter().enumerate() {
             results.push(match proposed {
                 Err(result) => result,
-                Ok(published) => match replies.next().expect("each command has a reply") {
+                Ok(()) => match replies.next().expect("each command has a reply") {
                     (Ok(Reply::Intent(id)), _) => {
                         if let Some(staged) = staged_files.remove(&i) {
                             self.staged_files.lock().insert(id, staged);
@@ -224,12 +214,7 @@ impl Service {
                             group[i].lock_requests.as_ref().expect("a create was logged only if its path is valid");
                         self.outcome_of_create(&lock_requests[0].path, create, epoch)
                     }
-                    (Ok(reply), _) => {
-                        if let Some(Published { mount, store_path, found }) = published {
-                            self.record_change(mount, &store_path, Some(found));
-                        }
-                        self.outcome(reply)
-                    }
+                    (Ok(reply), _) => self.outcome(reply),
                     (Err(failure), _) => {
                         if let Some(mut staged) = staged_files.remove(&i) {
                             // If this fails, the next sweep removes the temporary file.
@@ -365,16 +350,18 @@ impl Service {
             }
             Operation::Lineage(operation) => Box::pin(self.prepare_lineage(operation)).await,
             other => self.prepare_file(other),
-        };
-        prepared.map(Some)
+        }?;
+        self.check_marker_order(item.caller, &prepared.change)?;
+        Ok(Some(prepared))
     }
 }
 
 /// The paths that a group touches.
 #[derive(Default)]
 struct GroupPaths {
-    paths: HashSet<NamespacePath>,
-    subtrees: Vec<LockRequest>,
+    paths: HashMap<String, LockScope>,
+    /// The directories above these paths.
+    ancestors: HashSet<String>,
     /// Directories that the group creates, or may create.
     created_directories: HashSet<NamespacePath>,
 }
@@ -411,18 +398,22 @@ impl GroupPaths {
             return false;
         }
         for request in lock_requests {
-            self.paths.insert(request.path.clone());
-            if request.scope >= LockScope::Tree {
-                self.subtrees.push(request.clone());
+            self.paths.insert(request.path.as_str().to_owned(), request.scope);
+            for ancestor in ancestors(request.path.as_str()) {
+                if self.ancestors.contains(ancestor) {
+                    break;
+                }
+                self.ancestors.insert(ancestor.to_owned());
             }
         }
         true
     }
 
     fn conflicts_with(&self, request: &LockRequest) -> bool {
-        self.paths.contains(&request.path)
-            || self.subtrees.iter().any(|subtree| subtree.conflicts_with(request))
-            || request.scope >= LockScope::Tree && self.paths.iter().any(|path| path.is_under(&request.path))
+        let path = request.path.as_str();
+        self.paths.contains_key(path)
+            || ancestors(path).any(|ancestor| self.paths.get(ancestor).is_some_and(|scope| *scope >= LockScope::Tree))
+            || request.scope >= LockScope::Tree && self.ancestors.contains(path)
     }
 }
 
@@ -457,15 +448,16 @@ fn directory_required_by(operation: &Operation) -> Option<NamespacePath> {
 fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> {
     let request = |path: &str, scope| NamespacePath::parse(path).map(|path| LockRequest { path, scope });
     Ok(match operation {
-        Operation::Create { path, .. }
-        | Operation::Put { path, .. }
-        | Operation::Mkdir { path, .. }
+        Operation::Mkdir { path, .. }
         | Operation::SetAttributes { path, .. }
         | Operation::SetPinned { path, .. }
         | Operation::SetQuota { path, .. } => {
             vec![request(path, LockScope::Name)?]
         }
-        Operation::Delete { path, .. } => vec![request(path, LockScope::Tree)?],
+        // A new file needs the subtree too: a change below its path could make a directory there.
+        Operation::Create { path, .. } | Operation::Put { path, .. } | Operation::Delete { path, .. } => {
+            vec![request(path, LockScope::Tree)?]
+        }
         Operation::Rename { from, to, .. } => {
             let (from, to) = (request(from, LockScope::Rename)?, request(to, LockScope::Rename)?);
             // A rename into itself is refused later: until then the outer lock is enough.

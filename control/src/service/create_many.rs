@@ -15,7 +15,7 @@ use super::reading::INLINE_OPERATIONS_MAX;
 use super::resolve::relative_to_mount;
 use super::writing::{CreateOptions, StartedWrite};
 use super::{Service, failure};
-use crate::state::{Applied, Caller, Change, Command, CreateMany, NewFile, Reply};
+use crate::state::{Applied, Caller, Change, Command, CreateMany, NewFile, Reply, SUCCESS_MARKER};
 use crate::sync::Found;
 
 const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize, "the command holds the length of a name in a byte");
@@ -30,7 +30,8 @@ struct Siblings<'a> {
 }
 
 impl<'a> Siblings<'a> {
-    /// `None` unless there are several operations, all are such creates, and their paths are normalized.
+    /// `None` unless there are several operations, all are such creates, their paths are normalized, and none is a
+    /// success marker, which may have to wait.
     fn of(operations: &'a [Operation]) -> Option<Self> {
         let [first, _, ..] = operations else { return None };
         let (path, options) = CreateOptions::of(first)?;
@@ -40,7 +41,7 @@ impl<'a> Siblings<'a> {
         let (mut paths, mut names) = (Vec::with_capacity(operations.len()), Vec::with_capacity(operations.len()));
         for operation in operations {
             let (path, _) = CreateOptions::of(operation).filter(|(_, other)| *other == options)?;
-            names.push(path.strip_prefix(prefix).filter(|name| directory.can_join(name))?);
+            names.push(path.strip_prefix(prefix).filter(|name| directory.can_join(name) && *name != SUCCESS_MARKER)?);
             paths.push(path);
         }
         Some(Self { first_path, directory, options, paths, names })

@@ -11,6 +11,8 @@ pub enum FaultPoint {
     IntentLogged,
     /// The under-store has carried out an intent, but its result is not logged yet.
     IntentActed,
+    /// Changes are checked against the under-store, but not yet logged. A hook can only delay them here.
+    ChangesPrepared,
 }
 
 /// Decides at each crash point whether the master crashes there: the current operation then stops for good.

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 
 use super::batch::Prepared;
 use super::batch_cache::{BatchCache, Directory};
+use super::conditions::check_replaceable;
 use super::join::join_bounded;
 use super::locks::{LockGuard, LockRequest, LockScope};
 use super::mounts::Mounted;
@@ -112,7 +113,7 @@ impl Service {
         }
         resolved.mounted.check_writable(path)?;
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };
-        let versions = PriorVersions { source: stored_version(&resolved.entry), target: None };
+        let versions = PriorVersions { source: self.version_to_replace(resolved, path).await?, target: None };
         Ok(begin_intent(resolved.mounted.id, action, versions))
     }
 
@@ -149,8 +150,18 @@ impl Service {
             }
         }
         source.mounted.check_writable(from)?;
+        let versions = PriorVersions {
+            source: self.version_to_replace(&source, from).await?,
+            target: self.version_to_replace(&target, to).await?,
+        };
+        if target.mounted.id == source.mounted.id {
+            if is_directory {
+                self.prepare_files_for_rename(&source.mounted, from, to).await?;
+            } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {
+                check_replaceable(&target.mounted.store()?.capabilities(), to)?;
+            }
+        }
         let (from, to) = (from.as_str().to_owned(), to.as_str().to_owned());
-        let versions = PriorVersions { source: stored_version(&source.entry), target: stored_version(&target.entry) };
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
     }
 
@@ -366,6 +377,9 @@ impl Service {
             return self.retry_later(&intent, &Failure::new(Status::NotLeader, "this master no longer leads"), 0);
         };
         self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
+        if matches!(outcome, Ok(ChangedScope::Tree)) {
+            self.follow_hidden_versions(&mounted, &intent).await;
+        }
         let cause = || self.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
         match outcome {
             Ok(ChangedScope::Nothing) => Attempt::Finished(Err(cause())),
@@ -425,14 +439,6 @@ async fn failure_weight(store: &dyn UnderStore, error: &StoreError) -> u32 {
 
 fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Prepared {
     Change::IntentBegin { mount, action, versions }.into()
-}
-
-/// The version token of a file in the under-store.
-fn stored_version(entry: &PathEntry) -> Option<Vec<u8>> {
-    match entry {
-        PathEntry::StoredFile(file) => Some(file.token.as_bytes().to_vec()),
-        PathEntry::Missing | PathEntry::Directory { .. } | PathEntry::MemoryFile(_) => None,
-    }
 }
 
 /// Simulates a crash of the master in a test: its locks are never released, and its clients get no result.
@@ -522,9 +528,10 @@ async fn act(
         Action::Put { record, .. } => settle_put(store, record).await,
         Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
         Action::Mkdir { parents: false, .. } => store.mkdir(at).await.map(|()| ChangedScope::Name),
+        Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
+            delete_hidden(store, at, intent.versions.source.as_deref()).await
+        }
         Action::Delete { recursive, .. } => delete(store, at, *recursive).await,
-        // The file itself is in memory only. The store may hold an older version at the source: it must not reappear.
-        Action::Rename { .. } if intent.moves_overlay_file => delete(store, at, false).await,
         Action::Rename { overwrite, .. } => match source_exists(store, at, may_be_missing).await? {
             true => rename(store, at, to, *overwrite).await,
             false => Ok(ChangedScope::Tree),
@@ -555,13 +562,14 @@ async fn conclude(
         Action::Mkdir { .. } if source.as_ref().is_some_and(|stat| !stat.is_file()) => return Ok(ChangedScope::Name),
         Action::Mkdir { .. } => return Ok(ChangedScope::Nothing),
         Action::Put { record, .. } => return settle_put(store, record).await,
+        Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
+            let may_be_left = prior.source.is_some() && source.is_some();
+            return Ok(if may_be_left { ChangedScope::Nothing } else { ChangedScope::Name });
+        }
         // Another version may be a new file, or a wrong answer of a store that has trouble. Only an empty path proves a
         // deletion.
         Action::Delete { .. } => {
             return Ok(if source.is_some() { ChangedScope::Nothing } else { ChangedScope::Tree });
-        }
-        Action::Rename { .. } if intent.moves_overlay_file => {
-            return Ok(if source.is_some() { ChangedScope::Nothing } else { ChangedScope::Name });
         }
         Action::Rename { .. } => {}
     }
@@ -649,6 +657,18 @@ async fn is_existing_directory(
     error: &StoreError,
 ) -> citius_understore::Result<bool> {
     Ok(matches!(error, StoreError::AlreadyExists { .. }) && store.stat(path).await?.kind == Kind::Dir)
+}
+
+/// Deletes the version that a file in memory hides, which must not reappear. Anything else at the path is another program's.
+async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<&[u8]>) -> StoreResult {
+    if let Some(hidden) = hidden
+        && find(store, path).await?.is_some_and(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
+        && let Err(error) = store.delete_file(path).await
+        && !is_missing(&error)
+    {
+        return Err(error);
+    }
+    Ok(ChangedScope::Name)
 }
 
 async fn delete(store: &dyn UnderStore, path: &StorePath, recursive: bool) -> StoreResult {

@@ -1,6 +1,6 @@
 //! In-memory path locks: they serialise changes to one name, from preparation until the change is applied.
 //!
-//! A lock covers one name, or a name and its whole subtree (for renames and directory deletes). Two locks conflict if
+//! A lock covers one name, or a name and its whole subtree (for new files, renames and deletes). Two locks conflict if
 //! they cover the same name, or if one covers a subtree that contains the other. A change takes all of its locks at once
 //! or none, so there is no deadlock; if one of them conflicts, the change waits until the conflicting lock is released.
 //! A change that waits for a subtree reserves it: later changes wait behind it. Otherwise it would never find a directory
@@ -45,7 +45,7 @@ pub(crate) enum LockScope {
 #[derive(Default)]
 struct LockTable {
     held: BTreeMap<Arc<str>, HeldLock>,
-    /// Held locks that cover a subtree. Usually there are none, and a conflict check can skip the ancestors of a path.
+    /// Held locks that cover a subtree. While there are none, a conflict check can skip the ancestors of a path.
     subtree_locks: usize,
     /// Of changes that wait for a subtree, in order of arrival. Usually there are none.
     reservations: Vec<Reservation>,
@@ -54,12 +54,23 @@ struct LockTable {
     hasher: DefaultHashBuilder,
 }
 
-/// One lock on many names in one directory.
+/// One lock on many names in one directory, with their subtrees.
 struct SiblingLock {
     directory: NamespacePath,
+    /// The beginning of their paths: that of the directory, and a slash.
+    prefix: String,
     /// Of their paths. A collision only makes another change wait.
     hashes: HashSet<u64>,
     released: Arc<Notify>,
+}
+
+impl SiblingLock {
+    /// Whether a path is one of the names, or below one.
+    fn covers(&self, path: &str, hasher: &DefaultHashBuilder) -> bool {
+        let Some(rest) = path.strip_prefix(&self.prefix) else { return false };
+        let end = self.prefix.len() + rest.find('/').unwrap_or(rest.len());
+        self.hashes.contains(&hasher.hash_one(&path[..end]))
+    }
 }
 
 /// Holds a lock on siblings until it is dropped.
@@ -131,6 +142,16 @@ impl PathLocks {
         }
     }
 
+    /// As [`PathLocks::lock`], but does not wait behind reservations.
+    pub(crate) async fn lock_ahead(&self, requests: &[LockRequest]) -> LockGuard {
+        loop {
+            match self.try_lock(requests, 0) {
+                Ok(guard) => return guard,
+                Err(blocked) => blocked.await,
+            }
+        }
+    }
+
     /// Reserves the subtrees among `requests`, if there are any.
     fn reserve(&self, requests: &[impl Borrow<LockRequest>]) -> Option<ReservationGuard<'_>> {
         let subtrees = requests.iter().map(Borrow::borrow).filter(|request| request.scope >= LockScope::Tree);
@@ -182,17 +203,28 @@ impl PathLocks {
     pub(crate) fn try_lock_siblings(&self, directory: &NamespacePath, paths: &[&str]) -> Option<SiblingGuard<'_>> {
         let mut table = self.shared.table.lock();
         let hashes: HashSet<u64> = paths.iter().map(|path| table.hasher.hash_one(path)).collect();
-        let covers =
-            |subtree: &LockRequest| directory.is_under(&subtree.path) || paths.contains(&subtree.path.as_str());
+        let lock = SiblingLock {
+            directory: directory.clone(),
+            prefix: prefix_below(directory),
+            hashes,
+            released: Arc::default(),
+        };
+        let covers = |path: &str| lock.covers(path, &table.hasher);
+        let is_reserved = |subtree: &LockRequest| directory.is_under(&subtree.path) || covers(subtree.path.as_str());
+        let overlaps = |other: &Arc<SiblingLock>| {
+            other.directory == *directory && !other.hashes.is_disjoint(&lock.hashes)
+                || covers(other.directory.as_str())
+                || other.covers(directory.as_str(), &table.hasher)
+        };
         if table.siblings.len() == SIBLING_LOCKS_MAX
-            || table.reservations.iter().flat_map(|reservation| &reservation.subtrees).any(covers)
+            || table.reservations.iter().flat_map(|reservation| &reservation.subtrees).any(is_reserved)
             || table.first_locked(ancestors(paths.first()?), LockScope::Tree).is_some()
-            || paths.iter().any(|path| table.held.contains_key(*path))
-            || table.siblings.iter().any(|other| other.directory == *directory && !other.hashes.is_disjoint(&hashes))
+            || table.held_below(&lock.prefix).any(|path| covers(path))
+            || table.siblings.iter().any(overlaps)
         {
             return None;
         }
-        let lock = Arc::new(SiblingLock { directory: directory.clone(), hashes, released: Arc::default() });
+        let lock = Arc::new(lock);
         table.siblings.push(Arc::clone(&lock));
         Some(SiblingGuard { shared: &self.shared, lock })
     }
@@ -233,15 +265,18 @@ impl LockTable {
         if request.scope == LockScope::Name {
             return None;
         }
-        let prefix = if request.path.is_root() { "/".to_owned() } else { format!("{path}/") };
-        let below = (Bound::Excluded(prefix.as_str()), Bound::Unbounded);
-        let (first, _) = self.held.range::<str, _>(below).next()?;
-        first.starts_with(&prefix).then(|| Arc::clone(first))
+        self.held_below(&prefix_below(&request.path)).next().cloned()
+    }
+
+    /// The paths of the held locks below a directory, given its [`prefix_below`].
+    fn held_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<str>> {
+        let after = self.held.range::<str, _>((Bound::Excluded(prefix), Bound::Unbounded));
+        after.map(|(path, _)| path).take_while(move |path| path.starts_with(prefix))
     }
 
     fn find_conflicting_siblings(&self, request: &LockRequest) -> Option<&Arc<SiblingLock>> {
         self.siblings.iter().find(|lock| {
-            lock.hashes.contains(&self.hasher.hash_one(request.path.as_str()))
+            lock.covers(request.path.as_str(), &self.hasher)
                 || request.scope >= LockScope::Tree && lock.directory.is_under(&request.path)
         })
     }
@@ -266,8 +301,13 @@ impl LockTable {
     }
 }
 
+/// The beginning of all paths below a directory.
+fn prefix_below(directory: &NamespacePath) -> String {
+    if directory.is_root() { "/".to_owned() } else { [directory.as_str(), "/"].concat() }
+}
+
 /// The ancestors of a path, nearest first.
-fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     let mut rest = path;
     std::iter::from_fn(move || {
         if rest.len() <= 1 {
@@ -382,6 +422,7 @@ mod tests {
         let cancelled = tokio::spawn(rename(locks.clone()));
         tokio::task::yield_now().await;
         assert!(!is_free(&locks, "/a/2", LockScope::Name) && is_free(&locks, "/b", LockScope::Name));
+        drop(locks.lock_ahead(&[request("/a/2", LockScope::Name)]).await);
         cancelled.abort();
         assert!(cancelled.await.is_err() && !first.is_finished());
         let next = tokio::spawn({
@@ -404,6 +445,8 @@ mod tests {
         let mut held: Vec<_> = (0..100).map_while(lock).collect();
         assert_eq!(held.len(), SIBLING_LOCKS_MAX);
         held.truncate(1);
+        assert!(locks.try_lock_siblings(&NamespacePath::parse("/a/0/d").unwrap(), &["/a/0/d/f"]).is_none());
+        assert!(locks.try_lock_siblings(&NamespacePath::root(), &["/a"]).is_none());
         assert!(lock(0).is_none() && lock(1).is_some());
         let requests = [request("/a", LockScope::Rename)];
         let mut rename = std::pin::pin!(locks.lock(&requests));
@@ -422,7 +465,7 @@ mod tests {
         fn a_lock_on_siblings_conflicts_like_locks_on_their_names(other in any_request(), prefix in "/([ab]/){0,2}") {
             let (locks, directory) = (PathLocks::default(), NamespacePath::parse(&prefix).unwrap());
             let paths = [&*format!("{prefix}a"), &*format!("{prefix}!")];
-            let conflicts = paths.iter().any(|path| other.conflicts_with(&request(path, LockScope::Name)));
+            let conflicts = paths.iter().any(|path| other.conflicts_with(&request(path, LockScope::Tree)));
             let siblings = locks.try_lock_siblings(&directory, &paths).unwrap();
             prop_assert_eq!(locks.try_lock(&[&other], u64::MAX).is_err(), conflicts);
             drop(siblings);

@@ -18,6 +18,8 @@
 //! | `locks` | path locks |
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
+//! | `conditions` | what unpersisted files may replace in their under-store; conflicts with other programs |
+//! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
 //! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
 //! | `lineage` | lineage records, readers of lost outputs, checkpoints |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
@@ -37,6 +39,7 @@ mod batch;
 mod batch_cache;
 mod cache_rules;
 mod checkup;
+mod conditions;
 mod create_many;
 mod failure;
 mod fault;
@@ -47,6 +50,7 @@ mod join;
 mod lineage;
 mod listing;
 mod locks;
+mod markers;
 pub(crate) mod masters;
 mod mount_changes;
 mod mounts;
@@ -91,6 +95,7 @@ use backlog::Persisting;
 use batch_cache::KeyPrefix;
 use jobs::Dispatch;
 use locks::PathLocks;
+use markers::WaitingMarkers;
 use mounts::{MountTable, Mounted};
 use pending_intents::PendingIntents;
 use registry::WorkerRegistry;
@@ -149,6 +154,7 @@ pub(crate) struct Service {
     locks: PathLocks,
     pending_intents: PendingIntents,
     persisting: Persisting,
+    waiting_markers: WaitingMarkers,
     dispatch: Dispatch,
     output_readers: lineage::OutputReaders,
     /// Small files that are staged, by the intent that will publish them.
@@ -180,6 +186,7 @@ impl Service {
             locks: PathLocks::default(),
             pending_intents: PendingIntents::default(),
             persisting: Persisting::default(),
+            waiting_markers: WaitingMarkers::default(),
             dispatch: Dispatch::default(),
             output_readers: lineage::OutputReaders::default(),
             staged_files: Mutex::default(),

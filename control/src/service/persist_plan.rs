@@ -1,7 +1,8 @@
 //! Decides which files of the backlog a worker persists next. Pure: the time is an argument.
 //!
 //! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
-//! One that failed waits for a growing time, and then goes to another worker if there is one.
+//! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
+//! the earlier files of its directory.
 
 use citius_wire::{Failure, FileKey, MountId, WorkerId};
 use hashbrown::HashMap;
@@ -58,7 +59,9 @@ impl PersistPlan {
         let is_ready = |file: &WrittenFile| {
             let first = ring.owner(file.place, 0).map(|owner| owner.member);
             let turn = first.map(|first| (first + self.failure_count(file.key) as usize) % ring.members.len());
-            turn.is_some_and(|member| ring.members[member].worker == worker) && state.can_persist(*file)
+            turn.is_some_and(|member| ring.members[member].worker == worker)
+                && state.can_persist(*file)
+                && state.files_awaited_by(*file).next().is_none()
         };
         let mut due: Vec<_> = self.failures.iter().map(|(file, failures)| (failures.retry_at_ms(), *file)).collect();
         due.retain(|(at_ms, _)| *at_ms <= now_ms);

@@ -57,9 +57,14 @@ impl Service {
             if !self.locks.is_readable(path.as_str()) {
                 return Ok(None);
             }
-            let info = match self.state(|state| self.cached_info(state, &path, &state.resolve(&path)?, now_ms))? {
-                (_, Some(info)) => info,
-                (mount, None) => match self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
+            let cached = self.state(|state| {
+                let resolution = state.resolve(&path)?;
+                (!resolution.is_changing).then(|| self.cached_info(state, &path, &resolution, now_ms)).transpose()
+            })?;
+            let info = match cached {
+                None => return Ok(None),
+                Some((_, Some(info))) => info,
+                Some((mount, None)) => match self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
                     Some(resolved) => self.resolved_info(&resolved, &path)?,
                     None => return Ok(None),
                 },
@@ -81,6 +86,7 @@ impl Service {
         let mount = resolution.mount.id;
         let info = match state_answer(state, resolution) {
             StateAnswer::Entry(entry) => entry_info(mount, &entry),
+            StateAnswer::AskStore if resolution.is_changing => return Ok((mount, None)),
             StateAnswer::AskStore => {
                 let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
                 let read = |found: &Found| found_info(mount, found);
@@ -136,9 +142,15 @@ impl Service {
             }
             Operation::CacheRules => Ok(Outcome::CacheRules(self.cache_rule_infos())),
             Operation::Backlog { path, until_ms } => {
-                Ok(Outcome::Backlog(Box::new(self.backlog_info(&NamespacePath::parse(path)?, *until_ms))))
+                let path = NamespacePath::parse(path)?;
+                let info = self.backlog_info(&path, *until_ms);
+                if info.files == 0 {
+                    self.check_no_conflict(&path)?;
+                }
+                Ok(Outcome::Backlog(Box::new(info)))
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
+            Operation::PersistCondition { attempt } => self.attempt_condition(*attempt),
             Operation::PersistedKey { file } => self.persisted_key(*file),
             Operation::Masters(operation) => {
                 Box::pin(super::masters::execute(&self.raft, &self.config, operation)).await

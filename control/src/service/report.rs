@@ -121,6 +121,7 @@ impl Service {
                 ));
             }
         }
+        warnings.extend(self.conflict_warning());
         if let Some(failure) = &backlog.failure {
             warnings
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));

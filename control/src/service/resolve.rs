@@ -6,6 +6,9 @@
 //! ```
 //! The state must be read before the under-store, never after. A write that is published in between is then found in the
 //! under-store; in the other order it could be missed in both.
+//!
+//! The cache is not used for a path that is being published or changed. The under-store may already show the new file to
+//! another reader, and a later reader must not get the old one.
 
 use std::sync::Arc;
 
@@ -100,7 +103,7 @@ pub(super) fn parse_store_path(mounted: &Mounted, path: &NamespacePath) -> Resul
 }
 
 /// Resolves a path in the state.
-pub(super) fn query_state(state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
+fn query_state(state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
     let resolution = state.resolve(path)?;
     Ok((resolution.mount.id, state_answer(state, &resolution)))
 }
@@ -173,12 +176,15 @@ fn convert_stat(
 }
 
 impl Service {
-    /// Resolves a path in the state without waiting; `None` while a rename holds the path.
+    /// Resolves a path in the state without waiting; `None` while a rename holds the path, or it is changing.
     pub(super) fn try_query_state(&self, path: &NamespacePath) -> Result<Option<(MountId, StateAnswer)>, Failure> {
         if !self.locks.is_readable(path.as_str()) {
             return Ok(None);
         }
-        self.state(|state| query_state(state, path)).map(Some)
+        self.state(|state| {
+            let resolution = state.resolve(path)?;
+            Ok((!resolution.is_changing).then(|| (resolution.mount.id, state_answer(state, &resolution))))
+        })
     }
 
     /// Resolves a path without waiting, given the answer of the state; `None` if that needs a request to a remote store.
@@ -211,7 +217,8 @@ impl Service {
     pub(super) async fn resolve(&self, path: &NamespacePath, now_ms: u64) -> Result<ResolvedPath, Failure> {
         let readable = tokio::time::timeout(LOCK_TIMEOUT, self.locks.wait_until_readable(path.as_str())).await;
         readable.map_err(|_| self.lock_timed_out(path))?;
-        let (id, answer) = self.state(|state| query_state(state, path))?;
+        let (id, answer, is_changing) =
+            self.state(|state| state.resolve(path).map(|it| (it.mount.id, state_answer(state, &it), it.is_changing)))?;
         let mounted = self.mounts.find(id)?;
         if let StateAnswer::Entry(entry) = answer {
             return Ok(ResolvedPath { mounted, entry });
@@ -219,15 +226,16 @@ impl Service {
         let store_path = relative_to_mount(&mounted, path);
         let previous = self.cache.last(id, store_path);
         let parsed = parse_store_path(&mounted, path)?;
+        let interval = if is_changing { SyncInterval::Zero } else { mounted.interval };
         let answer = match mounted.store() {
             Ok(store) => stat_store(Arc::clone(store), id, parsed, path.clone(), previous),
             // Cached metadata is served until it expires, also while the store is unavailable.
-            Err(failure) => match self.cache.fresh(id, store_path, mounted.interval, now_ms) {
+            Err(failure) => match self.cache.fresh(id, store_path, interval, now_ms) {
                 Some(found) => return Ok(ResolvedPath { mounted, entry: found.into() }),
                 None => return Err(failure),
             },
         };
-        let found = self.cache.get(id, store_path, mounted.interval, now_ms, answer).await?;
+        let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
 

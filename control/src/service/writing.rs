@@ -10,8 +10,9 @@ use citius_wire::{
     PUT_BYTES_MAX, Place, Right, Status, WriteType,
 };
 
-use super::batch::{Prepared, PreparedFile, Published};
+use super::batch::{Prepared, PreparedFile};
 use super::batch_cache::{BatchCache, Directory};
+use super::conditions::check_replaceable;
 use super::intents::mkdir_all;
 use super::reading::CAPABILITY_USER;
 use super::resolve::{PathEntry, ResolvedPath, parse_store_path, relative_to_mount};
@@ -22,6 +23,13 @@ use crate::sync::{Found, FoundFile};
 /// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
 /// that were forgotten.
 pub(super) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// A file that was published in its under-store.
+pub(super) struct Published {
+    pub(super) mount: MountId,
+    pub(super) store_path: String,
+    pub(super) found: Found,
+}
 
 /// The options of a `create`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +67,9 @@ impl Service {
             self.check_backlog_room(path)?;
         }
         let (resolved, replaces) = self.resolve_target(path, options.overwrite, options.parents, batch_cache).await?;
+        if replaces.is_some() && !options.write_type.is_persisted_at_close() {
+            check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
+        }
         let create = Create {
             path: path.as_str().to_owned(),
             mount: resolved.mounted.id,
@@ -95,12 +106,7 @@ impl Service {
                 return Err(Failure::new(Status::IsADirectory, message));
             }
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
-            PathEntry::StoredFile(file) => Some(file.token.as_bytes().to_vec()),
-            // The memory-only file hides an older version that the under-store may hold.
-            PathEntry::MemoryFile(_) => {
-                let stored = self.stat_uncached(&resolved.mounted, path).await?;
-                stored.file().map(|file| file.token.as_bytes().to_vec())
-            }
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => self.version_to_replace(&resolved, path).await?,
             PathEntry::Missing => {
                 self.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
                 None
@@ -130,7 +136,7 @@ impl Service {
         let versions = PriorVersions { source, target: None };
         let change = Change::IntentBegin { mount: resolved.mounted.id, action, versions };
         let small_file = Some(PreparedFile { mounted: resolved.mounted, file });
-        Ok(Prepared { change, published: None, small_file })
+        Ok(Prepared { change, small_file })
     }
 
     /// Checks that the parent directory of a new file exists, or creates it if `parents` is set.
@@ -147,6 +153,9 @@ impl Service {
             other => return other,
         };
         let Some(parent) = missing else { return Ok(()) };
+        // A directory at the path of an unpersisted file would keep it from being persisted. The lock keeps new files
+        // from appearing above the path.
+        self.state(|state| state.check_ancestors(path))?;
         // No intent is needed: a crash leaves at most empty directories, like any `mkdir -p`.
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
         let created = mkdir_all(&**resolved.mounted.store()?, &store_path).await;
@@ -167,10 +176,7 @@ impl Service {
                 let publisher = WorkerIncarnation { worker, incarnation };
                 Change::PublishIntent { file, length, record, publisher }.into()
             }
-            Operation::PublishDone { file, token } => {
-                let published = self.published_file(file, &token)?;
-                Prepared { change: Change::PublishDone { file, token }, published, small_file: None }
-            }
+            Operation::PublishDone { file, token } => Change::PublishDone { file, token }.into(),
             Operation::PublishFailed { file } => Change::PublishFailed { file }.into(),
             other => {
                 let message = format!("this master does not support {other:?}: it runs an older release");
@@ -180,10 +186,13 @@ impl Service {
     }
 
     /// The file as the under-store holds it once it is published with this token. Must be called before the publication is
-    /// logged, because the state then forgets the file.
+    /// logged, because the state then forgets the file. `None` if the log has no intent for it.
     pub(super) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
         let answer = self.state(|state| {
-            let file = state.file(state.backlog().attempt(file).map_or(file, |(key, _)| key))?;
+            let file = match state.backlog().attempt(file) {
+                Some((key, attempt)) => state.file(key).filter(|_| attempt.has_intent)?,
+                None => state.file(file).filter(WrittenFile::is_unsettled)?,
+            };
             let path = state.path_of(file);
             let mount = state.mount(file.mount)?;
             let store_path = path.relative_to(&mount.path)?.to_owned();
@@ -198,16 +207,7 @@ impl Service {
 
     /// Logs a publication that succeeded although its worker did not report it.
     pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
-        let published = self.published_file(file, &token)?;
-        let change = Change::PublishDone { file, token };
-        if self.is_attempt(file) {
-            return self.log_attempt_step(file, Prepared { published, ..change.into() }).await.map(drop);
-        }
-        self.propose(None, change).await?;
-        if let Some(Published { mount, store_path, found }) = published {
-            self.record_change(mount, &store_path, Some(found));
-        }
-        Ok(())
+        self.log_publication_step(file, Change::PublishDone { file, token }).await.map(drop)
     }
 
     /// Converts a reply of the state, new or recorded, to the outcome for the client.

@@ -117,6 +117,14 @@ impl Backlog {
         self.bytes -= u128::from(file.length);
     }
 
+    /// Moves a file to the place of one that was added at `since_ms`, if it is in the backlog.
+    pub(super) fn requeue(&mut self, file: WrittenFile, since_ms: u64) {
+        let Some(entry) = self.entries.get_mut(&file.key) else { return };
+        self.by_age.remove(&(file.mount, entry.since_ms, file.key));
+        entry.since_ms = entry.since_ms.max(since_ms);
+        self.by_age.insert((file.mount, entry.since_ms, file.key));
+    }
+
     pub(super) fn take_attempt(&mut self, file: FileKey) -> Option<PersistAttempt> {
         let attempt = self.entries.get_mut(&file)?.attempt.take()?;
         self.attempts.remove(&attempt.id);
@@ -237,6 +245,7 @@ impl State {
         }
         effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
+        self.conditions.take(key);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));

@@ -8,6 +8,7 @@
 //!
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
+use super::conditions::ConditionChange;
 use super::create_many::CreateMany;
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
@@ -37,7 +38,7 @@ pub struct Command {
 }
 
 /// A client's operation.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Caller {
     /// The client.
     pub client: ClientId,
@@ -223,6 +224,8 @@ pub enum Change {
     Job(Box<JobChange>),
     /// Changes lineage records.
     Lineage(Box<LineageChange>),
+    /// Changes the condition of an unpersisted file, or its conflict.
+    Condition(Box<ConditionChange>),
 }
 
 /// The parameters of a new write.
@@ -289,8 +292,8 @@ pub enum Action {
 /// whether a file is still the one that the action was meant for.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct PriorVersions {
-    /// The file to delete or rename; `None` for a directory, for a file that is in memory only, and in logs of releases
-    /// before this field.
+    /// The file to delete or rename; `None` for a directory, and in logs of releases before this field. For a file that
+    /// is in memory only, here and below, the version that it hides.
     pub source: Option<Vec<u8>>,
     /// The file that a rename replaces.
     pub target: Option<Vec<u8>>,

@@ -7,6 +7,8 @@
 //! | `cluster` | commands for the cluster, mounts and workers |
 //! | `write`, `create_many` | commands for writes, from create to the end |
 //! | `backlog` | complete files that are persisted in the background |
+//! | `conditions` | what these files may replace in their under-store; conflicts with other programs |
+//! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode and times that users set |
 //! | `cache_rules` | pins and quotas |
@@ -38,6 +40,7 @@ mod cache_rules;
 mod children;
 mod cluster;
 mod command;
+mod conditions;
 mod cow;
 mod create_many;
 mod file_table;
@@ -47,6 +50,7 @@ mod intents;
 mod jobs;
 mod key_index;
 mod lineage;
+mod markers;
 mod mounts;
 mod name_changes;
 mod names;
@@ -66,6 +70,7 @@ pub use backlog::{Backlog, BacklogEntry, PersistAttempt};
 pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
+pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use create_many::{CreateMany, NewFile};
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -75,6 +80,7 @@ pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
+pub use markers::SUCCESS_MARKER;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use read::{Overlay, Resolution};
@@ -87,6 +93,7 @@ pub use workers::Worker;
 use attributes::AttributeTable;
 use cache_rules::RuleTable;
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
+use conditions::Conditions;
 use file_table::Files;
 use files::WriteOutcomes;
 use intents::Intents;
@@ -113,6 +120,7 @@ pub struct State {
     namespace: Namespace,
     files: Files,
     backlog: Backlog,
+    conditions: Conditions,
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
@@ -141,6 +149,7 @@ impl State {
             namespace: Namespace::new(),
             files: Files::default(),
             backlog: Backlog::default(),
+            conditions: Conditions::default(),
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
@@ -213,6 +222,7 @@ impl State {
             Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
             Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,
             Change::PersistFailed { attempt, is_lost } => self.persist_failed(*attempt, *is_lost, out),
+            Change::Condition(change) => self.change_conditions(change, out)?,
             Change::OrphanedUploadCleaned { file } => {
                 self.orphaned_uploads.remove(file);
                 Reply::Done
@@ -252,6 +262,7 @@ impl State {
         self.sessions.validate();
         self.validate_links();
         self.validate_backlog();
+        self.validate_conditions();
 
         for (ring, files) in self.workers.rings() {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();

@@ -98,7 +98,8 @@ impl State {
                 let affected = self.check_delete(&path, mount, *recursive)?;
                 self.cancel_attempts_below(&path, effects);
                 let action = Action::Delete { path: path.as_str().to_owned(), recursive: *recursive };
-                let reply = self.claim(begun, action, &[path], false);
+                let moves_overlay_file = self.file_at(&path).is_some();
+                let reply = self.claim(begun, action, &[path], moves_overlay_file);
                 affected.writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Deleted, effects));
                 Ok(reply)
             }
@@ -289,6 +290,11 @@ impl State {
         let Some(intent) = self.intents.by_id.remove(&id) else { return Reply::Done };
         let paths: Vec<NamespacePath> =
             intent.action.paths().map(|path| NamespacePath::parse(path).expect("the path was parsed before")).collect();
+        match (&intent.action, &paths[..], result) {
+            (Action::Delete { .. }, [path], Ok(())) => drop(self.conditions.take_conflicts(path)),
+            (Action::Rename { .. }, [from, to], Ok(())) => self.rename_conditions(&intent, from, to),
+            _ => {}
+        }
         // A replaced file has nothing below it.
         let deleted_or_replaced = match (&intent.action, &paths[..]) {
             (Action::Delete { .. } | Action::Put { .. }, [path]) | (_, [_, path]) => Some(path),
@@ -309,6 +315,7 @@ impl State {
             && let Some(inode) = self.namespace.find(from)
         {
             self.namespace.relocate(inode, to);
+            self.requeue_marker(to, intent.began_ms);
         }
         if result.is_ok() {
             self.update_rules(&intent, effects);

@@ -182,6 +182,11 @@ impl Namespace {
         self.walk(path).find(|step| step.is_last).map(|step| step.inode)
     }
 
+    /// The last name of an inode's path.
+    pub(super) fn name(&self, inode: Inode) -> &str {
+        self.names.get(inode.0)
+    }
+
     /// The path of an inode.
     pub(super) fn path(&self, inode: Inode) -> NamespacePath {
         let slots = std::iter::successors(Some(inode.0), |slot| Some(self.nodes[*slot].parent));

@@ -39,6 +39,8 @@ pub struct Resolution<'a> {
     pub overlay: Overlay<'a>,
     /// The file being written at the path. Only its writer sees it.
     pub writer: Option<WrittenFile>,
+    /// Whether a publication or an intent may change the path in the under-store at any moment, or has done so.
+    pub is_changing: bool,
     /// The length of the longest beginning of the path that is a name in the state; 0 for `/`.
     pub known_bytes: usize,
 }
@@ -52,7 +54,7 @@ impl State {
     pub fn resolve<'a>(&'a self, path: &'a NamespacePath) -> Result<Resolution<'a>, Failure> {
         let (mut mount, mut mount_end) = (None, 0);
         let (mut overlay, mut writer) = (Overlay::None, None);
-        let (mut is_hidden, mut known_bytes) = (false, 0);
+        let (mut is_hidden, mut is_changing, mut known_bytes) = (false, false, 0);
         for step in self.namespace.walk(path) {
             known_bytes = step.end;
             let links = self.namespace.links(step.inode);
@@ -63,6 +65,7 @@ impl State {
             if step.is_last {
                 overlay = self.overlay(step.inode);
                 writer = links.writer.map(|slot| self.files.get(slot));
+                is_changing = links.claim.is_some() || writer.is_some_and(|writer| writer.is_unsettled());
             } else {
                 is_hidden |= links.file.is_some();
             }
@@ -74,6 +77,7 @@ impl State {
             store_path,
             overlay: if is_hidden { Overlay::Hidden } else { overlay },
             writer,
+            is_changing,
             known_bytes,
         })
     }
@@ -92,6 +96,20 @@ impl State {
             .flatten()
             .map(|(name, inode)| (name, self.overlay(inode)))
             .filter(|(_, overlay)| *overlay != Overlay::None)
+    }
+
+    /// The number of bytes that the longest path of the state below a directory adds to the directory's path.
+    pub fn longest_path_below(&self, directory: &NamespacePath) -> usize {
+        let below = self.namespace.find(directory).into_iter().flat_map(|inode| self.namespace.subtree(inode));
+        below.map(|(_, bytes)| bytes).max().unwrap_or(0)
+    }
+
+    /// Checks that nothing above a path forbids a change of it.
+    ///
+    /// # Errors
+    /// `NotADirectory` below a file, also one that is being written; `Unavailable` below a delete or a rename.
+    pub fn check_ancestors(&self, path: &NamespacePath) -> Result<(), Failure> {
+        self.find_changeable(path).map(drop)
     }
 
     /// The mount that contains a path; `None` before the cluster is initialized.

@@ -9,7 +9,7 @@
 //! reader close to that of the state itself. The same state always gives the same bytes: maps are written in order of
 //! their keys, sessions and outcomes of writes from old to new, and names as `tree_snapshot` describes.
 //!
-//! Versions 2 to 6 only add kinds of sections. An older snapshot is read as a state without them.
+//! Versions 2 to 7 only add kinds of sections. An older snapshot is read as a state without them.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
@@ -17,6 +17,7 @@ use super::attributes::AttributeEntry;
 use super::backlog::BacklogEntry;
 use super::cache_rules::Rule;
 use super::command::{MountOptions, PriorVersions, Reply};
+use super::conditions::{Conditions, PersistCondition};
 use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
 use super::intents::{Intent, IntentId, Intents};
@@ -33,9 +34,11 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
 /// The oldest version that this release reads.
 const VERSION_MIN: u32 = 1;
+/// The first version with the conditions of unpersisted files.
+const VERSION_WITH_CONDITIONS: u32 = 7;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
@@ -80,6 +83,10 @@ enum Section {
     LastLineage(LineageId),
     /// Since version 6.
     Lineage(Vec<Record>),
+    /// Since version 7.
+    Conditions(Vec<(FileKey, PersistCondition)>),
+    /// Paths of files in conflict, with their former names; since version 7.
+    Conflicts(Vec<(String, String)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -157,6 +164,8 @@ impl State {
         let backlog: Vec<_> = self.backlog.iter().map(|(key, entry)| (key, entry.clone())).collect();
         let record_bytes = |(_, entry): &(_, BacklogEntry)| entry.attempt.as_ref().map_or(0, |it| it.record.len());
         to.defer(move |to| write_all(to, backlog.into_iter(), record_bytes, Section::Backlog));
+        let conditions = self.conditions.clone();
+        to.defer(move |to| write_conditions(to, conditions));
         write_all(
             to,
             self.intents().cloned(),
@@ -231,7 +240,11 @@ impl NamelessState {
         for section in tree_snapshot::sections_of_slots(&mut std::mem::take(&mut contents.nodes))? {
             contents.take(Section::Tree(section), names)?;
         }
-        contents.build().map(Self)
+        let mut state = contents.build()?;
+        if version < VERSION_WITH_CONDITIONS {
+            state.assume_no_conditions();
+        }
+        Ok(Self(state))
     }
 
     /// Completes the state with the loader that got all its sections.
@@ -241,6 +254,15 @@ impl NamelessState {
     pub fn with_names(self, names: NameLoader) -> io::Result<State> {
         Ok(State { namespace: names.finish()?, ..self.0 })
     }
+}
+
+fn write_conditions(to: &mut dyn Write, Conditions { by_file, conflicts }: Conditions) -> io::Result<()> {
+    let token_bytes = |(_, condition): &(_, PersistCondition)| match condition {
+        PersistCondition::Version(token) => token.len(),
+        PersistCondition::Absent | PersistCondition::Any => 0,
+    };
+    write_all(to, by_file.into_iter(), token_bytes, Section::Conditions)?;
+    write_all(to, conflicts.into_iter(), |(path, name)| path.len() + name.len(), Section::Conflicts)
 }
 
 fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item = SessionRecord> {
@@ -265,6 +287,7 @@ struct Contents {
     nodes: Vec<SlotNode>,
     files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
+    conditions: Conditions,
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
@@ -296,6 +319,8 @@ impl Contents {
                 names(nodes);
             }
             Section::Backlog(items) => self.backlog.extend(items),
+            Section::Conditions(items) => self.conditions.by_file.extend(items),
+            Section::Conflicts(items) => self.conditions.conflicts.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
@@ -317,6 +342,7 @@ impl Contents {
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
         state.view_version = scalars.view_version;
         state.lineage = self.lineage;
+        state.conditions = self.conditions;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
             next: scalars.mount_next,

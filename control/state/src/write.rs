@@ -5,6 +5,7 @@
 
 use super::State;
 use super::command::{Caller, Create, Effect, Reply};
+use super::conditions::PersistCondition;
 use super::file_table::FileSlot;
 use super::files::{
     AbortReason, OrphanedUpload, Phase, Progress, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -184,6 +185,7 @@ impl State {
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
+        self.conditions.set(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms: now_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));
@@ -379,6 +381,7 @@ impl State {
         let file = self.files.remove(slot);
         assert!(file.is_complete());
         self.backlog.remove(file);
+        self.conditions.take(file.key);
         effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
@@ -478,7 +481,7 @@ pub(super) fn check_record(record: &[u8]) -> Result<(), Failure> {
     Err(Failure::new(Status::InvalidArgument, text))
 }
 
-fn check_token(token: &[u8]) -> Result<(), Failure> {
+pub(super) fn check_token(token: &[u8]) -> Result<(), Failure> {
     if token.len() <= TOKEN_BYTES_MAX {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use super::master::unexpected_outcome;
 use super::publish::MASTER_TIMEOUT;
 use super::{Node, subject_of};
 use citius_slow_log::Timer;
-use citius_understore::{Condition, FileId, Staged, StagedBody, StagedRecord, StorePath};
+use citius_understore::{Condition, FileId, Staged, StagedBody, StagedRecord, StorePath, VersionToken};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Failure, Operation, Outcome, PersistJob, PersistReport, Status};
 use std::collections::HashMap;
@@ -80,6 +80,7 @@ impl Attempt {
         let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
         let store = self.node.store(source.mount).await?;
         let path = StorePath::parse(&source.path).map_err(|error| self.failed(&error))?;
+        let condition = self.condition().await?;
         let staged = store.stage(&path, FileId(attempt.0), Some(source.length)).await;
         let mut staged = staged.map_err(|error| self.failed(&error))?;
         if let Err(failure) = self.stage(&mut *staged).await {
@@ -88,8 +89,7 @@ impl Attempt {
             }
             return Err(failure);
         }
-        // The file is acknowledged, and nobody is left to resolve a conflict. It is the last write, so it wins.
-        let token = match staged.publish(&Condition::Any).await {
+        let token = match staged.publish(&condition).await {
             Ok(token) => token.as_bytes().to_vec(),
             Err(error) => {
                 // No further request is sent, so the master keeps the path locked only for those in flight.
@@ -105,6 +105,19 @@ impl Attempt {
                 Ok(())
             }
             other => Err(unexpected_outcome(&other, *attempt)),
+        }
+    }
+
+    /// Asks the master what the file may replace. If the store refuses it, the master resolves the conflict.
+    async fn condition(&self) -> Result<Condition, Failure> {
+        let attempt = self.job.attempt;
+        match self.node.master.operate(Operation::PersistCondition { attempt }, MASTER_TIMEOUT).await? {
+            Outcome::Done => Ok(Condition::Any),
+            Outcome::Intent { replaces: None } => Ok(Condition::MustNotExist),
+            Outcome::Intent { replaces: Some(token) } => {
+                VersionToken::new(&token).map(Condition::Replaces).map_err(|error| self.failed(&error))
+            }
+            other => Err(unexpected_outcome(&other, attempt)),
         }
     }
 

@@ -173,7 +173,7 @@ pub enum Operation {
         record: Vec<u8>,
     },
     /// Logs that a publisher has staged the complete file and is about to make it visible. Returns [`Outcome::Intent`],
-    /// or [`Outcome::Done`] for a [`crate::PersistJob`], which has no condition.
+    /// or [`Outcome::Done`] for a [`crate::PersistJob`], whose condition [`Operation::PersistCondition`] returns.
     PublishIntent {
         /// The file being written.
         file: FileKey,
@@ -243,7 +243,8 @@ pub enum Operation {
         /// The path.
         path: String,
     },
-    /// Describes a part of the backlog. Returns [`Outcome::Backlog`].
+    /// Describes a part of the backlog. Returns [`Outcome::Backlog`]. Fails with `Conflict` if no file is left, but one
+    /// of them had to be persisted under another name.
     Backlog {
         /// Only files at and below this path count.
         path: String,
@@ -268,6 +269,12 @@ pub enum Operation {
     Job(Box<JobOperation>),
     /// An operation on lineage records.
     Lineage(Box<LineageOperation>),
+    /// Asks what a [`crate::PersistJob`] may replace. Returns [`Outcome::Intent`], or [`Outcome::Done`] if it may replace
+    /// anything. Workers of earlier releases do not ask, and accept no condition in the reply to their intent.
+    PersistCondition {
+        /// The id of the attempt.
+        attempt: FileKey,
+    },
 }
 
 impl Operation {
@@ -292,6 +299,7 @@ impl Operation {
                 | Self::Backlog { .. }
                 | Self::Writers { .. }
                 | Self::PersistedKey { .. }
+                | Self::PersistCondition { .. }
         )
     }
 
@@ -316,6 +324,7 @@ impl Operation {
                 | Self::PublishIntent { .. }
                 | Self::PublishDone { .. }
                 | Self::PublishFailed { .. }
+                | Self::PersistCondition { .. }
                 | Self::PersistReport(_)
         )
     }
@@ -358,6 +367,7 @@ impl fmt::Debug for Operation {
             Self::Backlog { path, .. } => ("Backlog", path),
             Self::Writers { path } => ("Writers", path),
             Self::PersistedKey { file } => ("PersistedKey", file),
+            Self::PersistCondition { attempt } => ("PersistCondition", attempt),
             Self::PersistReport(report) => ("PersistReport", &report.worker),
         };
         f.debug_tuple(name).field(subject).finish()

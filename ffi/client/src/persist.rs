@@ -14,7 +14,7 @@ impl Client {
     /// of the backlog there retried at once. Returns the backlog at and below the path, without waiting for it.
     ///
     /// # Errors
-    /// `NotFound`, or another status that the master returns.
+    /// `Conflict` as [`Client::persist`], `NotFound`, or another status that the master returns.
     pub fn start_persist(&self, path: &str) -> Result<BacklogInfo, Error> {
         let path = parse_path(path)?;
         let persist = Operation::Persist { path: path.to_string() };
@@ -29,7 +29,8 @@ impl Client {
     ///
     /// # Errors
     /// `DataLost` or `Corrupt` if a file cannot be read any more. The last failure, if attempts fail and no file is
-    /// persisted for [`Config::timeout`](crate::Config::timeout); the cluster goes on trying.
+    /// persisted for [`Config::timeout`](crate::Config::timeout); the cluster goes on trying. `Conflict` if all are
+    /// persisted, but one under another name because another program wrote its path; until it is renamed or deleted.
     pub fn persist(&self, path: &str) -> Result<(), Error> {
         self.persist_with_progress(path, |_| Ok(()))
     }

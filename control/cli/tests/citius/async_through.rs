@@ -190,7 +190,7 @@ fn only_last_names_and_versions_reach_the_under_store() {
     ["deleted", "moved", "target"].iter().for_each(|name| put(store.path(name), b"old"));
     let mut local = Process::local(&[&store.mount()]);
     let client = local.client();
-    for name in ["deleted", "moved", "dir/f", "gone/f", "replaced", "foreign", "orphan/f"] {
+    for name in ["deleted", "moved", "dir/f", "gone/f", "replaced", "orphan/f"] {
         write(&client, &format!("/data/{name}"), name.as_bytes());
     }
     client.delete("/data/deleted", false).unwrap();
@@ -198,7 +198,6 @@ fn only_last_names_and_versions_reach_the_under_store() {
     client.rename("/data/moved", "/data/target", true).unwrap();
     client.rename("/data/dir", "/data/new", false).unwrap();
     write(&client, "/data/replaced", b"second");
-    put(store.path("foreign"), b"of another program");
     std::fs::remove_dir(store.path("orphan")).unwrap();
     local.kill();
 
@@ -209,7 +208,6 @@ fn only_last_names_and_versions_reach_the_under_store() {
         ("target", b"moved"),
         ("new/f", b"dir/f"),
         ("replaced", b"second"),
-        ("foreign", b"foreign"),
         ("orphan/f", b"orphan/f"),
     ]);
     assert!(!store.path("gone").exists() && !store.path("dir").exists());

@@ -8,6 +8,7 @@ mod bucket;
 mod cache_control;
 mod cluster;
 mod commands;
+mod conflicts;
 mod corruption;
 mod crash;
 mod docs;

@@ -125,11 +125,13 @@ impl State {
         Ok(())
     }
 
-    /// Gives a new file the name, the modification time and the place in the backlog of a lost one.
+    /// Gives a new file the name, the modification time, the condition and the place in the backlog of a lost one.
     fn replace_file(&mut self, lost: FileKey, new: FileKey, effects: &mut Vec<Effect>) {
         let [lost_slot, slot] = [lost, new].map(|key| self.files.find(key).expect("both files were just found"));
         let (path, modified_ms) = (self.path_of(self.files.get(lost_slot)), self.files.get(lost_slot).modified_ms);
         let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
+        let condition = self.conditions.take(lost);
+        self.conditions.set(new, condition);
         self.remove_complete_file(lost_slot, effects);
         self.write_outcomes.record(lost, WriteOutcome::Recomputed(new));
 

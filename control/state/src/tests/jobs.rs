@@ -53,7 +53,7 @@ impl Fixture {
         self.state.ttls(None).map(|ttl| ttl.path).collect()
     }
 
-    fn carry_out(&mut self, change: Change) {
+    pub(super) fn carry_out(&mut self, change: Change) {
         let (intent, _) = self.begun(change);
         self.finish(intent, Ok(()));
     }

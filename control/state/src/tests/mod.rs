@@ -6,6 +6,7 @@ mod attributes;
 mod backlog;
 mod cache_rules;
 mod cluster;
+mod conditions;
 mod edge;
 mod jobs;
 mod lineage;

@@ -32,6 +32,8 @@ enum Step {
     Persist(usize),
     /// Begins an attempt to persist a file, or continues it.
     Attempt(u8, u8),
+    /// Gives a file of the backlog another condition, or another name because of a conflict.
+    Condition(u8, u8),
     Delete(usize, bool),
     Rename(usize, usize, bool),
     Mkdir(usize, bool),
@@ -88,6 +90,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => any::<u8>().prop_map(Step::Fail),
         1 => Just(Step::Clean),
         2 => path().prop_map(Step::Persist),
+        2 => (any::<u8>(), 0_u8..3).prop_map(|(file, step)| Step::Condition(file, step)),
         12 => (any::<u8>(), 0_u8..8).prop_map(|(file, step)| Step::Attempt(file, step)),
         4 => (path(), any::<bool>()).prop_map(|(path, recursive)| Step::Delete(path, recursive)),
         5 => (path(), path(), any::<bool>()).prop_map(|(from, to, overwrite)| Step::Rename(from, to, overwrite)),
@@ -188,6 +191,7 @@ impl Cluster {
             Step::Fail(file) => Change::PublishFailed { file: self.pick(file).0 },
             Step::Persist(at) => Change::PersistRequest { path: PATHS[at].to_owned() },
             Step::Attempt(file, step) => self.attempt(file, step)?,
+            Step::Condition(file, step) => self.condition(file, step)?,
             Step::Clean => Change::OrphanedUploadCleaned { file: self.one.orphaned_uploads().next()?.0 },
             Step::Delete(path, recursive) => {
                 client = Some(BOB);
@@ -285,6 +289,16 @@ impl Cluster {
         })
     }
 
+    fn condition(&self, number: u8, step: u8) -> Option<Change> {
+        let backlog = self.one.backlog();
+        let (file, _) = backlog.iter().nth(usize::from(number) % backlog.files().max(1))?;
+        Some(if step == 0 {
+            conditions::conflict(file, "g")
+        } else {
+            conditions::set(file, (step == 1).then_some(b"v"))
+        })
+    }
+
     fn job_command(&mut self, number: usize, step: u8) -> Option<Command> {
         let new = ClientId(self.new_key().0);
         let tasks: Vec<&Task> = self.one.active_jobs().flat_map(|job| &job.tasks).collect();
@@ -365,6 +379,12 @@ impl Cluster {
             Change::PublishDone { file, .. } => {
                 if let Some(path) = writers.get(file) {
                     self.seen.remove(path);
+                }
+            }
+            Change::Condition(change) => {
+                if let ConditionChange::RecordConflict { file, name } = &**change {
+                    self.seen.remove(&writers[file]);
+                    self.seen.insert(path(&writers[file]).parent().unwrap().join(name).unwrap().into_string(), *file);
                 }
             }
             Change::Lineage(_) => {
@@ -488,6 +508,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::PublishFailed { .. } => "PublishFailed",
         Change::PersistRequest { .. } => "PersistRequest",
         Change::PersistBegin { .. } => "PersistBegin",
+        Change::Condition(_) => "Condition",
         Change::PersistFailed { .. } => "PersistFailed",
         Change::OrphanedUploadCleaned { .. } => "OrphanedUploadCleaned",
         Change::IntentBegin { action: Action::Mkdir { .. }, .. } => "Mkdir",
@@ -558,6 +579,7 @@ fn random_commands_reach_every_change() {
         "OrphanedUploadCleaned",
         "IntentDone",
         "PersistRequest",
+        "Condition",
         "TaskFinish",
         "PersistFailed",
     ] {

@@ -15,6 +15,14 @@ fn golden(name: &str, written: &[u8]) -> Vec<u8> {
 
 /// A state with every kind of content.
 fn fixture_with_everything() -> Fixture {
+    let mut fixture = fixture_of_version_6();
+    fixture.file(key(0xe2), "/contested");
+    fixture.done(conditions::conflict(key(0xe2), "kept"));
+    fixture.done(conditions::set(key(0xe2), Some(b"v1")));
+    fixture
+}
+
+fn fixture_of_version_6() -> Fixture {
     let mut fixture = fixture_of_version_5();
     fixture.done(jobs::ttl("/w", 5, citius_wire::TtlAction::Free));
     for (job, retry_reason) in [(1, None), (2, Some("no answer"))] {
@@ -149,7 +157,7 @@ fn a_restored_state_behaves_like_the_original() {
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-6.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-7.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
@@ -164,7 +172,9 @@ fn snapshots_of_earlier_versions_are_readable() {
         ("snapshot-3.bin", fixture_of_version_3()),
         ("snapshot-4.bin", fixture_of_version_4()),
         ("snapshot-5.bin", fixture_of_version_5()),
+        ("snapshot-6.bin", fixture_of_version_6()),
     ] {
+        fixture.state.assume_no_conditions();
         let mut restored = State::restore(&mut golden(name, &[]).as_slice()).unwrap();
         restored.validate();
         assert_same_behavior(&mut fixture.state, &mut restored);
@@ -289,6 +299,7 @@ fn golden_commands_of_mounts_are_read_and_written() {
         ("mount-set.command", alice, mount_set("/data", "x")),
         ("set-attributes.command", alice, chmod("/data", 0o750)),
         ("job-submit.command", alice, jobs::submit(citius_wire::JobKind::Move, "/a")),
+        ("record-conflict.command", None, conditions::conflict(key(1), "kept")),
         ("set-pinned.command", alice, pin("/data", true)),
         ("set-quota.command", alice, quota("/data", Some(1 << 40))),
     ] {

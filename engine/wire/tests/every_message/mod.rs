@@ -151,6 +151,8 @@ fn master_samples(s: &mut Samples) {
         &[],
     );
     s.ask("batch.jobs", &jobs::batch(), &[]);
+    let operations = vec![Operation::PersistCondition { attempt: FileKey([2; 16]) }];
+    s.ask("batch.condition", &Batch { first: Serial(1), operations }, &[]);
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
     s.ask("batch.lineage", &lineage::batch(), &[]);

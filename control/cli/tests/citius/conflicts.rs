@@ -1,0 +1,117 @@
+//! Unpersisted files and other programs that write the same paths in the under-store. `must-cache` files enter the backlog
+//! only with `citius persist`, so the other program always comes first.
+
+use crate::bucket::Prefix;
+use crate::support::{Process, noise, poll, put};
+use citius_client::{Client, CreateOptions, Error, Status, WriteType};
+use std::fs;
+use tempfile::TempDir;
+
+fn write_as(write_type: WriteType, client: &Client, path: &str, bytes: &[u8]) -> Result<(), Error> {
+    let mut writer =
+        client.create(path, CreateOptions { write_type, block_bytes: 0, overwrite: true, parents: true })?;
+    writer.append(bytes)?;
+    writer.close().map(drop)
+}
+
+fn write(client: &Client, path: &str, bytes: &[u8]) {
+    write_as(WriteType::MustCache, client, path, bytes).unwrap();
+}
+
+fn folder() -> (TempDir, Process) {
+    let folder = tempfile::tempdir().unwrap();
+    let local = Process::local(&[&format!("--mount=/data={}", folder.path().display())]);
+    (folder, local)
+}
+
+/// The name under which a file in conflict is kept in `/data`.
+fn kept_name(client: &Client, name: &str) -> String {
+    let mut names = client.list("/data").unwrap().map(|entry| entry.unwrap().path);
+    names.find(|kept| kept.starts_with(&format!("_{name}.conflict-"))).unwrap()
+}
+
+#[test]
+fn conflict_keeps_both_contents_and_is_reported_until_it_is_resolved() {
+    let (folder, mut local) = folder();
+    let (client, at) = (local.client(), |name: &str| folder.path().join(name));
+    ["overwritten", "deleted"].iter().for_each(|name| put(at(name), b"old"));
+    ["created", "overwritten", "deleted", "twice"]
+        .iter()
+        .for_each(|name| write(&client, &format!("/data/{name}"), b"ours"));
+    let contested = ["created", "overwritten", "twice"];
+    contested.iter().for_each(|name| put(at(name), b"theirs"));
+    fs::remove_file(at("deleted")).unwrap();
+    write(&client, "/data/twice", b"ours");
+    let error = write_as(WriteType::Through, &client, "/data/created", b"unseen").unwrap_err();
+    assert_eq!(error.status(), Status::Conflict);
+
+    assert!(local.fails(1, &["persist", "/data"]).contains("another program wrote /data/created"));
+    assert_eq!(fs::read(at("deleted")).unwrap(), b"ours");
+    let kept = contested.map(|name| kept_name(&client, name));
+    for (name, kept) in contested.iter().zip(&kept) {
+        assert_eq!(local.run(&["cat", &format!("/data/{name}")]), b"theirs");
+        assert_eq!(fs::read(at(kept)).unwrap(), b"ours");
+    }
+    assert!(local.log().contains("another program wrote the path of a pending file"));
+    local.kill();
+    local.restart();
+    assert!(local.text(&["cluster"]).contains("conflict 1 of 3"));
+    assert!(local.fails(1, &["persist", "/data/twice"]).contains(&kept[2]));
+    local.run(&["persist", "/data/deleted"]);
+
+    local.run(&["rm", &format!("/data/{}", kept[0])]);
+    local.run(&["mv", "--force", &format!("/data/{}", kept[1]), "/data/overwritten"]);
+    fs::remove_file(at(&kept[2])).unwrap();
+    local.run(&["persist", "/data"]);
+    assert!(!local.text(&["cluster"]).contains("conflict"));
+}
+
+#[test]
+fn unpersisted_file_is_renamed_and_deleted_without_what_others_put_at_its_path() {
+    let (folder, local) = folder();
+    let client = local.client();
+    let theirs = ["a/theirs", "b/theirs", "c", "d"].map(|name| folder.path().join(name));
+    put(&theirs[3], b"old");
+    ["a", "b", "c", "d"].iter().for_each(|name| write(&client, &format!("/data/{name}"), b"ours"));
+    theirs.iter().for_each(|path| put(path, b"theirs"));
+    client.start_persist("/data/a").unwrap();
+    let failure = poll("an attempt fails", || client.cluster().unwrap().backlog.failure.ok_or_else(String::new));
+    assert!(failure.message.contains("`citius mv /data/a NEW`"), "{failure}");
+
+    client.rename("/data/a", "/data/saved", false).unwrap();
+    client.delete("/data/b", true).unwrap();
+    client.rename("/data/c", "/data/saved too", false).unwrap();
+    client.delete("/data/d", false).unwrap();
+    client.persist("/data").unwrap();
+    theirs.iter().for_each(|path| assert_eq!(fs::read(path).unwrap(), b"theirs"));
+    ["saved", "saved too"].iter().for_each(|name| assert_eq!(fs::read(folder.path().join(name)).unwrap(), b"ours"));
+}
+
+#[test]
+fn bucket_keeps_the_commits_of_others_and_takes_no_own_copy_for_one() {
+    let prefix = Prefix::new("conflicts/bucket");
+    let local = prefix.local();
+    let client = local.client();
+    // An object that was uploaded in parts gets another version when it is copied.
+    prefix.put("old/large", noise(20 << 20, 1));
+    write(&client, "/data/old/large", b"ours");
+    let error = client.rename("/data/old", &format!("/data/{}", long_directory(&client)), false).unwrap_err();
+    assert!(error.status() == Status::InvalidName && error.to_string().contains("never be persisted"), "{error}");
+    client.rename("/data/old", "/data/new", false).unwrap();
+    client.persist("/data/new").unwrap();
+    assert_eq!(prefix.get("new/large").unwrap(), b"ours");
+
+    write(&client, "/data/temporary", b"ours");
+    client.rename("/data/temporary", "/data/1.json", false).unwrap();
+    prefix.put("1.json", b"theirs".to_vec());
+    assert_eq!(client.persist("/data").unwrap_err().status(), Status::Conflict);
+    assert_eq!(local.run(&["cat", "/data/1.json"]), b"theirs");
+    assert_eq!(prefix.get(&kept_name(&client, "1.json")).unwrap(), b"ours");
+}
+
+/// A free name whose key is two bytes below the limit of S3, with the prefix of the test.
+fn long_directory(client: &Client) -> String {
+    let parent = vec!["d".repeat(199); 4].join("/");
+    client.mkdir(&format!("/data/{parent}"), true).unwrap();
+    format!("{parent}/{}", "e".repeat(1022 - "conflicts/bucket/".len() - parent.len() - 1))
+}

@@ -1,0 +1,234 @@
+//! The conditions under which unpersisted files reach their under-store, and the conflicts when one does not hold.
+//!
+//! An unpersisted file may replace only the version that it took the place of when it was created or renamed. If it took
+//! the place of another unpersisted file, it inherits the condition of that file. Whatever else the under-store has at
+//! the path belongs to another program. The file then gets another name in its directory, and the conflict is recorded
+//! until a user renames or deletes it.
+//!
+//! No other command is accepted or refused because of a condition, so logs of earlier releases replay as they did.
+
+use super::State;
+use super::command::{Effect, Reply};
+use super::files::WrittenFile;
+use super::intents::Intent;
+use super::write::{check_token, claimed_failure, exists_failure};
+use citius_wire::{Failure, FileKey, NamespacePath, Status};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Limit for recorded conflicts. Further files in conflict stay in the backlog, which reports them too.
+const CONFLICTS_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
+
+/// The version that the under-store must have at the path of an unpersisted file when it is persisted.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum PersistCondition {
+    /// Nothing.
+    Absent,
+    /// The version with this token.
+    Version(Vec<u8>),
+    /// Anything: the file is from a snapshot of a release that recorded no conditions.
+    Any,
+}
+
+impl PersistCondition {
+    /// The condition of a file that replaces this version, or none.
+    pub(super) fn replacing(token: Option<&[u8]>) -> Self {
+        token.map_or(Self::Absent, |token| Self::Version(token.to_vec()))
+    }
+
+    /// Whether the file may replace, or take with it, the version with this token.
+    pub fn allows(&self, token: &[u8]) -> bool {
+        match self {
+            Self::Absent => false,
+            Self::Version(version) => version == token,
+            Self::Any => true,
+        }
+    }
+}
+
+/// A change of conditions or conflicts. The proposer holds the lock on the path. All return [`Reply::Done`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum ConditionChange {
+    /// Replaces the condition of a file, because the version that it hides is gone or has a new token.
+    Set {
+        /// The file.
+        file: FileKey,
+        /// The token of the version that it may replace; `None` if it may replace none.
+        replaces: Option<Vec<u8>>,
+    },
+    /// Renames a file because another program has written its path, and records the conflict.
+    RecordConflict {
+        /// The file.
+        file: FileKey,
+        /// Its new name, in the same directory.
+        name: String,
+    },
+    /// Forgets the conflict of the file with this path, which another program has removed.
+    ForgetConflict(String),
+}
+
+/// A file that was renamed because another program had written its path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Conflict {
+    /// The path that has the other program's file.
+    pub path: NamespacePath,
+    /// The path that has the file that was written through Citius.
+    pub kept_at: NamespacePath,
+}
+
+/// All conditions and conflicts.
+#[derive(Clone, Default)]
+pub(super) struct Conditions {
+    /// Without the files whose condition is `Absent`, which nearly all have.
+    pub(super) by_file: BTreeMap<FileKey, PersistCondition>,
+    /// The former names of files in conflict, by their paths.
+    pub(super) conflicts: BTreeMap<String, String>,
+}
+
+impl Conditions {
+    pub(super) fn set(&mut self, file: FileKey, condition: PersistCondition) {
+        match condition {
+            PersistCondition::Absent => self.by_file.remove(&file),
+            other => self.by_file.insert(file, other),
+        };
+    }
+
+    pub(super) fn take(&mut self, file: FileKey) -> PersistCondition {
+        self.by_file.remove(&file).unwrap_or(PersistCondition::Absent)
+    }
+
+    /// Removes and returns the conflicts whose files are at or below a path, which is not `/`.
+    pub(super) fn take_conflicts(&mut self, path: &NamespacePath) -> Vec<(String, String)> {
+        if self.conflicts.is_empty() {
+            return Vec::new();
+        }
+        // `0` is the character after `/`.
+        let below = self.conflicts.range(format!("{path}/")..format!("{path}0")).map(|(at, _)| at.clone());
+        let paths: Vec<String> = below.chain([path.to_string()]).collect();
+        paths.iter().filter_map(|at| self.conflicts.remove_entry(at)).collect()
+    }
+}
+
+impl State {
+    /// The condition of a complete file.
+    pub fn persist_condition(&self, file: FileKey) -> &PersistCondition {
+        self.conditions.by_file.get(&file).unwrap_or(&PersistCondition::Absent)
+    }
+
+    /// The condition of the complete file at a path; `None` if the state has no such file.
+    pub fn condition_at(&self, path: &NamespacePath) -> Option<&PersistCondition> {
+        Some(self.persist_condition(self.file_at(path)?.key))
+    }
+
+    /// The complete files at and below a path that hide a version in the under-store, with their paths.
+    pub fn files_hiding_versions(&self, path: &NamespacePath) -> Vec<(FileKey, NamespacePath)> {
+        if self.conditions.by_file.is_empty() {
+            return Vec::new();
+        }
+        let hides = |file: &WrittenFile| matches!(self.persist_condition(file.key), PersistCondition::Version(_));
+        self.files_below(path).filter(hides).map(|file| (file.key, self.path_of(file))).collect()
+    }
+
+    /// The conflicts that nobody has resolved yet. Allocates.
+    pub fn conflicts(&self) -> impl Iterator<Item = Conflict> {
+        // A rename of their directory may have made a path too long, and then nothing can be done with it.
+        self.conditions.conflicts.iter().filter_map(|(kept_at, name)| {
+            let kept_at = NamespacePath::parse(kept_at).ok()?;
+            Some(Conflict { path: kept_at.parent()?.join(name).ok()?, kept_at })
+        })
+    }
+
+    pub(super) fn file_at(&self, path: &NamespacePath) -> Option<WrittenFile> {
+        self.complete_file_at(self.namespace.find(path)?)
+    }
+
+    pub(super) fn change_conditions(
+        &mut self,
+        change: &ConditionChange,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        match change {
+            ConditionChange::Set { file, replaces } => self.set_condition(*file, replaces.as_deref(), effects)?,
+            ConditionChange::RecordConflict { file, name } => self.record_conflict(*file, name, effects)?,
+            ConditionChange::ForgetConflict(path) => drop(self.conditions.conflicts.remove(path)),
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Finds a complete file, unless the version at its path may be the file itself.
+    fn find_unpublished(&self, key: FileKey) -> Result<WrittenFile, Failure> {
+        let replaced = || Failure::new(Status::Unavailable, format!("file {key} has just been replaced: try again"));
+        let file = self.file(key).filter(WrittenFile::is_complete).ok_or_else(replaced)?;
+        self.check_not_persisting(file.inode)?;
+        Ok(file)
+    }
+
+    fn set_condition(&mut self, key: FileKey, token: Option<&[u8]>, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        check_token(token.unwrap_or_default())?;
+        let file = self.find_unpublished(key)?;
+        // Its worker has the old condition.
+        self.cancel_attempt(key, effects);
+        self.conditions.set(key, PersistCondition::replacing(token));
+        if let Some(writer) = self.namespace.links(file.inode).writer {
+            self.files.change(writer, |_, write| write.replaces = token.map(Box::from));
+        }
+        Ok(())
+    }
+
+    fn record_conflict(&mut self, key: FileKey, name: &str, effects: &mut Vec<Effect>) -> Result<(), Failure> {
+        let file = self.find_unpublished(key)?;
+        let from = self.path_of(file);
+        let to = from.parent().expect("a file is in a directory").join(name)?;
+        if self.is_changing(file) {
+            return Err(claimed_failure(&from));
+        }
+        if self.namespace.find(&to).is_some() {
+            return Err(exists_failure(&to));
+        }
+        if self.conditions.conflicts.len() >= CONFLICTS_MAX || !self.namespace.has_room() {
+            let text = format!("the master has no room for another conflict: rename or delete {from} yourself");
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        self.cancel_attempt(key, effects);
+        self.conditions.take(key);
+        self.conditions.take_conflicts(&from);
+        self.conditions.conflicts.insert(to.to_string(), from.name().unwrap_or_default().to_owned());
+        let inode = self.namespace.ensure(&to);
+        let slot = self.files.find(key).expect("the file was just found");
+        let slot = self.files.complete(slot, WrittenFile { inode, ..file });
+        self.namespace.relink(inode, |links| links.file = Some(slot));
+        self.namespace.relink(file.inode, |links| links.file = None);
+        self.lineage.path_changed(|| from);
+        Ok(())
+    }
+
+    /// Follows a rename that has succeeded. The files of the state must still have their old names.
+    pub(super) fn rename_conditions(&mut self, intent: &Intent, from: &NamespacePath, to: &NamespacePath) {
+        if let Some(file) = self.file_at(from) {
+            let stored = || PersistCondition::replacing(intent.versions.target.as_deref());
+            let condition = self.condition_at(to).cloned().unwrap_or_else(stored);
+            self.conditions.set(file.key, condition);
+        }
+        self.conditions.take_conflicts(to);
+        for (path, name) in self.conditions.take_conflicts(from) {
+            // A rename of the file itself resolves its conflict.
+            if let Some(rest) = path.strip_prefix(from.as_str()).filter(|rest| !rest.is_empty()) {
+                self.conditions.conflicts.insert(format!("{to}{rest}"), name);
+            }
+        }
+    }
+
+    /// Gives all complete files the condition that they had in releases without this table.
+    pub(super) fn assume_no_conditions(&mut self) {
+        let complete = self.files.iter().filter(WrittenFile::is_complete);
+        self.conditions.by_file = complete.map(|file| (file.key, PersistCondition::Any)).collect();
+    }
+
+    pub(super) fn validate_conditions(&self) {
+        for (key, condition) in &self.conditions.by_file {
+            assert!(self.file(*key).is_some_and(|file| file.is_complete()), "a condition ends with its file");
+            assert_ne!(*condition, PersistCondition::Absent);
+        }
+        assert!(self.conditions.conflicts.len() <= CONFLICTS_MAX);
+    }
+}

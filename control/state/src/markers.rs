@@ -1,0 +1,45 @@
+//! Success markers: files named `_SUCCESS`, by which a job tells readers of the under-store that its output is complete.
+//!
+//! A marker waits for the files of the backlog in and below its directory that were closed before it got its name. It
+//! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it.
+//!
+//! These are only queries. The master asks them before it proposes the command that lets a marker reach the under-store.
+
+use super::State;
+use super::files::WrittenFile;
+use citius_wire::NamespacePath;
+
+/// The name of a success marker, as Hadoop, Spark and Flink write it.
+pub const SUCCESS_MARKER: &str = "_SUCCESS";
+
+impl State {
+    /// Whether a file has the name of a success marker.
+    pub fn is_marker(&self, file: WrittenFile) -> bool {
+        self.namespace.name(file.inode) == SUCCESS_MARKER
+    }
+
+    /// The files that must be persisted before a marker that got its path at `named_ms`. Allocates.
+    pub fn files_before(&self, marker: &NamespacePath, named_ms: u64) -> impl Iterator<Item = WrittenFile> + use<'_> {
+        let (own, mount) = (self.namespace.find(marker), self.mount_of(marker).map(|mount| mount.id));
+        let directory = marker.parent().filter(|_| self.backlog.files() > 0);
+        directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
+            // An entry is older than its file if that has replaced another, and younger if it is `must-cache`.
+            let closed_ms = self.backlog.get(file.key).map(|entry| entry.since_ms.min(file.modified_ms));
+            Some(file.inode) != own && Some(file.mount) == mount && closed_ms.is_some_and(|ms| ms <= named_ms)
+        })
+    }
+
+    /// The files that a file of the backlog waits for; none unless it is a marker.
+    pub fn files_awaited_by(&self, file: WrittenFile) -> impl Iterator<Item = WrittenFile> + use<'_> {
+        let entry = self.is_marker(file).then(|| self.backlog.get(file.key)).flatten();
+        let named_ms = entry.map(|entry| entry.since_ms.max(file.modified_ms));
+        named_ms.into_iter().flat_map(move |named_ms| self.files_before(&self.path_of(file), named_ms))
+    }
+
+    /// Puts a marker that was renamed into place behind the files that were closed until then.
+    pub(super) fn requeue_marker(&mut self, path: &NamespacePath, renamed_ms: u64) {
+        if let Some(marker) = self.file_at(path).filter(|file| self.is_marker(*file)) {
+            self.backlog.requeue(marker, renamed_ms);
+        }
+    }
+}

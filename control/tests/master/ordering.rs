@@ -1,0 +1,243 @@
+//! The order of changes: races between write types, what readers see meanwhile, and `_SUCCESS` after its data.
+
+use crate::client::{Client, status};
+use crate::rig::{Rig, register};
+use crate::writes::{log_publish_intent, publish};
+use citius_control::{FaultHook, FaultPoint};
+use citius_wire::{
+    Failure, FileKey, Incarnation, Operation, Outcome, PersistJob, PersistReport, Status, WorkerId, WriteType,
+};
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+/// How long a change is held before its log entry, unless its rival ends first. No outcome depends on it.
+const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Tells that a change is held, and waits for its release.
+type Hold = (mpsc::Sender<()>, mpsc::Receiver<()>);
+
+/// A master that can hold a change between its look at the under-store and its log entry.
+struct Race {
+    rig: Rig,
+    hold: Arc<Mutex<Option<Hold>>>,
+}
+
+impl Race {
+    fn new() -> Self {
+        let hold = Arc::new(Mutex::new(None::<Hold>));
+        let armed = Arc::clone(&hold);
+        let hook = FaultHook::new(move |point| {
+            let hold = armed.lock().unwrap().take_if(|_| point == FaultPoint::ChangesPrepared);
+            if let Some((held, released)) = hold {
+                held.send(()).unwrap();
+                let _ = tokio::task::block_in_place(|| released.recv_timeout(HOLD_TIMEOUT));
+            }
+            false
+        });
+        let rig = Rig::with(|config| config.fault = Some(hook));
+        register(&mut rig.client(), 1, 1);
+        Self { rig, hold }
+    }
+
+    /// Runs `rival` while `operation` is held. Returns whether each succeeded.
+    fn run(&self, operation: Operation, rival: impl FnOnce() -> bool) -> (bool, bool) {
+        let ((held, is_held), (release, released)) = (mpsc::channel(), mpsc::channel());
+        *self.hold.lock().unwrap() = Some((held, released));
+        let mut client = self.rig.client_as(2);
+        let held = std::thread::spawn(move || client.one(operation).is_ok());
+        is_held.recv_timeout(Duration::from_secs(60)).unwrap();
+        let has_rival_won = rival();
+        drop(release);
+        (held.join().unwrap(), has_rival_won)
+    }
+}
+
+fn create(path: &str, write_type: WriteType) -> Operation {
+    Operation::Create { path: path.into(), overwrite: false, parents: true, write_type, block_bytes: 0 }
+}
+
+fn put(path: &str) -> Operation {
+    Operation::Put { path: path.into(), overwrite: false, parents: true, content: Vec::new() }
+}
+
+fn rename(from: &str, to: &str) -> Operation {
+    Operation::Rename { from: from.into(), to: to.into(), overwrite: false }
+}
+
+/// A whole publication once fitted between the other client's `stat` and its log entry.
+#[test]
+fn exclusive_create_has_one_winner_whatever_the_write_types() {
+    let race = Race::new();
+    let mut client = race.rig.client();
+    client.memory_file("/temporary", 0);
+    for (name, operation) in [("a", create("/a", WriteType::AsyncThrough)), ("b", rename("/temporary", "/b"))] {
+        let created = client.create(&format!("/{name}"), WriteType::CacheThrough).unwrap();
+        let (record, condition) = log_publish_intent(&race.rig, &mut client, name, &created, b"first").unwrap();
+        let winners = race.run(operation, || {
+            let store = race.rig.root_store();
+            let token = race.rig.runtime.as_ref().unwrap().block_on(store.publish(&record, &condition)).unwrap();
+            client.one(Operation::PublishDone { file: created.file, token: token.as_bytes().to_vec() }).is_ok()
+        });
+        assert_eq!(winners, (false, true), "{name}");
+    }
+}
+
+#[test]
+fn no_directory_is_made_at_the_path_of_an_unpersisted_file() {
+    let race = Race::new();
+    let mut client = race.rig.client();
+    let mkdir = Operation::Mkdir { path: "/b/d".into(), parents: true };
+    for (name, below) in [("a", put("/a/f")), ("b", mkdir)] {
+        let winners = race.run(create(&format!("/{name}"), WriteType::AsyncThrough), || client.one(below).is_ok());
+        assert_eq!(winners, (true, false), "{name}");
+    }
+    client.memory_file("/c", 0);
+    for below in [create("/a/f", WriteType::Through), put("/c/d/f")] {
+        assert_eq!(status(client.one(below)), Status::NotADirectory);
+    }
+    let results = client.batch(vec![create("/e", WriteType::MustCache), create("/e/f", WriteType::MustCache)]);
+    assert!(results[0].is_ok() && results[1].is_err());
+    assert!(["a", "b", "c", "e"].iter().all(|name| !race.rig.root().join(name).exists()));
+}
+
+fn rig_with_worker() -> (Rig, Client) {
+    let rig = Rig::new();
+    let mut client = rig.client();
+    register(&mut client, 1, 1);
+    (rig, client)
+}
+
+/// Mounts a new folder at `/cached`, whose metadata is cached for ever.
+fn mount_cached(client: &mut Client) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    client.mount("/cached", folder.path().to_str().unwrap(), Some(-1)).unwrap();
+    folder
+}
+
+fn log_intent(client: &mut Client, file: FileKey, length: u64) {
+    let (worker, incarnation) = (WorkerId(1), Incarnation(1));
+    client.one(Operation::PublishIntent { file, length, record: Vec::new(), worker, incarnation }).unwrap();
+}
+
+/// Others can see the new file in the under-store before its publication is logged.
+#[test]
+fn cached_metadata_is_not_used_during_a_publication() {
+    let (_rig, mut client) = rig_with_worker();
+    let folder = mount_cached(&mut client);
+    let file = client.create("/cached/f", WriteType::Through).unwrap().file;
+    log_intent(&mut client, file, 3);
+    assert!(!client.exists("/cached/f"));
+    fs::write(folder.path().join("f"), "new").unwrap();
+    assert_eq!(client.stat("/cached/f").unwrap().length, 3);
+}
+
+/// The metadata cache once learned the new version only after the state had forgotten the unpersisted one.
+#[test]
+fn readers_never_go_back_while_write_types_overwrite_each_other() {
+    let (rig, mut client) = rig_with_worker();
+    let folder = mount_cached(&mut client);
+    let (acknowledged, is_done) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let mut reader = rig.client_as(2);
+    std::thread::scope(|scope| {
+        let reading = scope.spawn(move || {
+            let deadline = std::time::Instant::now() + Duration::from_secs(120);
+            while !is_done.load(Ordering::SeqCst) && std::time::Instant::now() < deadline {
+                let least = acknowledged.load(Ordering::SeqCst);
+                for seen in reader.batch(vec![Operation::Stat { path: "/cached/f".into() }; 32]) {
+                    let length = if let Ok(Outcome::Info(info)) = seen { info.length } else { 0 };
+                    assert!(length >= least, "version {length} after version {least}");
+                }
+            }
+        });
+        // The length is the version.
+        for length in (1..=200).take_while(|_| !reading.is_finished()) {
+            let write_type = [WriteType::CacheThrough, WriteType::AsyncThrough][length % 2];
+            let created = client.create_as("/cached/f", write_type, true, false).unwrap();
+            if write_type == WriteType::AsyncThrough {
+                client.done(Operation::Complete { file: created.file, length: length as u64 }).unwrap();
+            } else {
+                log_intent(&mut client, created.file, length as u64);
+                fs::write(folder.path().join("f"), vec![0; length]).unwrap();
+                client.one(Operation::PublishDone { file: created.file, token: vec![length as u8] }).unwrap();
+            }
+            acknowledged.store(length as u64, Ordering::SeqCst);
+        }
+        is_done.store(true, Ordering::SeqCst);
+    });
+}
+
+fn close_pending(client: &mut Client, path: &str) {
+    // Files are ordered by the millisecond in which they are closed.
+    std::thread::sleep(Duration::from_millis(3));
+    let file = client.create_as(path, WriteType::AsyncThrough, false, true).unwrap().file;
+    client.done(Operation::Complete { file, length: 0 }).unwrap();
+}
+
+/// Reports as the worker that no attempt is running, and returns the orders, sorted by their paths.
+fn orders(client: &mut Client, failed: Vec<(FileKey, Failure)>) -> Vec<PersistJob> {
+    let report = PersistReport { worker: WorkerId(1), incarnation: Incarnation(1), running: Vec::new(), failed };
+    let Ok(Outcome::PersistOrders(mut orders)) = client.one(Operation::PersistReport(Box::new(report))) else {
+        panic!("no orders");
+    };
+    orders.start.sort_by(|one, other| one.source.path.cmp(&other.source.path));
+    orders.start
+}
+
+fn ordered_paths(client: &mut Client) -> Vec<String> {
+    orders(client, Vec::new()).into_iter().map(|job| job.source.path).collect()
+}
+
+#[test]
+fn pending_marker_waits_for_earlier_files_only() {
+    let (_rig, mut client) = rig_with_worker();
+    for path in ["/beside", "/out/marker", "/attempt/part", "/out/day/_SUCCESS"] {
+        close_pending(&mut client, path);
+    }
+    client.rename("/attempt/part", "/out/day/part", false).unwrap();
+    client.rename("/out/marker", "/out/_SUCCESS", false).unwrap();
+    close_pending(&mut client, "/out/later");
+    assert_eq!(ordered_paths(&mut client), ["beside", "out/day/part", "out/later"]);
+    client.delete("/out/day/part", false).unwrap();
+    assert_eq!(ordered_paths(&mut client), ["beside", "out/day/_SUCCESS", "out/later"]);
+    client.delete("/out/day", true).unwrap();
+    assert_eq!(ordered_paths(&mut client), ["beside", "out/_SUCCESS", "out/later"]);
+}
+
+#[test]
+fn marker_that_is_persisted_at_once_waits_for_earlier_files_only() {
+    let (rig, mut client) = rig_with_worker();
+    let open = client.create_as("/open/_SUCCESS", WriteType::Through, false, true).unwrap();
+    client.done(put("/stored")).unwrap();
+    ["/open/part", "/out/day/part"].iter().for_each(|path| close_pending(&mut client, path));
+    assert_eq!(status(publish(&rig, &mut client, "open/_SUCCESS", &open, b"")), Status::Busy);
+    let marker = "/out/_SUCCESS";
+    for operation in [create(marker, WriteType::CacheThrough), rename("/stored", marker), put(marker)] {
+        let failure = client.one(operation).unwrap_err();
+        assert!(failure.status == Status::Busy && failure.message.contains("/out/day/part"), "{failure}");
+    }
+
+    assert_eq!(status(client.batch_at(1, vec![put(marker)]).remove(0)), Status::Busy);
+    close_pending(&mut client, "/out/later");
+    client.delete("/out/day/part", false).unwrap();
+    client.batch_at(1, vec![put(marker)]).remove(0).unwrap();
+    assert!(rig.root().join("out/_SUCCESS").exists());
+}
+
+#[test]
+fn marker_behind_a_lost_file_says_so() {
+    let (_rig, mut client) = rig_with_worker();
+    ["/out/part", "/out/_SUCCESS"].iter().for_each(|path| close_pending(&mut client, path));
+    let attempt = orders(&mut client, Vec::new()).remove(0).attempt;
+    orders(&mut client, vec![(attempt, Failure::new(Status::DataLost, "no copy"))]);
+    let Ok(Outcome::Backlog(backlog)) =
+        client.one(Operation::Backlog { path: "/out/_SUCCESS".into(), until_ms: u64::MAX })
+    else {
+        panic!("no backlog");
+    };
+    let failure = backlog.failure.unwrap();
+    assert!(failure.message.contains("/out/part") && failure.message.contains("/out/_SUCCESS waits"), "{failure}");
+    assert_eq!((backlog.files, backlog.failing_files, failure.status), (1, 1, Status::DataLost));
+    assert_eq!(status(client.one(put("/_SUCCESS"))), Status::DataLost);
+}
