@@ -50,7 +50,7 @@ pub use citius_wire::Secret;
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time};
-pub use local::{CallTimeouts, LocalDirectory, LocalStore, LocalVersion, Stability};
+pub use local::{CallTimeouts, Folder, LocalDirectory, LocalStore, LocalVersion, Stability};
 pub use mount::{MountSpec, with_lowercase_scheme};
 pub use path::{COMPONENT_BYTES_MAX, PATH_BYTES_MAX, STAGING, StorePath, check_component, is_reserved};
 pub use registry::{Backend, FOLDERS, Open, Registry};

@@ -117,6 +117,10 @@ impl UnderStore for ReadOnly {
         Ok(SweepReport::default())
     }
 
+    fn folder(&self) -> Option<crate::Folder> {
+        self.inner.folder()
+    }
+
     fn local(&self) -> Option<&dyn LocalReads> {
         self.inner.local()
     }

@@ -355,6 +355,11 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Finds temporary files and uploads that writes left behind, and deletes those for which `dead` returns true.
     async fn sweep(&self, dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport>;
 
+    /// The folder, if the store is one. Its path may lead to another one on each machine.
+    fn folder(&self) -> Option<crate::Folder> {
+        None
+    }
+
     /// Access to file descriptors and metadata without a change of thread, if the store is a local file system. `None`
     /// for file systems of a server, which may be slow or unreachable, and until a first call has found out which it
     /// is.

@@ -19,6 +19,7 @@
 //! | `meta` | messages between a client and a master |
 //! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
+//! | `access` | whether a worker can use the under-store of a mount |
 //! | `cache` | read types, pins and quotas, and the use of disk tiers |
 //! | `jobs` | jobs, their tasks, and TTLs |
 //! | `lineage` | lineage records and their runs |
@@ -29,6 +30,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod attributes;
 mod backlog;
 mod cache;
@@ -54,6 +56,7 @@ mod token;
 mod traffic;
 pub mod units;
 
+pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
 pub use attributes::Attributes;
 pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
 pub use cache::{

@@ -13,13 +13,14 @@
 //! descriptors ([`LocalReads`]). Files in other file systems mounted below the folder need [`UnderStore::stat`] and
 //! [`UnderStore::read`].
 //!
-//! - `file_system.rs` knows which file systems are local; `calls.rs` limits the calls.
+//! - `file_system.rs` knows which file systems are local; `calls.rs` limits the calls; `identity.rs` compares folders.
 //! - `root.rs` resolves paths beneath the folder; `directory.rs` looks up names in one directory, and `names.rs`
 //!   reads all of them; `list.rs` lists and deletes trees; `links.rs` finds symbolic links; `staging.rs` writes.
 
 mod calls;
 mod directory;
 mod file_system;
+mod identity;
 mod links;
 mod list;
 mod names;
@@ -51,6 +52,7 @@ use rustix::{
 pub use self::{
     calls::CallTimeouts,
     directory::LocalDirectory,
+    identity::Folder,
     version::{LocalVersion, Stability},
 };
 use self::{
@@ -454,6 +456,10 @@ impl UnderStore for LocalStore {
             Ok(Some((fd, version)))
         })
         .await
+    }
+
+    fn folder(&self) -> Option<Folder> {
+        Some(Folder(Arc::clone(&self.inner)))
     }
 
     fn local(&self) -> Option<&dyn LocalReads> {

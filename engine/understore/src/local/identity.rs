@@ -1,0 +1,140 @@
+//! Tells whether two processes have the same folder at the path of a mount.
+//!
+//! On one machine they compare [`FolderId`]s. Between machines one takes a [`FolderSample`], and the other looks for it. A
+//! sample is a new, empty file with a random, reserved name, so no cache of a network file system has an answer about it.
+//! None of these calls counts as traffic of the mount.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::{Arc, LazyLock},
+};
+
+use citius_wire::{FolderId, FolderSample};
+use rustix::{
+    fs::{self, AtFlags, Mode, OFlags},
+    io::Errno,
+};
+
+use super::{
+    Inner,
+    calls::Call,
+    root::{Root, io_error},
+};
+use crate::{FileId, Result, STAGING, is_reserved};
+
+/// The kernel's id of this boot. Without it, an id that no other process has.
+static BOOT: LazyLock<[u8; 16]> = LazyLock::new(|| {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    FileId::from_hex(&text.trim().replace('-', "")).unwrap_or_else(random_id).0
+});
+
+/// The folder of a mount. Its calls fail as those of its store do, if it is missing or does not answer.
+#[derive(Debug)]
+pub struct Folder(pub(super) Arc<Inner>);
+
+impl Folder {
+    /// The id of the directory that the store uses now.
+    pub async fn id(&self) -> Result<FolderId> {
+        let id = |inner: &Arc<Inner>, root: &Root| {
+            let stat = fs::fstat(root.dir()).map_err(|errno| io_error(&inner.uri, "stat", errno))?;
+            Ok(FolderId { boot: *BOOT, device: stat.st_dev, inode: stat.st_ino })
+        };
+        // Every write asks, and a change of thread would cost more than the answer.
+        if self.0.root.read().as_ref().is_some_and(|root| root.is_local()) {
+            return id(&self.0, &*self.0.current_root(0)?);
+        }
+        self.0.blocking(Call::Short, "", move |inner| id(inner, &inner.root())).await
+    }
+
+    /// Takes a sample, which [`Folder::remove_sample`] must get afterwards. It is an existing entry if no file can be created.
+    pub async fn take_sample(&self, may_write: bool) -> Result<FolderSample> {
+        let take = move |inner: &Arc<Inner>| {
+            let (root, name) = (inner.root(), format!("{STAGING}-{}", random_id()));
+            let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
+            let sample = match may_write && root.resolve(&name, flags, Mode::RUSR).is_ok() {
+                true => entry(&root, &name),
+                false => first_entry(&root),
+            };
+            sample.map_err(|errno| io_error(&inner.uri, "list", errno))
+        };
+        self.0.blocking(Call::Short, "", take).await
+    }
+
+    /// Deletes the file of a sample, if it was created for that.
+    pub async fn remove_sample(&self, sample: FolderSample) -> Result<()> {
+        let remove = move |inner: &Arc<Inner>| match &sample {
+            FolderSample::Entry { name, .. } if is_reserved(name) => {
+                fs::unlinkat(inner.root().dir(), name, AtFlags::empty())
+                    .map_err(|errno| io_error(name, "delete", errno))
+            }
+            _ => Ok(()),
+        };
+        self.0.blocking(Call::Short, "", remove).await
+    }
+
+    /// Whether a sample of another process is from this folder.
+    pub async fn has(&self, sample: FolderSample) -> Result<bool> {
+        let has = move |inner: &Arc<Inner>| {
+            let found = match &sample {
+                FolderSample::Entry { name, .. } if name.contains('/') => return Ok(false),
+                FolderSample::Entry { name, .. } => entry(&inner.root(), name),
+                FolderSample::Empty => first_entry(&inner.root()),
+            };
+            match found {
+                Ok(found) => Ok(found == sample),
+                Err(Errno::NOENT) => Ok(false),
+                Err(errno) => Err(io_error(&inner.uri, "stat", errno)),
+            }
+        };
+        self.0.blocking(Call::Short, "", has).await
+    }
+}
+
+fn entry(root: &Root, name: &str) -> Result<FolderSample, Errno> {
+    let inode = fs::statat(root.dir(), name, AtFlags::SYMLINK_NOFOLLOW)?.st_ino;
+    Ok(FolderSample::Entry { name: name.to_owned(), inode })
+}
+
+fn first_entry(root: &Root) -> Result<FolderSample, Errno> {
+    for found in fs::Dir::new(root.resolve(".", OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?)? {
+        if let Ok(name) = found?.file_name().to_str()
+            && !matches!(name, "." | "..")
+            && !is_reserved(name)
+        {
+            return entry(root, name);
+        }
+    }
+    Ok(FolderSample::Empty)
+}
+
+fn random_id() -> FileId {
+    let half = || u128::from(RandomState::new().hash_one(0));
+    FileId((half() << 64 | half()).to_be_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::{LocalStore, UnderStore};
+
+    #[tokio::test]
+    async fn a_sample_is_found_only_in_its_own_folder_and_leaves_nothing() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let open = |at: usize| LocalStore::new(dirs[at].path().to_owned()).unwrap().folder().unwrap();
+        let (one, same, other) = (open(0), open(0), open(1));
+        assert_eq!(one.id().await.unwrap(), same.id().await.unwrap());
+        assert_ne!(one.id().await.unwrap(), other.id().await.unwrap());
+        assert_eq!(one.take_sample(false).await.unwrap(), FolderSample::Empty);
+        dirs.iter().for_each(|dir| std::fs::write(dir.path().join("file"), "").unwrap());
+        assert!(!other.has(FolderSample::Empty).await.unwrap());
+        for may_write in [true, false] {
+            let sample = one.take_sample(may_write).await.unwrap();
+            assert!(same.has(sample.clone()).await.unwrap() && !other.has(sample.clone()).await.unwrap());
+            one.remove_sample(sample).await.unwrap();
+            let names: Vec<_> = std::fs::read_dir(dirs[0].path()).unwrap().map(|it| it.unwrap().file_name()).collect();
+            assert_eq!(names, ["file"]);
+        }
+    }
+}
