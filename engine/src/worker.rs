@@ -4,7 +4,7 @@
 //! bound next, so that a port in use is found before the worker registers. Then the node registers. Connections are
 //! accepted only after that, so every client finds a worker that knows its cluster.
 
-use crate::agent::{Node, NodeConfig, run_persister};
+use crate::agent::{Node, NodeConfig, report_wall_clock, run_persister};
 use crate::cache::policy::Eviction;
 use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::error::{Error, Result};
@@ -197,7 +197,7 @@ impl Worker {
             handshakes_max: share(DESCRIPTORS_PER_HANDSHAKE, &HANDSHAKES_RANGE),
             open_connections: Arc::new(AtomicUsize::new(0)),
         });
-        let mut tasks = vec![tokio::spawn(cache.run_clock())];
+        let mut tasks = vec![tokio::spawn(cache.run_clock()), tokio::spawn(report_wall_clock(Arc::clone(&node)))];
         let heartbeat_node = Arc::clone(&node);
         tasks.push(tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await }));
         restore_devices(&node).await;

@@ -6,6 +6,7 @@ use citius_client::{Client, Error, FileInfo, Operation, Status, Walk, WalkEntry,
 use std::cell::{OnceCell, RefCell};
 use std::sync::mpsc::sync_channel;
 use std::thread;
+use std::time::Instant;
 
 /// Number of blocks that are loaded in parallel, unless the caller chooses.
 pub const BLOCKS_IN_FLIGHT_DEFAULT: u16 = 64;
@@ -64,12 +65,21 @@ fn load_files(
     progress: &dyn Progress,
 ) -> (Report, Option<Error>) {
     let (report, stopped_by) = (RefCell::new(Report::default()), OnceCell::new());
+    let unfinished =
+        error(Status::TimedOut, "the files are pinned, but not all are loaded: run `citius load` for them");
+    let started = Instant::now();
     thread::scope(|scope| {
         // Lists files while earlier ones are loaded, until the receiver is dropped.
         let (sender, receiver) = sync_channel(LISTED_AHEAD_MAX);
         scope.spawn(move || files.all(|entry| sender.send(entry).is_ok()));
         let next = |may_wait: bool| loop {
-            if stopped_by.get().is_some() {
+            if stopped_by.get().is_some() || report.borrow().is_cut_short {
+                return None;
+            }
+            if !client.config().may_wait(&unfinished, started.elapsed()) {
+                let mut report = report.borrow_mut();
+                report.add(Err(unfinished.clone()));
+                report.is_cut_short = true;
                 return None;
             }
             let entry = if may_wait { receiver.recv().ok()? } else { receiver.try_recv().ok()? };

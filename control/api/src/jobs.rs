@@ -44,6 +44,9 @@ pub fn watch<E: From<Error>>(
     id: JobId,
     mut on_progress: impl FnMut(&JobInfo) -> Result<(), E>,
 ) -> Result<JobInfo, E> {
+    let started = Instant::now();
+    let running =
+        error(Status::TimedOut, format!("job {id} has not ended yet, and goes on: see `citius job show {id}`"));
     loop {
         let job = client.job(id, WATCH_INTERVAL).map_err(|cause| match cause.status() {
             Status::NotFound => cause,
@@ -55,6 +58,9 @@ pub fn watch<E: From<Error>>(
             return Ok(job);
         }
         on_progress(&job)?;
+        if !client.config().may_wait(&running, started.elapsed()) {
+            return Err(running.into());
+        }
     }
 }
 

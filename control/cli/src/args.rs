@@ -72,9 +72,13 @@ pub(crate) struct GlobalArgs {
     /// Do not print progress, summaries and hints.
     #[arg(long, short, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
-    /// Time to wait for a request before it fails, such as 500ms, 30s or 5m.
+    /// Time to wait for a request before it fails, such as 500ms, 30s or 5m. Without this option, a writer waits up to ten
+    /// minutes for memory or for room in the backlog.
     #[arg(long, global = true, value_name = "DURATION", default_value = "60s", value_parser = parse_timeout, help_heading = "Global options")]
     pub(crate) timeout: Duration,
+    /// Whether the user has chosen the timeout.
+    #[arg(skip)]
+    pub(crate) has_timeout: bool,
 }
 
 #[derive(Subcommand, Debug)]

@@ -99,7 +99,9 @@ fn parse(
         Some("local" | "master" | "worker") => settings::resolve(Cli::command(), arguments, &given)?,
         _ => (given, Vec::new()),
     };
-    Ok((Cli::from_arg_matches(&matches).map_err(fail)?, matches, settings))
+    let mut cli = Cli::from_arg_matches(&matches).map_err(fail)?;
+    cli.global.has_timeout = matches.value_source("timeout") == Some(clap::parser::ValueSource::CommandLine);
+    Ok((cli, matches, settings))
 }
 
 /// Connects to the cluster that the global options name.

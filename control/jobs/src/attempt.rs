@@ -1,7 +1,7 @@
 //! One attempt at a task: its claim, its reports and its end.
 
 use crate::error;
-use citius_client::{Client, Config, Endpoint, Error, ExitCode, Status};
+use citius_client::{Client, Config, Endpoint, Error, ExitCode, Status, WaitObserver};
 use citius_wire::{Failure, JobOperation, JobOutcome, JobSpec, Share, Tally, TaskId, TaskOffer, TaskSpec, WorkerId};
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often progress is reported, and so how soon a cancellation is noticed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -17,6 +17,32 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Blocks that a task keeps mapped. It reads each once, and mapped blocks are costly to evict.
 const MAPPED_BLOCKS_MAX: usize = 32;
+
+/// Begins the lines in the log of a job that say why it waits.
+pub const WAITING: &str = "waiting: ";
+/// Shorter waits are not reported.
+const REPORTED_WAIT_MIN: Duration = Duration::from_secs(2);
+/// The least time between two reports.
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Passes a line to `report` now and then while calls wait for their turn.
+pub fn report_waits(report: impl Fn(String) + Send + Sync + 'static) -> WaitObserver {
+    let reported_at = Mutex::new(None::<Instant>);
+    WaitObserver::new(move |reason, waited| {
+        if reason.status() == Status::Busy && waited >= REPORTED_WAIT_MIN {
+            let mut reported_at = reported_at.lock();
+            if reported_at.is_none_or(|at| at.elapsed() >= WAIT_REPORT_INTERVAL) {
+                *reported_at = Some(Instant::now());
+                report(format!("{WAITING}{reason}"));
+            }
+        }
+        true
+    })
+}
+
+fn log_waits(tally: Arc<Mutex<Tally>>) -> WaitObserver {
+    report_waits(move |line| tally.lock().add(&Tally { log: line + "\n", ..Tally::default() }))
+}
 
 /// An attempt at a task.
 pub struct Attempt {
@@ -28,7 +54,7 @@ pub struct Attempt {
     pub job: JobSpec,
     /// The task as it was when the attempt began.
     pub task: TaskSpec,
-    tally: Mutex<Tally>,
+    tally: Arc<Mutex<Tally>>,
     /// The first failure that another attempt may not meet.
     retry_reason: OnceLock<String>,
     is_cancelled: AtomicBool,
@@ -64,8 +90,16 @@ impl Attempt {
         is_worker_stopped: Arc<AtomicBool>,
     ) -> Result<Self, Error> {
         let timeout = Duration::from_millis(job.timeout_ms);
-        let config =
-            Config { timeout, read_type: job.read_type, mapped_blocks_max: MAPPED_BLOCKS_MAX, ..Config::default() };
+        let tally = Arc::default();
+        let config = Config {
+            timeout,
+            // As in the command that submitted the job, only a timeout that was chosen limits the wait for a turn.
+            wait_timeout: (job.timeout_ms != JobSpec::new(job.kind, Vec::new()).timeout_ms).then_some(timeout),
+            on_wait: Some(log_waits(Arc::clone(&tally))),
+            read_type: job.read_type,
+            mapped_blocks_max: MAPPED_BLOCKS_MAX,
+            ..Config::default()
+        };
         let client = Client::connect(endpoint, config)?;
         let Some(JobOutcome::Claimed(task)) = client.job_operation(JobOperation::Claim(id, worker), LEADER_TIMEOUT)?
         else {
@@ -76,7 +110,7 @@ impl Attempt {
             id,
             job,
             task: *task,
-            tally: Mutex::default(),
+            tally,
             retry_reason: OnceLock::new(),
             is_cancelled: AtomicBool::new(false),
             is_taken_away: AtomicBool::new(false),

@@ -16,7 +16,7 @@ mod executor;
 mod share;
 mod transfer;
 
-pub use attempt::Attempt;
+pub use attempt::{Attempt, WAITING, report_waits};
 pub use cache::pinned_by;
 pub use executor::{Executor, ExecutorConfig, Handler};
 pub use transfer::{read_chunks, with_buffer};

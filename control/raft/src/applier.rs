@@ -12,6 +12,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::batch::Batch;
+use super::clock::AppliedTime;
 use super::first_error::FirstError;
 use super::log::{EntryId, index_after};
 use super::machine::{AnyMachine, Position};
@@ -37,7 +38,7 @@ pub(crate) struct Snapshots {
     applied: SharedState,
     /// Copies from the header of `applied`, which is locked for long while a snapshot is restored.
     pub(crate) applied_next_index: AtomicU64,
-    pub(crate) applied_time_ms: AtomicU64,
+    pub(crate) applied_time: Mutex<AppliedTime>,
     pub(crate) dir: SnapshotDir,
     pub(crate) growth: LogGrowth,
     first_error: Arc<FirstError>,
@@ -59,7 +60,7 @@ impl Snapshots {
         Snapshots {
             applied,
             applied_next_index: AtomicU64::new(index_after(last)),
-            applied_time_ms: AtomicU64::new(time_ms),
+            applied_time: Mutex::new(AppliedTime::new(time_ms)),
             dir,
             growth,
             first_error,
@@ -101,7 +102,7 @@ impl Snapshots {
     }
 
     fn publish(&self, header: &SnapshotHeader) {
-        self.applied_time_ms.store(header.time_ms, Ordering::Release);
+        self.applied_time.lock().update(header.time_ms);
         self.applied_next_index.store(index_after(header.last), Ordering::Release);
     }
 

@@ -234,9 +234,16 @@ impl<M: Machine> Raft<M> {
         self.node.errors.first_error.message()
     }
 
-    /// The time of the log, in milliseconds since 1970. It jumps only when a term begins, and only forward.
+    /// On the leader, the time of the log in milliseconds. It began with the time since 1970, but counts only time that a member
+    /// has measured, so it is for durations and not for showing.
     pub fn now_ms(&self) -> u64 {
         self.node.clock.now_ms()
+    }
+
+    /// How far the wall clock of each other member was ahead of this one's, in milliseconds. On the leader, each call has
+    /// them read again for the next. Members of releases that cannot tell their time are missing.
+    pub fn wall_clocks(&self) -> std::collections::BTreeMap<u64, i64> {
+        self.node.wall_clocks.readings()
     }
 
     /// Figures of the log. Those that come from its files are zero once the log is closed.

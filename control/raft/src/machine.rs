@@ -17,7 +17,7 @@ pub struct Position {
     pub slot: u32,
     /// The term of the leader that proposed it.
     pub term: u64,
-    /// Milliseconds since 1970, stamped by the proposer.
+    /// The time of the log in milliseconds, stamped by the proposer; see [`Raft::now_ms`](crate::Raft::now_ms).
     pub time_ms: u64,
 }
 

@@ -77,6 +77,8 @@ messages! {
         4 Append { vote: StoredVote, previous: Option<EntryId>, committed: Option<EntryId>, records: Vec<Record> },
         5 SnapshotPiece { transfer: Transfer, offset: u64, bytes: Bytes },
         6 Resignation { term: u64, is_successor: bool },
+        /// Asks for the time on the machine of the target.
+        16 WallClock,
     }
 }
 
@@ -92,6 +94,8 @@ messages! {
         5 Vote { is_granted: bool, vote: StoredVote, last: Option<EntryId> },
         /// The piece of the snapshot that is needed next.
         6 NextPiece { offset: u64 },
+        /// Milliseconds since 1970.
+        16 WallClock { time_ms: u64 },
     }
 }
 
@@ -245,6 +249,12 @@ mod tests {
             assert_eq!(response.encode(), golden(sample));
             assert_eq!(Response::decode(golden(sample)), Some(response));
         }
+    }
+
+    #[test]
+    fn golden_bytes_of_wall_clocks() {
+        assert_eq!(Request::WallClock.encode(9), [&golden("1 9_")[..], &[16]].concat());
+        assert_eq!(Response::WallClock { time_ms: 7 }.encode(), [&[1, 16], &golden("7_")[..]].concat());
     }
 
     /// A cut is rejected. With any one byte changed, a request is rejected or is the exact encoding of another.

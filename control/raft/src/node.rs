@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::applier::Snapshots;
-use super::clock::Clock;
+use super::clock::{Clock, WallClocks};
 use super::election::{Election, Lease, View};
 use super::error::Error;
 use super::log::{EntryId, LogStore, StoredVote};
@@ -32,6 +32,7 @@ pub(crate) struct Node {
     pub(crate) log: Weak<Mutex<dyn LogStore>>,
     pub(crate) errors: ErrorMapper,
     pub(crate) clock: Clock,
+    pub(crate) wall_clocks: WallClocks,
     /// Changes go through [`Node::decide`].
     pub(crate) election: Mutex<Election>,
     pub(crate) leadership: watch::Sender<Option<u64>>,
@@ -64,6 +65,7 @@ impl Node {
             log,
             errors,
             clock: Clock::start(),
+            wall_clocks: WallClocks::default(),
             election: Mutex::new(Election::new(id, started, runtime::random())),
             leadership: watch::Sender::new(None),
             has_proposals_in_flight: AtomicBool::new(false),
@@ -90,7 +92,7 @@ impl Node {
         self.lease_end_us.store(lease_end_us, Ordering::Release);
         if term != self.serving_term() {
             if term.is_some() {
-                self.clock.catch_up(self.snapshots.applied_time_ms.load(Ordering::Acquire));
+                self.clock.continue_from(*self.snapshots.applied_time.lock());
             }
             self.serving_term.store(term.unwrap_or(0), Ordering::Release);
             self.leadership.send_replace(term);

@@ -34,6 +34,7 @@ pub(crate) async fn receive(node: &Arc<Node>, request: Bytes) -> Result<Bytes> {
             Response::Accepted
         }
         Request::PreVote { .. } => Response::Refused,
+        Request::WallClock => Response::WallClock { time_ms: super::runtime::wall_time().as_millis() as u64 },
         Request::Vote { vote, last } if !vote.elected => run_to_completion(cast_vote(node.clone(), vote, last)).await?,
         Request::Append { vote, previous, committed, records }
             if vote.elected && is_log_of(vote, previous, &records) =>

@@ -68,6 +68,7 @@ pub(crate) async fn close(node: &Node) {
 }
 
 fn send_heartbeats(node: &Arc<Node>, term: u64) {
+    super::clock::read_wall_clocks(node);
     let heartbeat = Heartbeat { term, leader: node.id };
     for peer in node.network.peers(node.id) {
         let node = node.clone();

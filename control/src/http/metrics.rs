@@ -145,7 +145,11 @@ impl MetricsPage {
     fn backlog(&mut self, backlog: &BacklogInfo) {
         self.gauge("citius_backlog_files", "Files that wait to be persisted", backlog.files);
         self.gauge("citius_backlog_bytes", "Bytes that wait to be persisted", backlog.bytes);
-        self.gauge("citius_backlog_limit_bytes", "Size of the backlog at which writers wait", backlog.bytes_max);
+        self.gauge(
+            "citius_backlog_limit_bytes",
+            "Size of the backlog of one mount at which its writers wait",
+            backlog.bytes_max,
+        );
         self.gauge("citius_backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000);
         self.gauge("citius_backlog_failing_files", "Files whose last attempt failed", backlog.failing_files);
     }

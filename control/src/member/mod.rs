@@ -107,6 +107,7 @@ impl Member {
     /// Starts to serve.
     pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
         service.open_mounts().await;
+        service.adjust_time_of_day().await;
         let (stop, stopped) = watch::channel(false);
         schedule::start(&service, &Handle::current(), &stopped);
         self.serving.send_replace(Some(Arc::clone(&service)));

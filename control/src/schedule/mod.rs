@@ -7,6 +7,7 @@
 //! | settle publications whose worker is gone; clean up aborted writes | at start, when notified, and every few seconds |
 //! | delete orphaned temporary files and uploads | at start, and after the ring has changed |
 //! | start recomputations and checkpoints | when a lost file is read, and several times a second |
+//! | log the time; look for TTLs whose path has vanished | every second, as needed |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -21,9 +22,10 @@ use futures::StreamExt;
 use futures::stream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::service::{REOPEN_INTERVAL, Service};
+use crate::state::JobChange;
 
 /// How often writer leases and workers are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,6 +33,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interrupted intents that are looked into at the same time. Most of that time they wait for late requests.
 const CONCURRENT_INTENTS_MAX: usize = 256;
+/// How often the time is logged while a TTL runs, and otherwise. A restart of all masters loses the time since the last entry.
+const TTL_TIME_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_TIME_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Starts all tasks on `runtime`. They end when `stop` is set.
 pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Receiver<bool>) {
@@ -39,6 +44,8 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("expiry", Box::pin(run_expiry(Arc::clone(service)))),
         ("recovery", Box::pin(run_recovery(Arc::clone(service)))),
         ("lineage", Box::pin(Arc::clone(service).run_lineage())),
+        ("time", Box::pin(keep_time(Arc::clone(service)))),
+        ("ttls", Box::pin(Arc::clone(service).watch_ttls())),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {
@@ -74,16 +81,30 @@ async fn run_expiry(service: Arc<Service>) {
     }
 }
 
+async fn keep_time(service: Arc<Service>) {
+    let mut logged_at = Instant::now();
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        service.adjust_time_of_day().await;
+        let has_ttls = service.state(|state| state.ttl_count() > 0);
+        if logged_at.elapsed() >= if has_ttls { TTL_TIME_INTERVAL } else { IDLE_TIME_INTERVAL } {
+            logged_at = Instant::now();
+            // Any command carries the time. If this one fails, so has the term.
+            drop(service.propose(None, JobChange::Expire.into()).await);
+        }
+    }
+}
+
 async fn run_recovery(service: Arc<Service>) {
-    let mut swept_epoch = None;
+    let (mut swept_epoch, mut uploads) = (None, write_recovery::UploadAges::default());
     loop {
         if service.check_read_lease().is_ok() {
             write_recovery::settle_publications(&service).await;
             write_recovery::clean_aborted_writes(&service).await;
             // The epoch changes when a worker leaves, which may have left temporaries without a record.
             let epoch = service.state(|state| state.ring().epoch);
-            if swept_epoch != Some(epoch) {
-                write_recovery::sweep_orphans(&service).await;
+            if swept_epoch != Some(epoch) || uploads.is_any_old(service.now_ms()) {
+                write_recovery::sweep_orphans(&service, &mut uploads).await;
                 swept_epoch = Some(epoch);
             }
         }

@@ -14,15 +14,53 @@ use std::time::Duration;
 use citius_understore::{FileId, OrphanedWrite, Settled, StagedRecord, UnderStore};
 use citius_wire::{FileKey, MountId};
 use futures::future::join_all;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
 
 use crate::service::Service;
 use crate::state::{Change, OrphanedUpload, Phase, WrittenFile};
 
-/// Largest number of writes handled in one round. The others follow in the next round.
+/// Largest number of writes of one mount that are handled in one round. The others follow in the next round.
 const WRITES_PER_ROUND_MAX: usize = 256;
 /// Minimum age at which an upload of an unknown file is deleted. A younger one may be a copy in progress for a rename: the
 /// state forgets a file when it is published.
 const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+/// Uploads whose age is counted. Others have their turn when these are gone.
+const UPLOADS_WATCHED_MAX: usize = 1 << 16;
+
+/// Counts the age of uploads from the first sweep that found them. Their own times are by the clock of the store.
+#[derive(Default)]
+pub(super) struct UploadAges {
+    /// When the uploads that the last sweep has left were first found, by the clock of the log.
+    known: HashMap<(MountId, String), u64>,
+    /// The same for the sweep in progress.
+    found: Mutex<HashMap<(MountId, String), u64>>,
+}
+
+impl UploadAges {
+    /// Whether a sweep would find an old upload.
+    pub(super) fn is_any_old(&self, now_ms: u64) -> bool {
+        self.known.values().any(|found_ms| is_old(*found_ms, now_ms))
+    }
+
+    /// Notes an upload that a sweep has found, and returns whether it is old.
+    fn observe(&self, mount: MountId, upload_id: &str, now_ms: u64) -> bool {
+        let key = (mount, upload_id.to_owned());
+        let (found_ms, mut found) = (self.known.get(&key).copied().unwrap_or(now_ms), self.found.lock());
+        if !is_old(found_ms, now_ms) && found.len() < UPLOADS_WATCHED_MAX {
+            found.insert(key, found_ms);
+        }
+        is_old(found_ms, now_ms)
+    }
+
+    fn end_sweep(&mut self) {
+        self.known = std::mem::take(self.found.get_mut());
+    }
+}
+
+fn is_old(found_ms: u64, now_ms: u64) -> bool {
+    Duration::from_millis(now_ms.saturating_sub(found_ms)) >= UPLOAD_AGE_MIN
+}
 
 /// An interrupted write with its staged data.
 #[derive(Clone)]
@@ -45,7 +83,7 @@ pub(super) async fn settle_publications(service: &Arc<Service>) {
         let given_up = given_up.filter_map(|(key, attempt)| {
             Some(UnfinishedWrite { file: attempt.id, mount: state.file(key)?.mount, record: attempt.record.clone() })
         });
-        state.unsettled().filter_map(publication).chain(given_up).take(WRITES_PER_ROUND_MAX).collect()
+        state.unsettled().filter_map(publication).chain(given_up).collect()
     });
     for_each_by_mount(publications, |write| settle_publication(service, write)).await;
 }
@@ -81,7 +119,7 @@ pub(super) async fn clean_aborted_writes(service: &Arc<Service>) {
             mount: remains.mount,
             record: remains.record.clone(),
         };
-        state.orphaned_uploads().map(write).take(WRITES_PER_ROUND_MAX).collect()
+        state.orphaned_uploads().map(write).collect()
     });
     for_each_by_mount(aborted, |write| clean_aborted_write(service, write)).await;
 }
@@ -109,7 +147,7 @@ async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
     writes.sort_by_key(|write| write.mount);
     let handle = &handle;
     let mounts = writes.chunk_by(|first, next| first.mount == next.mount).map(|writes| async move {
-        for write in writes {
+        for write in writes.iter().take(WRITES_PER_ROUND_MAX) {
             if handle(write.clone()).await.is_break() {
                 break;
             }
@@ -147,7 +185,8 @@ fn store_of(service: &Service, mount: MountId) -> Option<Arc<dyn UnderStore>> {
 }
 
 /// Deletes temporary files and uploads of this cluster's files that the state does not know.
-pub(super) async fn sweep_orphans(service: &Arc<Service>) {
+pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAges) {
+    let ages = &*uploads;
     join_all(service.mounts().into_iter().map(|mounted| async move {
         let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };
         let key_prefix = service.key_prefix();
@@ -159,7 +198,8 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>) {
                 || service.is_attempt(FileKey(id))
                 || service.state(|state| state.file(FileKey(id)).is_some())
         };
-        let is_orphan = |remnant: &OrphanedWrite| is_orphaned(remnant, service.now_ms(), is_known);
+        let is_old = |upload_id: &str| ages.observe(mounted.id, upload_id, service.now_ms());
+        let is_orphan = |remnant: &OrphanedWrite| is_orphaned(remnant, is_known, is_old);
         match store.sweep(&is_orphan).await {
             Ok(swept) if swept.removed > 0 => {
                 tracing::info!(mount = %mounted.path, removed = swept.removed, "deleted orphaned temporary files");
@@ -169,19 +209,15 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>) {
         }
     }))
     .await;
+    uploads.end_sweep();
 }
 
 /// Whether a remnant belongs to a write that will never end. `is_known` also holds for files of other clusters. An upload without a file id may be another program's, and is
 /// kept.
-fn is_orphaned(remnant: &OrphanedWrite, now_ms: u64, is_known: impl Fn(FileId) -> bool) -> bool {
+fn is_orphaned(remnant: &OrphanedWrite, is_known: impl Fn(FileId) -> bool, is_old: impl Fn(&str) -> bool) -> bool {
     match remnant {
         OrphanedWrite::Temp { file_id, .. } => !is_known(*file_id),
-        OrphanedWrite::Upload { file_id: Some(file_id), begun_ms, .. } => {
-            // Some stores report no start time: such an upload counts as new.
-            let begun_ms = u64::try_from(*begun_ms).ok().filter(|begun_ms| *begun_ms > 0).unwrap_or(now_ms);
-            let age = Duration::from_millis(now_ms.saturating_sub(begun_ms));
-            age >= UPLOAD_AGE_MIN && !is_known(*file_id)
-        }
+        OrphanedWrite::Upload { file_id: Some(file_id), upload_id, .. } => !is_known(*file_id) && is_old(upload_id),
         OrphanedWrite::Upload { file_id: None, .. } => false,
     }
 }
@@ -192,24 +228,26 @@ mod tests {
     use super::*;
     use citius_understore::StorePath;
 
-    /// Such uploads were once never deleted, nor were the segments of replaced large objects on Swift.
+    /// Such uploads were once never deleted, nor were the segments of replaced large objects on Swift. Later they were
+    /// deleted at once if the clock of the store was a day behind.
     #[test]
-    fn uploads_of_unknown_files_are_orphaned_after_a_day() {
+    fn uploads_of_unknown_files_are_orphaned_a_day_after_they_were_found() {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-        const BEGUN_MS: u64 = 1_000_000_000_000;
-        let (known, unknown) = (FileId([1; 16]), FileId([2; 16]));
-        let is_orphaned =
-            |remnant: &OrphanedWrite, age_ms| is_orphaned(remnant, BEGUN_MS + age_ms, |file_id| file_id == known);
+        let (known, unknown, mut ages) = (FileId([1; 16]), FileId([2; 16]), UploadAges::default());
         let upload = |file_id| OrphanedWrite::Upload {
             path: StorePath::parse("f").unwrap(),
             upload_id: "id".into(),
             file_id,
-            begun_ms: BEGUN_MS as i64,
+            begun_ms: 1,
         };
-        assert!(is_orphaned(&upload(Some(unknown)), DAY_MS));
-        assert!(!is_orphaned(&upload(Some(unknown)), DAY_MS - 1), "it may be a copy in progress");
-        assert!(!is_orphaned(&upload(Some(known)), DAY_MS) && !is_orphaned(&upload(None), DAY_MS));
-        let temporary = |file_id| OrphanedWrite::Temp { file_id, mtime_ms: BEGUN_MS as i64 };
-        assert!(is_orphaned(&temporary(unknown), 0) && !is_orphaned(&temporary(known), DAY_MS));
+        let temporary = |file_id| OrphanedWrite::Temp { file_id, mtime_ms: 1 };
+        let remnants = [upload(Some(unknown)), upload(Some(known)), upload(None), temporary(unknown), temporary(known)];
+        for (now_ms, is_old) in [(9 * DAY_MS, false), (10 * DAY_MS - 1, false), (10 * DAY_MS, true)] {
+            assert_eq!(ages.is_any_old(now_ms), is_old);
+            let is_orphan = |it| is_orphaned(it, |id| id == known, |id| ages.observe(MountId(1), id, now_ms));
+            assert_eq!(remnants.each_ref().map(is_orphan), [is_old, false, false, true, false]);
+            ages.end_sweep();
+        }
+        assert!(!ages.is_any_old(u64::MAX), "an upload that stays is not swept again and again");
     }
 }

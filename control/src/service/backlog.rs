@@ -22,10 +22,10 @@ use super::persist_plan::{Failures, PersistPlan};
 use super::reading::CAPABILITY_USER;
 use super::resolve::{PathEntry, not_found, parse_store_path};
 use super::writing::{Published, WRITE_MS_MAX};
-use super::{LOCK_TIMEOUT, Service, failure};
+use super::{Service, failure};
 use crate::state::{Change, Command, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
 
-/// New `async-through` writers wait while the backlog has this many files, however small they are.
+/// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
 const BACKLOG_FILES_MAX: usize = 100_000;
 
 /// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
@@ -131,11 +131,10 @@ impl Service {
         let current_path = || self.state(|state| state.file(file).map(|file| state.path_of(file)));
         let Some(path) = current_path() else { return Ok(None) };
         let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
-        let locked = match turn {
-            Turn::InLine => tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&request)).await,
-            Turn::Ahead => tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock_ahead(&request)).await,
+        let guard = match turn {
+            Turn::InLine => self.wait_for_locks(&path, self.locks.lock(&request)).await?,
+            Turn::Ahead => self.wait_for_locks(&path, self.locks.lock_ahead(&request)).await?,
         };
-        let guard = locked.map_err(|_| self.lock_timed_out(&path))?;
         Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
     }
 
@@ -200,17 +199,20 @@ impl Service {
         Ok(self.state(|state| ids.iter().filter_map(|id| job(state, *id, now_ms)).collect()))
     }
 
-    /// Refuses a new `async-through` file while the backlog is full. Its writer tries again.
+    /// Refuses a new `async-through` file while the backlog of its mount is full. Its writer tries again.
     pub(super) fn check_backlog_room(&self, path: &NamespacePath) -> Result<(), Failure> {
-        let (files, bytes) = self.state(|state| (state.backlog().files(), state.backlog().bytes()));
-        if files == 0 || (files < BACKLOG_FILES_MAX && bytes < self.config.backlog_bytes_max) {
-            return Ok(());
-        }
-        let message = format!(
-            "cannot write {path} yet: the backlog is full, with {bytes} bytes in {files} files that wait to be \
-             persisted; see `citius cluster`, or raise --backlog-limit of the master"
-        );
+        let Some(full) = self.state(|state| self.full_backlog(state, state.mount_of(path)?)) else { return Ok(()) };
+        let message =
+            format!("cannot write {path} yet: {full}; see `citius cluster`, or raise --backlog-limit of the master");
         Err(Failure::new(Status::Busy, message))
+    }
+
+    /// Describes the backlog of a mount if it is full.
+    pub(super) fn full_backlog(&self, state: &State, mount: &crate::state::Mount) -> Option<String> {
+        let ((files, bytes), path) = (state.backlog().size_of(mount.id), &mount.path);
+        (files > 0 && (files >= BACKLOG_FILES_MAX || bytes >= self.config.backlog_bytes_max)).then(|| {
+            format!("the backlog of {path} is full, with {bytes} bytes in {files} files that wait to be persisted")
+        })
     }
 
     /// The files at and below `path` that entered the backlog until `until_ms`.

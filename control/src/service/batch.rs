@@ -18,7 +18,7 @@ use super::batch_cache::BatchCache;
 use super::join::join_bounded;
 use super::locks::{LockRequest, LockScope, ancestors};
 use super::mounts::Mounted;
-use super::{FaultPoint, LOCK_TIMEOUT, Service, job_checks};
+use super::{FaultPoint, Service, job_checks};
 use crate::state::{Action, Caller, Change, Command, IntentId, Reply};
 
 /// Largest number of operations in a group.
@@ -161,20 +161,51 @@ impl Service {
                 }
                 results
             }
-            Class::Name | Class::File => self.execute_changes(group).await,
+            Class::Name => self.execute_name_changes(group).await,
+            Class::File => self.execute_changes(group).await,
         }
+    }
+
+    /// As [`Service::execute_changes`], and ends the TTLs of paths that have vanished before or through the changes.
+    async fn execute_name_changes(self: &Arc<Self>, group: Vec<Item>) -> Outcomes {
+        let created = group.iter().filter_map(|item| match item.operation {
+            Operation::Create { .. } | Operation::Put { .. } | Operation::Mkdir { .. } | Operation::Rename { .. } => {
+                item.lock_requests.as_ref().ok()?.last()
+            }
+            _ => None,
+        });
+        for path in self.ttls_around(created.map(|request| &request.path)) {
+            if let Err(failure) = Box::pin(self.end_ttl_if_missing(&path)).await {
+                return vec![Err(failure); group.len()];
+            }
+        }
+        let removed = group.iter().filter_map(|item| match item.operation {
+            Operation::Delete { .. } | Operation::Rename { .. } | Operation::Job(_) => {
+                item.lock_requests.as_ref().ok()?.first().filter(|request| request.scope >= LockScope::Tree)
+            }
+            _ => None,
+        });
+        let emptied = self.ttls_around(removed.map(|request| &request.path));
+        let results = self.execute_changes(group).await;
+        for path in emptied.iter().filter(|_| results.iter().any(Result::is_ok)) {
+            if self.state(|state| state.has_settled_ttl(path)) && Box::pin(self.end_ttl_if_missing(path)).await.is_err()
+            {
+                // The next change there, or the background, looks again.
+                break;
+            }
+        }
+        results
     }
 
     /// Locks the paths, prepares and logs the changes, carries out their intents, and returns the results.
     async fn execute_changes(self: &Arc<Self>, group: Vec<Item>) -> Outcomes {
         let lock_requests: Vec<&LockRequest> =
             group.iter().filter_map(|item| item.lock_requests.as_ref().ok()).flatten().collect();
-        let guard = match tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&lock_requests)).await {
+        let root = NamespacePath::root();
+        let first_path = lock_requests.first().map_or(&root, |request| &request.path);
+        let guard = match self.wait_for_locks(first_path, self.locks.lock(&lock_requests)).await {
             Ok(guard) => guard,
-            Err(_) => {
-                let path = lock_requests.first().map_or_else(NamespacePath::root, |request| request.path.clone());
-                return group.iter().map(|_| Err(self.lock_timed_out(&path))).collect();
-            }
+            Err(failure) => return vec![Err(failure); group.len()],
         };
         // The locks are held, so an earlier attempt at the same operation has ended by now.
         let batch_cache = BatchCache::new(group.len(), self.key_prefix());

@@ -101,6 +101,12 @@ impl Service {
         if write_type == WriteType::AsyncThrough {
             self.check_backlog_room(first_path).ok()?;
         }
+        // A missing file may have left its TTL behind.
+        let has_ttl =
+            |path: &&str| NamespacePath::parse(path).is_ok_and(|path| self.state(|it| it.has_settled_ttl(&path)));
+        if self.state(|state| state.ttl_count() > 0) && siblings.paths.iter().any(has_ttl) {
+            return None;
+        }
         // The state before the under-store, as `resolve` explains.
         let names = &names[..self.state(|state| state.count_unused(directory, names))];
         let batch_cache = BatchCache::new(names.len(), self.key_prefix());

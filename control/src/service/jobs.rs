@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use citius_wire::{
-    ClientId, Failure, JobId, JobInfo, JobOperation, JobOutcome, NamespacePath, Outcome, Tally, TaskId, TaskOffer,
-    WorkerId,
+    ClientId, Failure, JobId, JobInfo, JobOperation, JobOutcome, NamespacePath, Outcome, Status, Tally, TaskId,
+    TaskOffer, WorkerId,
 };
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 use tokio::time::Instant;
 
 use super::Service;
@@ -29,6 +29,8 @@ const PAGE_TTLS_MAX: usize = 512;
 pub(super) struct Dispatch {
     board: Mutex<TaskBoard>,
     pub(super) changed: Notify,
+    /// Written while a mount is added or removed, and read while a job is logged.
+    pub(super) mounts: RwLock<()>,
 }
 
 impl Service {
@@ -41,9 +43,15 @@ impl Service {
         let log = async |change: JobChange| self.outcome(self.propose(Some(caller), change.into()).await?);
         let outcome = match operation {
             JobOperation::Submit(spec) => {
+                let mounts = || self.state(|state| state.mounts().map(|mount| mount.id).collect::<Vec<_>>());
+                let checked_mounts = mounts();
                 // For a retried request the job may be running, and have made the checks untrue.
                 if self.state(|state| matches!(state.answer(caller), Ok(None))) {
                     self.check_job(&spec).await?;
+                }
+                let _same_mounts = self.dispatch.mounts.read().await;
+                if mounts() != checked_mounts {
+                    return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
                 }
                 return log(JobChange::Submit(*spec)).await;
             }
@@ -93,6 +101,7 @@ impl Service {
             silent.chain(state.has_due_ttls(now_ms).then_some(JobChange::Expire)).collect()
         });
         for change in changes {
+            let _same_mounts = self.dispatch.mounts.read().await;
             if let Err(failure) = self.propose(None, change.into()).await {
                 tracing::debug!(%failure, "a change of jobs was refused; it is repeated if it stays necessary");
             }

@@ -20,7 +20,7 @@ use futures::StreamExt;
 use super::mounts::Mounted;
 use super::reading::list_entry;
 use super::resolve::{MemoryFile, PathEntry, not_found, parse_store_path, relative_to_mount};
-use super::{LOCK_TIMEOUT, Service, failure};
+use super::{Service, failure};
 use crate::state::{Overlay, State};
 use crate::sync::{Found, ListingStamp};
 
@@ -58,8 +58,7 @@ impl Service {
     pub(crate) async fn list(&self, list: List, sink: &mut impl PageSink) -> Result<ListPage, Failure> {
         self.check_read_lease()?;
         let path = NamespacePath::parse(&list.path)?;
-        let readable = tokio::time::timeout(LOCK_TIMEOUT, self.locks.wait_until_readable(path.as_str())).await;
-        readable.map_err(|_| self.lock_timed_out(&path))?;
+        self.wait_for_locks(&path, self.locks.wait_until_readable(path.as_str())).await?;
         let (mount, is_known_directory) = self.state(|state| {
             let resolution = state.resolve(&path)?;
             match resolution.overlay {

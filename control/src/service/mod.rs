@@ -15,12 +15,14 @@
 //! | `staged_puts` | ids of small files that are being written, which sweeps must not delete |
 //! | `create_many` | a shortcut for batches that create many files in one directory |
 //! | `join` | a bounded join of futures |
-//! | `locks` | path locks |
+//! | `locks`, `waits` | path locks; operations that wait for them |
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `conditions` | what unpersisted files may replace in their under-store; conflicts with other programs |
 //! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
 //! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
+//! | `ttls` | ends the TTLs of paths that have vanished |
+//! | `clocks` | the time of day, and warnings about wall clocks |
 //! | `lineage` | lineage records, readers of lost outputs, checkpoints |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
 //! | `pending_intents` | intents that wait for their under-store, and why |
@@ -39,6 +41,7 @@ mod batch;
 mod batch_cache;
 mod cache_rules;
 mod checkup;
+mod clocks;
 mod conditions;
 mod create_many;
 mod failure;
@@ -64,6 +67,8 @@ mod resolve;
 mod staged_puts;
 mod state_machine;
 mod task_board;
+mod ttls;
+mod waits;
 mod workers;
 mod writers;
 mod writing;
@@ -82,7 +87,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use citius_understore::{Registry, Staged, UnderStore};
-use citius_wire::{ClusterId, Failure, MountId, NamespacePath, Ring, Status, Work};
+use citius_wire::{ClusterId, Failure, MountId, Ring, Work};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -102,8 +107,6 @@ use registry::WorkerRegistry;
 use staged_puts::StagedPuts;
 use writers::ClientAddresses;
 
-/// How long an operation waits for the locks on its paths.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a starting master waits for its mounts to open.
 const MOUNT_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest size of the commands in one proposal: far below the limit of a log entry.
@@ -152,6 +155,8 @@ pub(crate) struct Service {
     mounts: Arc<MountTable>,
     cache: MetadataCache,
     locks: PathLocks,
+    lock_waits: waits::LockWaits,
+    worker_clocks: clocks::WorkerClocks,
     pending_intents: PendingIntents,
     persisting: Persisting,
     waiting_markers: WaitingMarkers,
@@ -184,6 +189,8 @@ impl Service {
             mounts: Arc::new(MountTable::new(config.under_stores, config.home_root.clone())),
             cache: MetadataCache::new(config.cache_entries_max),
             locks: PathLocks::default(),
+            lock_waits: waits::LockWaits::default(),
+            worker_clocks: clocks::WorkerClocks::default(),
             pending_intents: PendingIntents::default(),
             persisting: Persisting::default(),
             waiting_markers: WaitingMarkers::default(),
@@ -196,7 +203,7 @@ impl Service {
         })
     }
 
-    /// Milliseconds since 1970, by the clock of the log, which never jumps.
+    /// The time of the log in milliseconds: for durations, and never to be compared with a wall clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.raft.now_ms()
     }
@@ -327,15 +334,6 @@ impl Service {
     /// All mounts, open or not.
     pub(crate) fn mounts(&self) -> Vec<Arc<Mounted>> {
         self.mounts.all()
-    }
-
-    /// The failure of an operation that did not get the lock on `path` in time.
-    fn lock_timed_out(&self, path: &NamespacePath) -> Failure {
-        let pending = self.pending_intents.reason_for(path);
-        let reason = pending.map_or("try again when they have finished".to_owned(), |failure| failure.message);
-        let seconds = LOCK_TIMEOUT.as_secs();
-        let message = format!("{path} was being changed by other operations for {seconds} s: {reason}");
-        Failure::new(Status::Unavailable, message)
     }
 
     /// Whether a test crashes the master at this point.

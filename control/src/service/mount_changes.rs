@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use citius_understore::MountSpec as StoreSpec;
 use citius_wire::{Failure, MountId, NamespacePath, Operation, Outcome, Secret, Status};
+use tokio::sync::RwLockWriteGuard;
 
+use super::Service;
 use super::locks::{LockRequest, LockScope};
 use super::mounts::{check_options, folder_of, mount_spec, open_checked, store_spec};
 use super::resolve::PathEntry;
-use super::{LOCK_TIMEOUT, Service};
 use crate::state::{Caller, Change, MountOptions, Overlay, Reply};
 
 impl Service {
@@ -27,8 +28,7 @@ impl Service {
         };
         let path = NamespacePath::parse(path)?;
         let request = [LockRequest { path: path.clone(), scope }];
-        let guard = tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&request)).await;
-        let _guard = guard.map_err(|_| self.lock_timed_out(&path))?;
+        let _guard = self.wait_for_locks(&path, self.locks.lock(&request)).await?;
         if let Some(answer) = self.state(|state| state.answer(caller).map(|answer| answer.cloned()))? {
             return self.outcome(answer?);
         }
@@ -40,6 +40,7 @@ impl Service {
                     open_checked(self.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;
                 let spec = mount_spec(&uri, options, read_only, sync_interval_ms)?;
+                let _no_new_jobs = self.check_no_job(&path, "mount").await?;
                 let path = path.as_str().to_owned();
                 let reply = self.propose_mount(caller, Change::MountAdd { path, spec }, store).await?;
                 self.outcome(reply)
@@ -58,6 +59,7 @@ impl Service {
             }
             _ => {
                 let id = self.mount_at(&path);
+                let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
                 let path = path.as_str().to_owned();
                 let reply = self.propose(Some(caller), Change::MountRemove { path }).await?;
                 if let Some(id) = id {
@@ -66,6 +68,18 @@ impl Service {
                 self.outcome(reply)
             }
         }
+    }
+
+    /// Refuses a change of mounts that would redirect a job. No job is submitted while the result is held.
+    ///
+    /// The state cannot check this: it must still apply such changes in the logs of earlier releases.
+    async fn check_no_job(&self, path: &NamespacePath, verb: &str) -> Result<RwLockWriteGuard<'_, ()>, Failure> {
+        let guard = self.dispatch.mounts.write().await;
+        let Some(id) = self.state(|state| state.job_across(path).map(|job| job.id)) else { return Ok(guard) };
+        let message = format!(
+            "cannot {verb} {path}: job {id} works there; wait for it with `citius job watch {id}`, or run `citius job cancel {id}`"
+        );
+        Err(Failure::new(Status::FileBusy, message))
     }
 
     /// Checks that a new mount does not hide a file, and is not below one. An under-store that does not answer is no reason

@@ -47,8 +47,13 @@ impl PendingIntents {
 
     /// Why an intent on this path, its ancestors or its descendants is still pending.
     pub(super) fn reason_for(&self, path: &NamespacePath) -> Option<Failure> {
+        self.cause_for(path).map(|cause| unknown_result(&cause))
+    }
+
+    /// The last failure of such an intent.
+    pub(super) fn cause_for(&self, path: &NamespacePath) -> Option<Failure> {
         let overlaps = |other: &NamespacePath| other == path || other.is_under(path) || path.is_under(other);
         let pending = self.0.lock();
-        pending.values().find(|entry| entry.paths.iter().any(overlaps)).map(|entry| unknown_result(&entry.cause))
+        pending.values().find(|entry| entry.paths.iter().any(overlaps)).map(|entry| entry.cause.clone())
     }
 }

@@ -151,6 +151,11 @@ impl Service {
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
             Operation::PersistCondition { attempt } => self.attempt_condition(*attempt),
+            Operation::WaitReason { path } => self.wait_reason(&NamespacePath::parse(path)?),
+            Operation::WallClock { worker, time_ms } => {
+                self.record_worker_clock(*worker, *time_ms);
+                Ok(Outcome::Done)
+            }
             Operation::PersistedKey { file } => self.persisted_key(*file),
             Operation::Masters(operation) => {
                 Box::pin(super::masters::execute(&self.raft, &self.config, operation)).await

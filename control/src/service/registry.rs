@@ -34,6 +34,8 @@ struct WorkerEntry {
     incarnation: Incarnation,
     seen_at: Instant,
     counters: Counters,
+    /// Writers that waited for memory at each of the last two heartbeats.
+    lasting_waiting_writers: u64,
     cache: CacheUsage,
     view_version: u64,
     traffic: Vec<MountTraffic>,
@@ -60,6 +62,7 @@ impl WorkerEntry {
             seen_at: now,
             view_version: 0,
             counters: Counters::default(),
+            lasting_waiting_writers: 0,
             cache: CacheUsage::default(),
             traffic: Vec::new(),
             queue: VecDeque::new(),
@@ -115,6 +118,7 @@ impl WorkerRegistry {
         self.register(heartbeat.worker, heartbeat.incarnation, now);
         let mut workers = self.workers.lock();
         let Some(entry) = workers.get_mut(&heartbeat.worker) else { return Vec::new() };
+        entry.lasting_waiting_writers = entry.counters.waiting_writers.min(heartbeat.counters.waiting_writers);
         entry.counters = heartbeat.counters;
         entry.cache.clone_from(&heartbeat.cache);
         entry.view_version = heartbeat.view_version;
@@ -145,6 +149,11 @@ impl WorkerRegistry {
             devices: entry.cache.devices.clone(),
             view_version: entry.view_version,
         })
+    }
+
+    /// The writers that wait for the memory of a worker, and not only for a moment.
+    pub(crate) fn waiting_writers(&self, worker: WorkerId) -> u64 {
+        self.workers.lock().get(&worker).map_or(0, |entry| entry.lasting_waiting_writers)
     }
 
     /// The traffic of all workers with each mount, since each worker started.

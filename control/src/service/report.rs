@@ -69,7 +69,9 @@ impl Service {
             })
             .collect();
         let mounts = self.mount_infos();
-        let backlog = self.backlog_info(&NamespacePath::root(), u64::MAX);
+        // Sign-in links are dated by this time, and checked by the wall clock.
+        let now_ms = super::clocks::wall_ms();
+        let backlog = BacklogInfo { now_ms, ..self.backlog_info(&NamespacePath::root(), u64::MAX) };
         ClusterInfo {
             cluster,
             release: RELEASE.to_owned(),
@@ -126,9 +128,8 @@ impl Service {
             warnings
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));
         }
-        if backlog.files > 0 && backlog.bytes >= backlog.bytes_max {
-            warnings.push("the backlog has reached --backlog-limit: new async-through writers wait; raise the limit, or write with cache-through".to_owned());
-        }
+        warnings.extend(self.writer_warnings(workers));
+        warnings.extend(self.clock_warnings());
         let (intents, unsettled, remains) =
             self.state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));
         let in_progress = [
@@ -138,6 +139,25 @@ impl Service {
         ];
         let in_progress = in_progress.into_iter().filter(|(count, _)| *count > 0);
         warnings.extend(in_progress.map(|(count, text)| format!("{}{count} {text}", ClusterInfo::IN_PROGRESS)));
+        warnings
+    }
+
+    /// Says where writers wait, for the backlog of a mount or for the memory of a worker.
+    fn writer_warnings(&self, workers: &[WorkerInfo]) -> Vec<String> {
+        let mut warnings: Vec<_> = self.state(|state| {
+            let full = state.mounts().filter_map(|mount| self.full_backlog(state, mount));
+            let advice = "raise --backlog-limit, or write with cache-through";
+            full.map(|full| format!("{full}, so new async-through writers wait there; {advice}")).collect()
+        });
+        warnings.extend(workers.iter().filter(|worker| worker.live).filter_map(|worker| {
+            let (count, address) = (self.registry.waiting_writers(worker.worker), &worker.data_address);
+            (count > 0).then(|| {
+                format!(
+                    "writers wait for memory on the worker at {address}, {count} at present; write fewer files at once, or \
+                     give it more --memory"
+                )
+            })
+        }));
         warnings
     }
 

@@ -17,7 +17,7 @@ use citius_wire::{Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status
 
 use super::batch_cache::{BatchCache, Directory};
 use super::mounts::Mounted;
-use super::{LOCK_TIMEOUT, Service, failure};
+use super::{Service, failure};
 use crate::state::{Overlay, Resolution, State, WrittenFile};
 use crate::sync::{Found, FoundFile, SyncInterval};
 
@@ -215,8 +215,7 @@ impl Service {
 
     /// Resolves a path. Cached metadata is at most as old as the mount's sync interval.
     pub(super) async fn resolve(&self, path: &NamespacePath, now_ms: u64) -> Result<ResolvedPath, Failure> {
-        let readable = tokio::time::timeout(LOCK_TIMEOUT, self.locks.wait_until_readable(path.as_str())).await;
-        readable.map_err(|_| self.lock_timed_out(path))?;
+        self.wait_for_locks(path, self.locks.wait_until_readable(path.as_str())).await?;
         let (id, answer, is_changing) =
             self.state(|state| state.resolve(path).map(|it| (it.mount.id, state_answer(state, &it), it.is_changing)))?;
         let mounted = self.mounts.find(id)?;

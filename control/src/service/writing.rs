@@ -201,7 +201,7 @@ impl Service {
         let Some((mount, store_path, length)) = answer else { return Ok(None) };
         let token = VersionToken::new(token).map_err(|error| failure::of_mount(&error))?;
         let version = FileKey::of_version(mount, &store_path, token.as_bytes());
-        let found = Found::File(FoundFile { length, modified_ms: self.now_ms(), token, version });
+        let found = Found::File(FoundFile { length, modified_ms: self.time_of_day_ms(), token, version });
         Ok(Some(Published { mount, store_path, found }))
     }
 

@@ -54,7 +54,8 @@ pub struct Backlog {
     by_age: BTreeSet<(MountId, u64, FileKey)>,
     /// Files by the id of their attempt.
     attempts: BTreeMap<FileKey, FileKey>,
-    bytes: u128,
+    /// Files and bytes of each mount that has any.
+    sizes: BTreeMap<MountId, (usize, u128)>,
 }
 
 impl Backlog {
@@ -65,7 +66,12 @@ impl Backlog {
 
     /// Sum of their lengths.
     pub fn bytes(&self) -> u64 {
-        u64::try_from(self.bytes).unwrap_or(u64::MAX)
+        u64::try_from(self.sizes.values().map(|(_, bytes)| bytes).sum::<u128>()).unwrap_or(u64::MAX)
+    }
+
+    /// Number of the files of a mount, and the sum of their lengths.
+    pub fn size_of(&self, mount: MountId) -> (usize, u64) {
+        self.sizes.get(&mount).map_or((0, 0), |(files, bytes)| (*files, u64::try_from(*bytes).unwrap_or(u64::MAX)))
     }
 
     /// The entry of a file.
@@ -106,7 +112,8 @@ impl Backlog {
         }
         self.by_age.insert((file.mount, entry.since_ms, file.key));
         self.attempts.extend(entry.attempt.as_ref().map(|attempt| (attempt.id, file.key)));
-        self.bytes += u128::from(file.length);
+        let (files, bytes) = self.sizes.entry(file.mount).or_default();
+        (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
         self.entries.insert(file.key, entry);
     }
 
@@ -114,7 +121,8 @@ impl Backlog {
         let Some(entry) = self.entries.remove(&file.key) else { return };
         assert!(entry.attempt.is_none(), "an attempt ends before its file");
         self.by_age.remove(&(file.mount, entry.since_ms, file.key));
-        self.bytes -= u128::from(file.length);
+        let (files, bytes) = self.sizes.remove(&file.mount).expect("the file was counted");
+        self.sizes.extend((files > 1).then_some((file.mount, (files - 1, bytes - u128::from(file.length)))));
     }
 
     /// Moves a file to the place of one that was added at `since_ms`, if it is in the backlog.
@@ -297,18 +305,20 @@ impl State {
 
     pub(super) fn validate_backlog(&self) {
         let backlog = &self.backlog;
-        let (mut bytes, mut attempts) = (0, 0);
+        let (mut sizes, mut attempts) = (BTreeMap::new(), 0);
         for (key, entry) in backlog.iter() {
             let file = self.file(key).expect("the backlog holds files");
             assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));
-            bytes += u128::from(file.length);
+            let (files, bytes) = sizes.entry(file.mount).or_insert((0, 0));
+            (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
             let Some(attempt) = &entry.attempt else { continue };
             attempts += 1;
             assert_eq!(backlog.attempts.get(&attempt.id), Some(&key));
             assert!(!self.is_changing(file), "nothing else changes a path while its file is being persisted");
             assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.is_live(publisher)));
         }
-        assert_eq!((bytes, attempts, backlog.files()), (backlog.bytes, backlog.attempts.len(), backlog.by_age.len()));
+        assert_eq!(sizes, backlog.sizes);
+        assert_eq!((attempts, backlog.files()), (backlog.attempts.len(), backlog.by_age.len()));
         for file in self.files.iter().filter(|file| file.write_type == WriteType::AsyncThrough) {
             assert_eq!(file.is_complete(), backlog.get(file.key).is_some(), "an acknowledged file will be persisted");
         }

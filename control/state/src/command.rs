@@ -226,6 +226,11 @@ pub enum Change {
     Lineage(Box<LineageChange>),
     /// Changes the condition of an unpersisted file, or its conflict.
     Condition(Box<ConditionChange>),
+    /// Sets the difference between the time of day and the time of the log. Returns [`Reply::Done`].
+    SetTimeOfDay {
+        /// See [`super::State::time_of_day_ms`].
+        offset_ms: i64,
+    },
 }
 
 /// The parameters of a new write.

@@ -75,6 +75,7 @@ impl State {
         self.check_create(block_bytes, &path)?;
         self.find_writable(&path, mount)?;
 
+        let time_of_day_ms = self.time_of_day_ms(now_ms);
         let (epoch, lease_until_ms) = (self.ring().epoch, now_ms + u64::from(create.lease_ms));
         let mut parent = self.namespace.find(&directory);
         self.files.prefetch(create.files.iter().map(|file| file.key));
@@ -89,7 +90,7 @@ impl State {
             }
             let parent = *parent.get_or_insert_with(|| self.namespace.ensure(&directory));
             self.namespace.add_writer(parent, name, |inode| {
-                let (length, modified_ms, progress) = (0, now_ms, Progress::Leased);
+                let (length, modified_ms, progress) = (0, time_of_day_ms, Progress::Leased);
                 self.files.insert(
                     WrittenFile {
                         key,

@@ -18,7 +18,7 @@ use super::files::{AbortReason, WrittenFile};
 use super::ttls::TtlEntry;
 use citius_wire::{
     ClientId, Epoch, Failure, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MountId, NamespacePath, Share,
-    Status, Tally, TaskId, TaskSpec, Ttl, WorkerId,
+    Status, Tally, TaskId, TaskSpec, Ttl, TtlAction, WorkerId,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -354,6 +354,16 @@ impl State {
         self.jobs.ended.values().map(Arc::as_ref)
     }
 
+    /// An active job that would reach other files if a mount were added or removed at this path. One that deletes for TTLs
+    /// would not, because each delete looks its TTL up by mount.
+    pub fn job_across(&self, mount_point: &NamespacePath) -> Option<&Job> {
+        let overlaps = |path: &String| {
+            NamespacePath::parse(path).is_ok_and(|path| path.is_under(mount_point) || mount_point.is_under(&path))
+        };
+        let mut jobs = self.active_jobs().filter(|job| job.spec.kind != JobKind::Expire(TtlAction::Delete));
+        jobs.find(|job| job.spec.paths.iter().chain(&job.spec.targets).any(overlaps))
+    }
+
     /// Counts of jobs since the cluster was created.
     pub fn job_totals(&self) -> JobTotals {
         self.jobs.totals
@@ -433,7 +443,7 @@ impl State {
             spec,
             tasks: Vec::new(),
             tally: Tally::default(),
-            submitted_ms: now_ms,
+            submitted_ms: self.time_of_day_ms(now_ms),
             ended_ms: None,
             task_count: 0,
             found_files: 0,
@@ -521,7 +531,7 @@ impl State {
 
     fn job_ended(&mut self, id: JobId, now_ms: u64) {
         let mut job = Arc::unwrap_or_clone(self.jobs.active.remove(&id).expect("the job was active"));
-        job.ended_ms = Some(now_ms);
+        job.ended_ms = Some(self.time_of_day_ms(now_ms));
         self.update_ttls_after(&mut job, now_ms);
         self.jobs.totals.failed += u64::from(job.state() == JobState::Failed);
         self.jobs.totals.cancelled += u64::from(job.state() == JobState::Cancelled);

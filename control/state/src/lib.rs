@@ -131,6 +131,7 @@ pub struct State {
     lineage: lineage::Records,
     sessions: Sessions,
     view_version: u64,
+    time_of_day_offset_ms: i64,
 }
 
 impl Default for State {
@@ -160,7 +161,13 @@ impl State {
             lineage: lineage::Records::default(),
             sessions: Sessions::new(),
             view_version: 0,
+            time_of_day_offset_ms: 0,
         }
+    }
+
+    /// Converts a time of the log to milliseconds since 1970. The result is only shown; nothing expires by it.
+    pub fn time_of_day_ms(&self, time_ms: u64) -> u64 {
+        time_ms.saturating_add_signed(self.time_of_day_offset_ms)
     }
 
     /// Applies one command. `now_ms` must never go back.
@@ -239,6 +246,10 @@ impl State {
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
             Change::Job(change) => self.change_jobs(change, command.caller, now_ms, out)?,
             Change::Lineage(change) => self.change_lineage(change, now_ms, out)?,
+            Change::SetTimeOfDay { offset_ms } => {
+                self.time_of_day_offset_ms = *offset_ms;
+                Reply::Done
+            }
         };
         Ok(Applied { reply, effects })
     }

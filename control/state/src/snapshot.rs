@@ -87,6 +87,8 @@ enum Section {
     Conditions(Vec<(FileKey, PersistCondition)>),
     /// Paths of files in conflict, with their former names; since version 7.
     Conflicts(Vec<(String, String)>),
+    /// Since version 7.
+    TimeOfDayOffset(i64),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -147,6 +149,9 @@ impl State {
             view_version: self.view_version,
         };
         write_section(to, &Section::Scalars(scalars))?;
+        if self.time_of_day_offset_ms != 0 {
+            write_section(to, &Section::TimeOfDayOffset(self.time_of_day_offset_ms))?;
+        }
         write_all(to, self.mounts().map(MountRecord::of), MountRecord::bytes, Section::Mounts)?;
         let generations = self.mounts().map(|mount| (mount.id, mount.generation));
         write_all(to, generations.filter(|(_, generation)| *generation > 0), |_| 0, Section::Generations)?;
@@ -280,6 +285,7 @@ fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item 
 #[derive(Default)]
 struct Contents {
     scalars: Option<Scalars>,
+    time_of_day_offset_ms: i64,
     mounts: Vec<MountRecord>,
     generations: Vec<(MountId, u64)>,
     workers: Vec<Worker>,
@@ -314,6 +320,7 @@ impl Contents {
             Section::Rings(items) => self.rings.extend(items),
             Section::Nodes(items) => self.nodes.extend(items),
             Section::Free(_) => {}
+            Section::TimeOfDayOffset(offset_ms) => self.time_of_day_offset_ms = offset_ms,
             Section::Tree(nodes) => {
                 self.files.load(&nodes)?;
                 names(nodes);
@@ -341,6 +348,7 @@ impl Contents {
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
         state.view_version = scalars.view_version;
+        state.time_of_day_offset_ms = self.time_of_day_offset_ms;
         state.lineage = self.lineage;
         state.conditions = self.conditions;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);

@@ -1,5 +1,5 @@
 //! TTLs, by mount and path. As a pin does, a TTL moves with a rename, survives the replacement of a file, and ends when its
-//! path is deleted, unmounted or hidden by a mount.
+//! path is deleted, unmounted or hidden by a mount. If the path ends in a way that the log does not see, the leader removes it.
 //!
 //! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew or
 //! given more time meanwhile is safe.
@@ -55,11 +55,14 @@ impl TtlTable {
         if self.0.is_empty() {
             return Vec::new();
         }
+        let keys: Vec<Key> = self.below(mount, top).cloned().chain([(mount, top.to_owned())]).collect();
+        keys.iter().filter_map(|key| Arc::make_mut(&mut self.0).remove_entry(key)).collect()
+    }
+
+    fn below(&self, mount: MountId, top: &str) -> impl Iterator<Item = &Key> + use<'_> {
         let prefix = if top.is_empty() { String::new() } else { format!("{top}/") };
         let later = self.0.range((mount, prefix.clone())..).map(|(key, _)| key);
-        let below = later.take_while(|(other, path)| *other == mount && path.starts_with(&prefix));
-        let keys: Vec<Key> = below.cloned().chain([(mount, top.to_owned())]).collect();
-        keys.iter().filter_map(|key| Arc::make_mut(&mut self.0).remove_entry(key)).collect()
+        later.take_while(move |(other, path)| *other == mount && path.starts_with(&prefix))
     }
 
     fn due(&self, now_ms: u64) -> impl Iterator<Item = (&Key, &TtlEntry)> {
@@ -72,13 +75,30 @@ impl State {
     pub fn ttls(&self, after: Option<&NamespacePath>) -> impl Iterator<Item = TtlInfo> {
         let start = after.and_then(|path| self.ttl_key(path)).map_or(Bound::Unbounded, Bound::Excluded);
         self.ttls.0.range((start, Bound::Unbounded)).filter_map(|(key, entry)| {
-            Some(TtlInfo { path: self.ttl_path(key)?, expires_ms: entry.expires_ms, action: entry.action })
+            let expires_ms = self.time_of_day_ms(entry.expires_ms);
+            Some(TtlInfo { path: self.ttl_path(key)?, expires_ms, action: entry.action })
         })
     }
 
     /// Number of paths with a TTL.
     pub fn ttl_count(&self) -> usize {
         self.ttls.0.len()
+    }
+
+    /// The paths with a TTL that are at, above or below a path, in its mount.
+    pub fn ttls_around(&self, path: &NamespacePath) -> Vec<NamespacePath> {
+        let Some((mount, top)) = self.ttl_key(path) else { return Vec::new() };
+        let ends = top.match_indices('/').map(|(end, _)| end).chain([top.len()]);
+        let above = ends.filter_map(|end| Some(self.ttls.0.get_key_value(&(mount, top[..end].to_owned()))?.0));
+        let keys = above.chain(self.ttls.below(mount, &top));
+        keys.filter_map(|key| NamespacePath::parse(&self.ttl_path(key)?).ok()).collect()
+    }
+
+    /// Whether a path has a TTL, and no intent is about to move or remove it.
+    pub fn has_settled_ttl(&self, path: &NamespacePath) -> bool {
+        let is_unclaimed = |inode: Option<_>| inode.is_none_or(|inode| self.namespace.links(inode).claim.is_none());
+        self.ttl_key(path).is_some_and(|key| self.ttls.0.contains_key(&key))
+            && self.find_changeable(path).is_ok_and(is_unclaimed)
     }
 
     /// Whether a TTL has ended and has no job yet.

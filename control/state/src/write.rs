@@ -72,7 +72,7 @@ impl State {
             block_bytes: create.block_bytes,
             length: 0,
             epoch,
-            modified_ms: now_ms,
+            modified_ms: self.time_of_day_ms(now_ms),
             progress: Progress::Leased,
         };
         let write = Write {
@@ -186,7 +186,8 @@ impl State {
             self.remove_complete_file(old, effects);
         }
         self.conditions.set(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
-        let slot = self.files.complete(slot, WrittenFile { length, modified_ms: now_ms, ..file });
+        let modified_ms = self.time_of_day_ms(now_ms);
+        let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));
         if is_async {

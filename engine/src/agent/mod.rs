@@ -13,6 +13,7 @@ mod round_robin;
 mod rpc;
 mod view;
 
+pub(crate) use clock::report_wall_clock;
 pub(crate) use persist::run_persister;
 pub(crate) use publish::{CopySource, Publisher, Step};
 pub(crate) use view::View;

@@ -131,6 +131,7 @@ impl Shard {
     /// Drops all blocks of a deleted file, dirty ones too.
     pub(super) fn drop_file(self: &Rc<Self>, file: FileKey) {
         self.writes.forget(file);
+        self.abort_waiting_writes(file);
         self.files.close(file);
         self.remove_blocks(file, |_| true);
         self.cache.send(self.cache.shared.stored_blocks(file).iter().map(|(_, stored)| Event::Removed(stored.id)));

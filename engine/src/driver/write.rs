@@ -26,7 +26,7 @@ use citius_slow_log::Timer;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
 use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::hash_map::{Entry, HashMap};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::rc::{Rc, Weak};
@@ -51,15 +51,15 @@ pub(super) struct BlockWrites {
     local_writes: RefCell<HashMap<BlockId, (LocalWrite, Rc<OpenWrite>)>>,
     /// The files that these blocks belong to.
     files: RefCell<HashMap<FileKey, FileWrites>>,
-    /// Blocks that a request is writing right now.
-    locked: Rc<RefCell<HashSet<BlockId>>>,
+    /// Blocks that a request is writing right now, and whether their file was aborted meanwhile.
+    locked: Rc<RefCell<HashMap<BlockId, bool>>>,
     /// The handle through which each unsealed block was last written.
     handles: RefCell<HashMap<BlockId, Weak<AttachedFile>>>,
 }
 
 /// Exclusive permission to write a block, until dropped.
 struct BlockLock {
-    locked: Rc<RefCell<HashSet<BlockId>>>,
+    locked: Rc<RefCell<HashMap<BlockId, bool>>>,
     block: BlockId,
 }
 
@@ -120,7 +120,8 @@ impl BlockWrites {
 
     fn lock(&self, right: &Right, index: u32) -> Result<BlockLock, Failure> {
         let block = BlockId { file: right.file, index };
-        if self.locked.borrow_mut().insert(block) {
+        if let Entry::Vacant(unlocked) = self.locked.borrow_mut().entry(block) {
+            unlocked.insert(false);
             return Ok(BlockLock { locked: Rc::clone(&self.locked), block });
         }
         Err(Failure::new(
@@ -200,7 +201,7 @@ impl Shard {
         let held = self.writes.open.borrow().get(&block).map(|open| (open.memory.clone(), Rc::clone(&open.write)));
         let short = match held {
             Some((memory, write)) if next.end <= memory.length() => {
-                return self.grow(&write, &memory, next).await.map(|()| memory);
+                return self.grow(right, block, &write, &memory, next).await.map(|()| memory);
             }
             Some((short, _)) => Some(short),
             None => self.writes.check_limit().map(|()| None)?,
@@ -209,10 +210,13 @@ impl Shard {
         let (length, write) = (if is_short { next.end } else { right.block_bytes as usize }, self.cache.begin_write());
         let purpose = Purpose::Write { writer: write.id, claim_bytes: 0 };
         let memory = match length {
-            ..OBJECT_BYTES_MAX => self.new_memory(length, purpose).await?,
+            ..OBJECT_BYTES_MAX => {
+                let allocate = async || Memory::new(&self.pool, &self.slab, length).await;
+                self.with_pages_for(right, block, purpose, allocate).await?
+            }
             _ => Memory::Block(self.with_pages(purpose, async || BlockMem::without_pages(&self.pool, length)).await?),
         };
-        self.grow(&write, &memory, 0..next.end).await?;
+        self.grow(right, block, &write, &memory, 0..next.end).await?;
         let mut open = self.writes.open.borrow_mut();
         if let Some(short) = short {
             // The block is longer than its first write suggested. This copies less than 1 MiB, once.
@@ -226,9 +230,39 @@ impl Shard {
         Ok(memory)
     }
 
-    async fn grow(&self, write: &OpenWrite, memory: &Memory, range: Range<usize>) -> Result<(), Failure> {
+    async fn grow(
+        &self,
+        right: &Right,
+        block: BlockId,
+        write: &OpenWrite,
+        memory: &Memory,
+        range: Range<usize>,
+    ) -> Result<(), Failure> {
         let purpose = Purpose::Write { writer: write.id, claim_bytes: memory.length() as u64 };
-        self.with_pages(purpose, async || memory.allocate(range.clone()).await).await
+        self.with_pages_for(right, block, purpose, async || memory.allocate(range.clone()).await).await
+    }
+
+    /// As [`Shard::with_pages`], for a locked block. Stops waiting when its file is aborted.
+    async fn with_pages_for<T>(
+        &self,
+        right: &Right,
+        block: BlockId,
+        purpose: Purpose,
+        allocate: impl AsyncFn() -> Result<T, MemError>,
+    ) -> Result<T, Failure> {
+        let is_aborted = || self.writes.locked.borrow().get(&block) == Some(&true);
+        let unless_aborted = async || if is_aborted() { Ok(None) } else { allocate().await.map(Some) };
+        self.with_pages(purpose, unless_aborted).await?.ok_or_else(|| write_aborted(right))
+    }
+
+    /// Ends the requests of an aborted file that wait for memory. They would keep its pages and their place in the queue.
+    pub(super) fn abort_waiting_writes(&self, file: FileKey) {
+        let mut locked = self.writes.locked.borrow_mut();
+        let count = locked.iter_mut().filter(|(block, _)| block.file == file).map(|(_, it)| *it = true).count();
+        drop(locked);
+        if count > 0 {
+            self.slots_changed.notify();
+        }
     }
 
     /// Drops the unsealed blocks whose connections have ended. Other writers would otherwise wait for the lease of a killed one.
@@ -315,7 +349,8 @@ impl Shard {
             }
             let write = self.cache.begin_write();
             let allocate = async || LocalWrite::new(&self.pool, right.block_bytes as usize).await;
-            let local = self.with_pages(Purpose::MapWrite(write.id), allocate).await.map_err(unsupported_if_full)?;
+            let local = self.with_pages_for(right, block, Purpose::MapWrite(write.id), allocate).await;
+            let local = local.map_err(unsupported_if_full)?;
             self.writes.local_writes.borrow_mut().insert(block, (local, write));
             self.writes.record_file(right, self.now_ms());
         }

@@ -286,6 +286,12 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                         HeartbeatReply { view, tasks: state.tasks.clone(), has_backlog: false, now_ms: now_ms() };
                     encoder.reply::<Heartbeat>(&mut out, id, &Ok(reply));
                 }
+                Kind::Batch => {
+                    let batch: citius_wire::Batch = head.read().unwrap();
+                    assert!(matches!(batch.operations[..], [citius_wire::Operation::WallClock { .. }]));
+                    let reply = citius_wire::BatchReply { results: vec![Ok(citius_wire::Outcome::Done)] };
+                    encoder.reply::<citius_wire::Batch>(&mut out, id, &Ok(reply));
+                }
                 kind => panic!("the test's master does not support {kind:?}"),
             }
         }

@@ -12,7 +12,7 @@ pub struct BacklogInfo {
     pub files: u64,
     /// Sum of their lengths.
     pub bytes: u64,
-    /// The size of the whole backlog from which on new `async-through` writers wait.
+    /// The size of one mount's backlog from which on its new `async-through` writers wait.
     pub bytes_max: u64,
     /// How long the oldest file has waited, in milliseconds; 0 without files.
     pub oldest_age_ms: u64,
@@ -20,7 +20,7 @@ pub struct BacklogInfo {
     pub failing_files: u64,
     /// The most recent of these failures.
     pub failure: Option<Failure>,
-    /// The master's clock, in milliseconds since 1970.
+    /// The time of the log in milliseconds; in a [`crate::ClusterInfo`], the leader's wall clock.
     pub now_ms: u64,
 }
 

@@ -32,7 +32,7 @@ pub struct Registered {
     pub view: ClusterView,
     /// Interval in which the master expects heartbeats, in milliseconds.
     pub heartbeat_ms: u32,
-    /// The master's clock, in milliseconds since 1970: capabilities expire by it.
+    /// The time of the log, in milliseconds: capabilities expire by it.
     pub now_ms: u64,
 }
 

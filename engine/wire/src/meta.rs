@@ -275,6 +275,19 @@ pub enum Operation {
         /// The id of the attempt.
         attempt: FileKey,
     },
+    /// Reports the wall clock of a worker, for the warnings of the cluster. Returns [`Outcome::Done`].
+    WallClock {
+        /// The worker.
+        worker: WorkerId,
+        /// Milliseconds since 1970.
+        time_ms: u64,
+    },
+    /// Asks why a request is not answered. Fails with `Busy` and the reason if an operation waits for the lock on its path,
+    /// and otherwise returns [`Outcome::Done`].
+    WaitReason {
+        /// The first path of that request.
+        path: String,
+    },
 }
 
 impl Operation {
@@ -298,6 +311,8 @@ impl Operation {
                 | Self::Ring { .. }
                 | Self::Backlog { .. }
                 | Self::Writers { .. }
+                | Self::WallClock { .. }
+                | Self::WaitReason { .. }
                 | Self::PersistedKey { .. }
                 | Self::PersistCondition { .. }
         )
@@ -320,6 +335,7 @@ impl Operation {
                 | Self::MountRemove { .. }
                 | Self::MountSet { .. }
                 | Self::SetQuota { .. }
+                | Self::WallClock { .. }
                 | Self::StageStarted { .. }
                 | Self::PublishIntent { .. }
                 | Self::PublishDone { .. }
@@ -366,6 +382,8 @@ impl fmt::Debug for Operation {
             Self::Persist { path } => ("Persist", path),
             Self::Backlog { path, .. } => ("Backlog", path),
             Self::Writers { path } => ("Writers", path),
+            Self::WallClock { worker, .. } => ("WallClock", worker),
+            Self::WaitReason { path } => ("WaitReason", path),
             Self::PersistedKey { file } => ("PersistedKey", file),
             Self::PersistCondition { attempt } => ("PersistCondition", attempt),
             Self::PersistReport(report) => ("PersistReport", &report.worker),

@@ -6,15 +6,24 @@ use crate::connection::Fault;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::mapping::{MapError, WritableBlock};
-use crate::peer::{Checkout, Usage};
+use crate::peer::{Checkout, Peer, Usage};
 use crate::retry::Retry;
 use crate::routes::Routes;
 use crate::stats::add;
+use crate::wait::{QUESTION_INTERVAL, lack_of_memory};
 use citius_wire::{Access, Created, Failure, Handle, MapWrite, Owner, Seal, Status, Write};
+use core::time::Duration;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// How often a writer that waits for a reply looks at its time limit for waiting.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A block being written, from its start to its end. Dropping it before it is sealed closes its connection.
 pub(crate) struct BlockWriter {
     connection: Checkout,
+    /// The shard that knows the memory of the worker.
+    first_shard: Arc<Peer>,
     handle: Handle,
     index: u32,
     /// Offset of the block in the file.
@@ -28,6 +37,53 @@ enum Transport {
     Mapped(WritableBlock),
     /// The number of write requests without a reply.
     Frames(usize),
+}
+
+/// A wait for a worker, which may have no memory for the write.
+struct MemoryWait<'a> {
+    client: &'a ClientInner,
+    first_shard: &'a Peer,
+    deadline: Deadline,
+    /// When the worker was first found silent, and how long after that it is asked next.
+    stall: Option<(Instant, Duration)>,
+    reason: Option<Error>,
+}
+
+impl<'a> MemoryWait<'a> {
+    fn new(client: &'a ClientInner, first_shard: &'a Peer, deadline: Deadline) -> Self {
+        Self { client, first_shard, deadline, stall: None, reason: None }
+    }
+
+    /// Called while the worker is silent. Fails if it lacks memory, and the writer may wait no longer.
+    fn check(&mut self) -> Result<(), Fault> {
+        let config = &self.client.config;
+        let ask_first_after = config.wait_timeout.unwrap_or(Duration::MAX).min(QUESTION_INTERVAL);
+        let (since, ask_after) = self.stall.get_or_insert_with(|| (Instant::now(), ask_first_after));
+        let waited = since.elapsed();
+        if waited >= *ask_after {
+            *ask_after = waited + QUESTION_INTERVAL;
+            self.reason = lack_of_memory(self.client, self.first_shard, self.deadline);
+        }
+        let is_late = config.wait_timeout.is_some_and(|timeout| waited >= timeout)
+            || self.deadline.remaining().is_none_or(|left| left <= 2 * STALL_CHECK_INTERVAL);
+        match self.reason.as_ref().filter(|reason| is_late || !config.may_wait(reason, waited)) {
+            // Not `Busy`, which would be retried.
+            Some(reason) => {
+                Err(Failure::new(Status::TimedOut, format!("{reason} (given up after {waited:.0?})")).into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Receives the next reply.
+    fn receive(mut self, connection: &mut Checkout) -> Result<(), Fault> {
+        loop {
+            match connection.receive(0, self.deadline.at_most(STALL_CHECK_INTERVAL)) {
+                Err(Fault::TimedOut(_)) if self.deadline.remaining().is_some() => self.check()?,
+                received => return received.map(drop).map_err(|fault| fault.within(self.deadline)),
+            }
+        }
+    }
 }
 
 impl BlockWriter {
@@ -53,8 +109,10 @@ impl BlockWriter {
                     continue;
                 }
             };
+            let first_shard = routes.peer(Owner { shard: 0, ..owner }, &client.peers);
             let transport = if use_map && connection.0.is_unix() {
-                open_mapped(&mut connection.0, connection.1, created, index, deadline)
+                let wait = MemoryWait::new(client, &first_shard, deadline);
+                open_mapped(&mut connection.0, connection.1, created, index, wait)
             } else {
                 Ok(Transport::Frames(0))
             };
@@ -63,6 +121,7 @@ impl BlockWriter {
                     let start = u64::from(index) * u64::from(created.block_bytes);
                     return Ok(Self {
                         connection: connection.0,
+                        first_shard,
                         handle: connection.1,
                         index,
                         start,
@@ -92,7 +151,8 @@ impl BlockWriter {
                 add(&client.stats.mapped_write_bytes, bytes.len() as u64);
             }
             Transport::Frames(_) => {
-                self.send(bytes, deadline).map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))?;
+                self.send(client, bytes, deadline)
+                    .map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))?;
                 add(&client.stats.frame_write_bytes, bytes.len() as u64);
             }
         }
@@ -101,14 +161,15 @@ impl BlockWriter {
     }
 
     /// Waits until the worker has taken all bytes so far.
-    pub(crate) fn flush(&mut self, deadline: Deadline) -> Result<(), Error> {
-        self.receive_replies(0, deadline).map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))
+    pub(crate) fn flush(&mut self, client: &ClientInner, deadline: Deadline) -> Result<(), Error> {
+        self.receive_replies(client, 0, deadline)
+            .map_err(|fault| Error::from_fault(fault, self.connection.peer().name()))
     }
 
     /// Seals the block and returns its length.
     pub(crate) fn seal(mut self, client: &ClientInner) -> Result<u32, Error> {
         let length = self.filled;
-        self.flush(client.transfer_deadline())?;
+        self.flush(client, client.transfer_deadline())?;
         // This unmaps the block. The worker does not seal a block that can still be written.
         self.transport = Transport::Frames(0);
         let seal = Seal { handle: self.handle, index: self.index, length };
@@ -127,10 +188,11 @@ impl BlockWriter {
         Ok(length)
     }
 
-    fn send(&mut self, bytes: &[u8], deadline: Deadline) -> Result<(), Fault> {
-        self.receive_replies(WRITE_WINDOW - 1, deadline)?;
+    fn send(&mut self, client: &ClientInner, bytes: &[u8], deadline: Deadline) -> Result<(), Fault> {
+        self.receive_replies(client, WRITE_WINDOW - 1, deadline)?;
         let write = Write { handle: self.handle, offset: self.start + u64::from(self.filled) };
-        self.connection.send_with_payload(&write, bytes, deadline)?;
+        let mut wait = MemoryWait::new(client, &self.first_shard, deadline);
+        self.connection.send_watched(&write, bytes, deadline, &mut || wait.check())?;
         if let Transport::Frames(outstanding) = &mut self.transport {
             *outstanding += 1;
         }
@@ -138,10 +200,15 @@ impl BlockWriter {
     }
 
     /// Receives replies until at most `outstanding_max` write requests are left without one.
-    fn receive_replies(&mut self, outstanding_max: usize, deadline: Deadline) -> Result<(), Fault> {
+    fn receive_replies(
+        &mut self,
+        client: &ClientInner,
+        outstanding_max: usize,
+        deadline: Deadline,
+    ) -> Result<(), Fault> {
         let Transport::Frames(outstanding) = &mut self.transport else { return Ok(()) };
         while *outstanding > outstanding_max {
-            self.connection.receive(0, deadline)?;
+            MemoryWait::new(client, &self.first_shard, deadline).receive(&mut self.connection)?;
             self.connection.reply::<Write>()?;
             *outstanding -= 1;
         }
@@ -205,9 +272,12 @@ fn open_mapped(
     handle: Handle,
     created: &Created,
     index: u32,
-    deadline: Deadline,
+    wait: MemoryWait<'_>,
 ) -> Result<Transport, Fault> {
-    match connection.call(&MapWrite { handle, index }, deadline) {
+    connection.queue(&MapWrite { handle, index });
+    connection.flush(wait.deadline)?;
+    wait.receive(connection)?;
+    match connection.reply::<MapWrite>() {
         Ok(_) => {}
         Err(Fault::Failed(Failure { status: Status::Unsupported, .. })) => return Ok(Transport::Frames(0)),
         Err(fault) => return Err(fault),

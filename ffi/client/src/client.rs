@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::file_map::FileMaps;
 use crate::lease::LeaseRenewer;
 use crate::masters::Masters;
+use crate::namespace::path_of;
 use crate::peer::{Dialer, Peer, Peers, Usage};
 use crate::readahead::Readahead;
 use crate::recall::RecallListeners;
@@ -16,6 +17,7 @@ use crate::retry::Retry;
 use crate::routes::{Rings, Routes};
 use crate::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats, add};
+use crate::wait::LockWait;
 use citius_wire::{
     Batch, BatchReply, ClientId, Epoch, Failure, MountId, Operation, Outcome, Owner, Ring, Serial, Status,
 };
@@ -143,6 +145,11 @@ impl ClientInner {
         Deadline::after(self.config.transfer_timeout.max(self.config.timeout))
     }
 
+    /// Deadline for a writer that starts to wait for its turn now.
+    pub(crate) fn wait_deadline(&self) -> Deadline {
+        self.transfer_deadline().at_most(self.config.wait_timeout.unwrap_or(core::time::Duration::MAX))
+    }
+
     /// Reserves consecutive serials for `count` operations and returns the first.
     pub(crate) fn reserve_serials(&self, count: usize) -> Serial {
         Serial(self.serial_next.fetch_add(count as u64, Ordering::Relaxed))
@@ -152,9 +159,10 @@ impl ClientInner {
     pub(crate) fn call_master(&self, batch: &Batch, deadline: Deadline) -> Result<BatchReply, FailedCall> {
         let mut retry = Retry::new(deadline, self);
         let mut is_unanswered = false;
+        let mut wait = LockWait::new(batch.operations.first().and_then(path_of));
         loop {
             let (fault, was_idle) = match self.checkout_leader(Usage::Call, deadline) {
-                Ok(mut master) => match self.call_leader(&mut master, batch, deadline) {
+                Ok(mut master) => match self.call_leader(&mut master, batch, &mut wait, deadline) {
                     Ok(reply) => {
                         master.release(&self.dialer);
                         return Ok(reply);
@@ -170,8 +178,9 @@ impl ClientInner {
                 },
                 Err(fault) => (fault, false),
             };
-            let waited = retry.wait_after(fault.within(deadline), &self.masters.leader(), was_idle);
-            waited.map_err(|error| FailedCall { error, is_unanswered })?;
+            let waited =
+                wait.check().and_then(|()| retry.wait_after(fault.within(deadline), &self.masters.leader(), was_idle));
+            waited.map_err(|error| FailedCall { error: wait.explain(error), is_unanswered })?;
         }
     }
 
@@ -191,6 +200,16 @@ impl ClientInner {
 
     /// Executes one operation. Retries keep the serial, so the master executes a change only once.
     pub(crate) fn execute(&self, operation: Operation, deadline: Deadline) -> Result<Outcome, Error> {
+        self.execute_retrying(operation, deadline, Status::is_retryable)
+    }
+
+    /// As [`ClientInner::execute`], but repeats the operation only after some of its failures.
+    pub(crate) fn execute_retrying(
+        &self,
+        operation: Operation,
+        deadline: Deadline,
+        is_retried: fn(Status) -> bool,
+    ) -> Result<Outcome, Error> {
         let first = self.reserve_serials(1);
         let batch = Batch { first, operations: vec![operation] };
         let mut retry = Retry::new(deadline, self);
@@ -201,7 +220,7 @@ impl ClientInner {
             };
             match (results.pop(), results.is_empty()) {
                 (Some(Ok(outcome)), true) => return Ok(outcome),
-                (Some(Err(failure)), true) if failure.status.is_retryable() => retry.wait(failure.into())?,
+                (Some(Err(failure)), true) if is_retried(failure.status) => retry.wait(failure.into())?,
                 (Some(Err(failure)), true) => return Err(failure.into()),
                 _ => return Err(self.protocol_error("its reply to one operation does not hold one result")),
             }

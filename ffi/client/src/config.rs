@@ -1,5 +1,6 @@
 //! The configuration of a client, and internal limits that programs cannot change.
 
+use crate::wait::WaitObserver;
 use citius_wire::ReadType;
 use core::time::Duration;
 
@@ -59,6 +60,12 @@ pub struct Config {
     /// Time limit of calls that wait for whole blocks to reach or leave an under-store: mapping or loading a block,
     /// writing, closing a writer. Default: 600 s. The larger of this and [`Config::timeout`] applies.
     pub transfer_timeout: Duration,
+    /// A shorter time limit for a writer that waits for its turn: for room in the backlog, or in the memory of a worker.
+    /// Default: `None`, which leaves it to [`Config::transfer_timeout`].
+    pub wait_timeout: Option<Duration>,
+    /// Is told why a call waits: before each retry, and about once a second while it waits for memory or for a locked
+    /// path. Default: `None`.
+    pub on_wait: Option<WaitObserver>,
     /// Time limit of one attempt to connect, including authentication. Default: 5 s.
     pub connect_timeout: Duration,
     /// Whether to use the Unix sockets of workers on the same host. Default: [`Local::Auto`].
@@ -83,6 +90,8 @@ impl Default for Config {
         Self {
             timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(600),
+            wait_timeout: None,
+            on_wait: None,
             connect_timeout: Duration::from_secs(5),
             local: Local::Auto,
             map: true,

@@ -194,7 +194,7 @@ impl Connection {
     /// # Errors
     /// `Broken` or `TimedOut`.
     pub fn flush(&mut self, deadline: Deadline) -> Result<(), Fault> {
-        self.stream.send_all(&self.out, &[], deadline)?;
+        self.stream.send_all(&self.out, &[], deadline, &mut || Ok(()))?;
         self.out.clear();
         Ok(())
     }
@@ -209,10 +209,21 @@ impl Connection {
         payload: &[u8],
         deadline: Deadline,
     ) -> Result<u64, Fault> {
+        self.send_watched(request, payload, deadline, &mut || Ok(()))
+    }
+
+    /// As [`Connection::send_with_payload`], and calls `on_stall` while the peer takes nothing.
+    pub(crate) fn send_watched<R: Request>(
+        &mut self,
+        request: &R,
+        payload: &[u8],
+        deadline: Deadline,
+        on_stall: &mut dyn FnMut() -> Result<(), Fault>,
+    ) -> Result<u64, Fault> {
         let id = self.request_id_next;
         self.request_id_next += 1;
         self.encoder.0.request(&mut self.out, id, request, payload.len());
-        self.stream.send_all(&self.out, payload, deadline)?;
+        self.stream.send_all(&self.out, payload, deadline, on_stall)?;
         self.out.clear();
         Ok(id)
     }

@@ -39,7 +39,7 @@
 //! | `routes`, `peer` | hash rings and which workers are local; connection pools |
 //! | `writer`, `block_writer`, `publisher`, `lease` | a file being written; one block of it; publication in the under-store; lease renewal |
 //! | `connection`, `stream`, `checksum` | one connection; its socket; checksum verification of received data |
-//! | `retry`, `deadline` | whether to retry, and until when |
+//! | `retry`, `deadline`, `wait` | whether to retry, and until when; why a call waits |
 //! | `stale_versions` | versions that workers reported as gone from their under-store |
 //! | `error`, `stats` | the error type; the counters of a client |
 //!
@@ -86,6 +86,7 @@ mod stats;
 mod stream;
 mod version;
 mod view;
+mod wait;
 mod walk;
 mod writer;
 
@@ -100,6 +101,7 @@ pub use namespace::MountOptions;
 pub use read_queue::{QueuedRead, ReadQueue};
 pub use stats::ClientStats;
 pub use view::{View, Views};
+pub use wait::WaitObserver;
 pub use walk::{Walk, WalkEntry, WalkError};
 pub use writer::{CreateOptions, Writer, Written};
 

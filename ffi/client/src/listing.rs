@@ -6,6 +6,7 @@ use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::peer::{Checkout, Usage};
 use crate::retry::Retry;
+use crate::wait::LockWait;
 use citius_wire::{FileInfo, Flags, List, ListPage, NamespacePath};
 use std::sync::Arc;
 
@@ -48,7 +49,8 @@ impl Listing {
     fn fetch_page(&mut self) -> Result<(), Error> {
         let client = self.client.clone();
         let deadline = client.deadline();
-        let mut retry = Retry::new(deadline, &client);
+        let (mut retry, path) = (Retry::new(deadline, &client), self.path.clone());
+        let mut wait = LockWait::new(Some(path.as_str()));
         loop {
             let (fault, was_idle) = match core::mem::replace(&mut self.stream, PageStream::Ended) {
                 PageStream::Ended => return Ok(()),
@@ -56,7 +58,7 @@ impl Listing {
                     Ok(()) => continue,
                     Err(fault) => (fault, false),
                 },
-                PageStream::Requested(mut master) => match receive_page(&client, &mut master, deadline) {
+                PageStream::Requested(mut master) => match receive_page(&client, &mut master, &mut wait, deadline) {
                     Ok((page, more)) => {
                         self.unnameable = page.unnameable;
                         if let Some(last) = page.entries.last() {
@@ -79,7 +81,10 @@ impl Listing {
                     }
                 },
             };
-            retry.wait_after(fault, &client.masters.leader(), was_idle).map_err(|error| error.with_path(&self.path))?;
+            let waited = wait
+                .check()
+                .and_then(|()| retry.wait_after(fault.within(deadline), &client.masters.leader(), was_idle));
+            waited.map_err(|error| wait.explain(error).with_path(&self.path))?;
             self.stream = PageStream::NotRequested;
         }
     }
@@ -94,8 +99,13 @@ impl Listing {
     }
 }
 
-fn receive_page(client: &ClientInner, master: &mut Checkout, deadline: Deadline) -> Result<(ListPage, bool), Fault> {
-    let prelude = client.receive_from_leader(master, deadline)?;
+fn receive_page(
+    client: &ClientInner,
+    master: &mut Checkout,
+    wait: &mut LockWait<'_>,
+    deadline: Deadline,
+) -> Result<(ListPage, bool), Fault> {
+    let prelude = client.receive_from_leader(master, wait, deadline)?;
     Ok((master.reply::<List>()?, prelude.flags.has(Flags::MORE)))
 }
 

@@ -7,6 +7,7 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::peer::{Checkout, Peer, Peers, Usage};
 use crate::stream::Address;
+use crate::wait::LockWait;
 use citius_wire::{
     Batch, KnownMasters, LEADER_PROBE_INTERVAL, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome,
     Prelude, Request, Serial, StateDigest, Status,
@@ -87,26 +88,35 @@ impl ClientInner {
         &self,
         leader: &mut Checkout,
         request: &R,
+        wait: &mut LockWait<'_>,
         deadline: Deadline,
     ) -> Result<R::Reply, Fault> {
         let id = leader.queue(request);
         leader.flush(deadline)?;
-        if self.receive_from_leader(leader, deadline)?.request_id != id {
+        if self.receive_from_leader(leader, wait, deadline)?.request_id != id {
             return Err(Fault::Unexpected("it sent a reply to an unknown request"));
         }
         leader.reply::<R>()
     }
 
     /// Waits for the next reply of the leader. A leader that has lost its power or its network closes no connection, so while
-    /// it is silent the others are asked whether they have replaced it.
-    pub(crate) fn receive_from_leader(&self, leader: &mut Checkout, deadline: Deadline) -> Result<Prelude, Fault> {
+    /// it is silent the others are asked whether they have replaced it. If not, it is asked why.
+    pub(crate) fn receive_from_leader(
+        &self,
+        leader: &mut Checkout,
+        wait: &mut LockWait<'_>,
+        deadline: Deadline,
+    ) -> Result<Prelude, Fault> {
         loop {
-            match leader.receive(0, self.masters.attempt(deadline)) {
+            match leader.receive(0, deadline.at_most(LEADER_PROBE_INTERVAL)) {
                 Err(silence @ Fault::TimedOut(_)) if deadline.remaining().is_some() => {
                     let other = self.find_other_leader(leader.peer(), silence, Usage::LongLived, deadline);
                     // The same master may be known by two names.
                     if other.is_ok_and(|other| other.welcome_payload() != leader.welcome_payload()) {
                         return Err(Fault::Broken(std::io::Error::other("another master has become the leader")));
+                    }
+                    if !wait.ask(self, leader.peer(), deadline) {
+                        return Err(Fault::TimedOut(LEADER_PROBE_INTERVAL));
                     }
                 }
                 received => return received,

@@ -330,7 +330,7 @@ pub(crate) fn parse_path(path: &str) -> Result<NamespacePath, Error> {
 }
 
 /// The path to name when the operation fails.
-fn path_of(operation: &Operation) -> Option<&str> {
+pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
     match operation {
         Operation::Stat { path }
         | Operation::Open { path, .. }
@@ -345,7 +345,9 @@ fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::MountAdd { path, .. }
         | Operation::MountRemove { path }
         | Operation::MountSet { path, .. }
-        | Operation::MountCheck { path, .. } => Some(path),
+        | Operation::MountCheck { path, .. }
+        | Operation::Persist { path } => Some(path),
+        Operation::Job(operation) if let citius_wire::JobOperation::SetTtl(path, _) = &**operation => Some(path),
         _ => None,
     }
 }

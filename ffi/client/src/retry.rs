@@ -1,6 +1,7 @@
 //! Decides whether and when to retry a failed attempt.
 
 use crate::client::ClientInner;
+use crate::config::Config;
 use crate::connection::Fault;
 use crate::deadline::{Backoff, Deadline};
 use crate::error::Error;
@@ -27,6 +28,9 @@ pub(crate) struct Retry<'a> {
     unreachable_timeout: Duration,
     /// When the peer was first found unreachable, and the number of attempts since.
     unreachable_since: Option<(Instant, u32)>,
+    /// When the first attempt failed.
+    waiting_since: Option<Instant>,
+    config: &'a Config,
     stats: &'a Stats,
 }
 
@@ -39,6 +43,8 @@ impl<'a> Retry<'a> {
             last_error: None,
             unreachable_timeout: client.config.timeout,
             unreachable_since: None,
+            waiting_since: None,
+            config: &client.config,
             stats: &client.stats,
         }
     }
@@ -49,6 +55,7 @@ impl<'a> Retry<'a> {
         self.backoff.set_deadline(deadline);
         self.unreachable_since = None;
         self.last_error = None;
+        self.waiting_since = None;
     }
 
     /// Waits until the next attempt after a failure on a connection.
@@ -113,6 +120,10 @@ impl<'a> Retry<'a> {
     }
 
     fn back_off(&mut self, error: Error) -> Result<(), Error> {
+        let waited = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
+        if !self.config.may_wait(&error, waited) {
+            return Err(self.give_up(error, waited));
+        }
         if !self.backoff.pause() {
             return Err(self.give_up(error, self.deadline.allowed()));
         }

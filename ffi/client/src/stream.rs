@@ -103,7 +103,14 @@ impl Stream {
     }
 
     /// Sends `first` and then `second`, without copying them together.
-    pub(crate) fn send_all(&self, mut first: &[u8], mut second: &[u8], deadline: Deadline) -> Result<(), Fault> {
+    /// `on_stall` is called several times a second while the peer takes nothing, and may end the call.
+    pub(crate) fn send_all(
+        &self,
+        mut first: &[u8],
+        mut second: &[u8],
+        deadline: Deadline,
+        on_stall: &mut dyn FnMut() -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         while !first.is_empty() || !second.is_empty() {
             let slices = [IoSlice::new(first), IoSlice::new(second)];
             let mut control = SendAncillaryBuffer::default();
@@ -114,7 +121,7 @@ impl Stream {
                     first = &first[of_first..];
                     second = &second[count - of_first..];
                 }
-                Err(error) => check_socket_error(error, deadline)?,
+                Err(error) => check_socket_error(error, deadline).and_then(|()| on_stall())?,
             }
         }
         Ok(())

@@ -20,6 +20,7 @@ use crate::lease::Lease;
 use crate::namespace::parse_path;
 use crate::publisher::Publisher;
 use crate::replication;
+use crate::retry::Retry;
 use crate::routes::Routes;
 use crate::version::Version;
 use citius_wire::units::is_block_bytes;
@@ -83,8 +84,8 @@ pub struct Writer {
 
 impl Client {
     /// Creates a file for writing. Blocks until the master answers, for at most
-    /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog is full, for
-    /// at most [`Config::transfer_timeout`](crate::Config::transfer_timeout), and then fails with `Busy`.
+    /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog of its
+    /// mount is full, for at most [`Config::wait_timeout`](crate::Config::wait_timeout), and then fails with `Busy`.
     ///
     /// # Errors
     /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
@@ -99,11 +100,18 @@ impl Client {
             write_type: options.write_type,
             block_bytes: options.block_bytes,
         };
-        let backlog_deadline = client.transfer_deadline();
-        let may_wait = || options.write_type == WriteType::AsyncThrough && backlog_deadline.remaining().is_some();
+        let mut backlog = Retry::new(client.wait_deadline(), &client);
         let outcome = loop {
-            match client.execute(operation.clone(), client.deadline()) {
-                Err(error) if error.status() == Status::Busy && may_wait() => {}
+            if options.write_type != WriteType::AsyncThrough {
+                break client.execute(operation, client.deadline());
+            }
+            // Each attempt has a new serial, because the master accepts only the recent ones of a client.
+            match client
+                .execute_retrying(operation.clone(), client.deadline(), |it| it.is_retryable() && it != Status::Busy)
+            {
+                Err(full) if full.status() == Status::Busy && full.address().is_none() => {
+                    backlog.wait(full.with_path(&path))?
+                }
                 outcome => break outcome,
             }
         };
@@ -310,7 +318,7 @@ impl Writer {
         let use_map = use_map && client.config.map;
         for holder in replication::holders(routes, created, *index)? {
             // A worker grants memory with the first bytes, and must have done so before the next one is asked.
-            copies.last_mut().map_or(Ok(()), |previous| previous.flush(deadline))?;
+            copies.last_mut().map_or(Ok(()), |previous| previous.flush(client, deadline))?;
             let mut copy = BlockWriter::open(client, routes, created, holder, *index, use_map, deadline)?;
             copy.append(client, bytes, deadline)?;
             copies.push(copy);

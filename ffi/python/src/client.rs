@@ -38,6 +38,7 @@ impl Client {
         if let Some(seconds) = timeout {
             config.timeout = Duration::try_from_secs_f64(seconds)
                 .map_err(|error| PyValueError::new_err(format!("timeout {seconds}: {error}")))?;
+            config.wait_timeout = Some(config.timeout);
         }
         let parse =
             |token| Token::from_hex(token).ok_or_else(|| PyValueError::new_err("a token has 64 hexadecimal digits"));

@@ -4,6 +4,7 @@
 //! never cookies, so another site cannot make a browser send them.
 
 mod cache;
+mod calls;
 mod cluster;
 mod content;
 mod error;
@@ -22,6 +23,7 @@ use crate::ticket::UsedCodes;
 use axum::extract::DefaultBodyLimit;
 use axum::http::{StatusCode, header, request::Parts};
 use axum::{Router, routing::get};
+use calls::{CALLS_MAX, Calls};
 use citius_client::{Client, Config, Endpoint, Error, Local, Status, Token};
 use citius_wire::Role;
 use error::ApiError;
@@ -29,12 +31,12 @@ use parking_lot::Mutex;
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
-use tokio::sync::Semaphore;
+use std::time::Duration;
 use utoipa::OpenApi;
 
 const PREFIX: &str = "/api/v1";
-/// Calls of the client that run at once, each on a thread. Others wait.
-const CALLS_MAX: usize = 64;
+/// How long an upload waits for memory or for room in the backlog. The server cannot always see that its sender has left.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Routes = utoipa_axum::router::OpenApiRouter<Arc<Api>>;
 type Reply<T> = Result<T, ApiError>;
@@ -58,7 +60,8 @@ pub struct Api {
     config: ApiConfig,
     /// A client for each role, connected at its first use.
     clients: [OnceLock<Client>; 2],
-    calls: Arc<Semaphore>,
+    /// The calls of each role, so that clients cannot delay administrators.
+    calls: [Calls; 2],
     used_codes: Mutex<UsedCodes>,
     listings: Listings,
     monitor: Monitor,
@@ -70,7 +73,7 @@ impl Api {
         let api = Arc::new(Self {
             config,
             clients: Default::default(),
-            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            calls: Default::default(),
             used_codes: Mutex::new(UsedCodes::new(crate::now_ms())),
             listings: Listings::default(),
             monitor: Monitor::default(),
@@ -128,7 +131,13 @@ impl Api {
             return Ok(client);
         }
         // Without mappings, a preview fetches only its own bytes and keeps no block in memory.
-        let config = Config { local: Local::Never, ..Config::default() };
+        let config = Config {
+            local: Local::Never,
+            wait_timeout: Some(WAIT_TIMEOUT),
+            on_wait: Some(Calls::observer()),
+            connections_max: CALLS_MAX,
+            ..Config::default()
+        };
         let client =
             Client::connect(Endpoint { master: self.config.master.clone(), token: self.token_of(role) }, config)?;
         Ok(cell.get_or_init(|| client))
@@ -136,13 +145,10 @@ impl Api {
 
     /// Runs a blocking call of the client on a thread.
     async fn run<T: Send + 'static>(self: Arc<Self>, role: Role, call: Call<T>) -> Reply<T> {
-        let permit = Arc::clone(&self.calls).acquire_owned().await;
-        let called = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            call(self.client(role)?)
-        });
-        let stopped = |_| ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
-        Ok(called.await.map_err(stopped)??)
+        let (calls, api) = (&self.calls[usize::from(role == Role::Administrator)], Arc::clone(&self));
+        let called = calls.run(move || call(api.client(role)?)).await;
+        let stopped = || ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
+        Ok(called.ok_or_else(stopped)??)
     }
 }
 

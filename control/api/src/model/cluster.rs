@@ -91,7 +91,7 @@ pub struct Backlog {
     pub files: u64,
     /// Sum of their lengths.
     pub bytes: u64,
-    /// New `async-through` writers wait at this size.
+    /// New `async-through` writers wait while their mount has this many.
     pub bytes_max: u64,
     /// How long the oldest file has waited.
     pub oldest_age_ms: u64,

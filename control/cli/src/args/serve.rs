@@ -66,7 +66,7 @@ pub(crate) struct MasterFlags {
     /// Host name by which HTTP clients reach this master, besides its own and localhost. Can be repeated.
     #[arg(long, env = "CITIUS_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]
     pub(crate) http_host: Vec<String>,
-    /// New async-through writers wait while this much data waits to be persisted [default: 16GiB].
+    /// New async-through writers wait while this much data of their mount waits to be persisted [default: 16GiB].
     #[arg(long, env = "CITIUS_BACKLOG_LIMIT", value_name = "SIZE", value_parser = parse_size)]
     pub(crate) backlog_limit: Option<u64>,
 }

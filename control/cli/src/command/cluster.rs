@@ -32,7 +32,7 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "master  {}  http://{}", cluster.endpoints.rpc, cluster.endpoints.http)?;
     let backlog = &cluster.backlog;
     let (bytes, limit) = (human_bytes(backlog.bytes), human_bytes(backlog.bytes_max));
-    write!(out, "backlog {} to persist, {bytes} of at most {limit}", counted(backlog.files, "file"))?;
+    write!(out, "backlog {} to persist, {bytes} (at most {limit} for each mount)", counted(backlog.files, "file"))?;
     match backlog.files {
         0 => writeln!(out)?,
         _ => writeln!(out, ", the oldest for {} s", backlog.oldest_age_ms / 1000)?,

@@ -11,6 +11,7 @@ use crate::output::{
 use citius_api::cache::Report;
 use citius_api::{Job, jobs};
 use citius_client::{Client, JobId, JobInfo, JobKind, JobSpec, JobState, TtlAction};
+use std::cell::RefCell;
 use std::io::{Write, stdout};
 use std::time::Duration;
 
@@ -64,8 +65,10 @@ pub(super) fn run_attached(
     interrupt: &Interrupt,
 ) -> Result<Report, CliError> {
     let progress = Progress::new(global, verbs(spec.kind).0);
+    let waits = Waits::default();
     let report = jobs::run(client, spec, &|job| {
         show_progress(&progress, job);
+        waits.show(global, job);
         interrupt.check().is_ok()
     });
     progress.clear();
@@ -76,8 +79,10 @@ pub(super) fn run_attached(
 /// Waits for a job and prints its summary; with --json, the job whenever it has changed.
 pub(super) fn watch(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliError> {
     let (progress, mut shown) = (Progress::new(global, ""), None);
+    let waits = Waits::default();
     let mut show = |job: &JobInfo| {
         show_progress(&progress, job);
+        waits.show(global, job);
         if global.json && shown.replace(job.clone()).as_ref() != Some(job) {
             json_line(&mut stdout(), &Job::from(job.clone()))?;
         }
@@ -107,6 +112,21 @@ fn cancel(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(), CliErro
         state => eprint_line!("job {id} had already {}", state.name()),
     }
     Ok(())
+}
+
+/// The last reason that was shown for the waits of a job.
+#[derive(Default)]
+struct Waits(RefCell<String>);
+
+impl Waits {
+    fn show(&self, global: &GlobalArgs, job: &JobInfo) {
+        let last = job.tally.log.lines().next_back().filter(|line| line.starts_with(citius_jobs::WAITING));
+        if let Some(line) = last.filter(|_| !global.quiet && !global.json && job.ended_ms.is_none())
+            && self.0.replace(line.to_owned()) != line
+        {
+            eprint_line!("{}", escape_unprintable(line));
+        }
+    }
 }
 
 fn show_progress(progress: &Progress, job: &JobInfo) {

@@ -31,6 +31,7 @@ mod ui;
 use crate::args::{Cli, Command, MountCommand};
 use crate::connect;
 use crate::error::CliError;
+use crate::output::{eprint_line, escape_unprintable};
 use citius_client::Config;
 
 /// Runs any command but `local`, `master` and `worker`.
@@ -55,7 +56,10 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
     };
     let timeout =
         if matches!(cli.command, Command::Top(_)) { global.timeout.min(top::STATUS_TIMEOUT) } else { global.timeout };
-    let client = connect(global, Config { timeout, read_type, ..Config::default() })?;
+    let is_silent = global.quiet || global.json || matches!(cli.command, Command::Top(_));
+    let on_wait = (!is_silent).then(|| citius_jobs::report_waits(|line| eprint_line!("{}", escape_unprintable(&line))));
+    let wait_timeout = global.has_timeout.then_some(timeout);
+    let client = connect(global, Config { timeout, wait_timeout, on_wait, read_type, ..Config::default() })?;
     match &cli.command {
         Command::Local(_)
         | Command::Master(_)

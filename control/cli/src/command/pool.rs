@@ -146,8 +146,15 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const QUIET: GlobalArgs =
-        GlobalArgs { home: None, master: None, token_file: None, json: false, quiet: true, timeout: Duration::ZERO };
+    const QUIET: GlobalArgs = GlobalArgs {
+        home: None,
+        master: None,
+        token_file: None,
+        json: false,
+        quiet: true,
+        timeout: Duration::ZERO,
+        has_timeout: false,
+    };
 
     /// Regression: each of 50,000 files waited for its own timeout when the server had died. Later, those that were not tried
     /// were not mentioned if they had been listed before.

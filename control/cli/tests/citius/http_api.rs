@@ -39,7 +39,7 @@ impl Api {
     }
 
     /// Sends the head of a request such as `GET /status`. HTTP/1.0 has no chunks.
-    fn begin(&self, request: &str, length: usize) -> TcpStream {
+    pub(crate) fn begin(&self, request: &str, length: usize) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let (request, headers) = (request.replacen(' ', " /api/v1", 1), &self.headers);

@@ -312,6 +312,62 @@ fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
     local.fails(3, &["ttl", "set", "/data/renamed", "1h"]);
 }
 
+/// A move once went on into the mount that took the place of its destination.
+#[test]
+fn mounts_stay_as_they_are_at_the_paths_of_an_active_job() {
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let (from, _to, other) =
+        (mount_folder(&master, "/from"), mount_folder(&master, "/to"), tempfile::tempdir().unwrap());
+    put(from.path().join("d/e/f"), b"f");
+    master.run(&["mv", "--detach", "/from/d/e", "/to"]);
+    let other = other.path().to_str().unwrap();
+    let changes: [&[&str]; 4] =
+        [&["rm", "/to"], &["rm", "/from"], &["add", "/from/d", other], &["add", "/to/e/g", other]];
+    for change in changes {
+        assert!(master.fails(1, &[&["mount"], change].concat()).contains("citius job cancel 1"));
+    }
+    master.run(&["mount", "add", "/to/beside", other]);
+    master.run(&["job", "cancel", "1"]);
+    master.run(&["mount", "rm", "/from"]);
+}
+
+/// Such a TTL once stayed, and deleted the next directory of that name.
+#[test]
+fn a_ttl_ends_with_its_directory_in_whatever_way() {
+    let (local, bucket, folder) = (Process::local(&[]), Prefix::new("ttl-ends"), tempfile::tempdir().unwrap());
+    let client = local.client();
+    let set_ttl = |path: &str| local.run(&["ttl", "set", path, "1h", "--action", "delete"]);
+    let ttls = || client.ttls().unwrap().into_iter().map(|ttl| ttl.path).collect::<Vec<_>>();
+    bucket.put_all(["deleted/d/f", "renamed/f", "kept/f", "kept/g"].map(|name| (name.to_owned(), vec![1])));
+    bucket.mount_at(&local, "/lake", "1h");
+    ["deleted", "deleted/d", "renamed", "kept"].iter().for_each(|name| drop(set_ttl(&format!("/lake/{name}"))));
+    local.run(&["rm", "/lake/deleted/d/f", "/lake/kept/f"]);
+    local.run(&["mv", "/lake/renamed/f", "/lake/f"]);
+    assert_eq!(ttls(), ["/lake/kept"]);
+
+    // Another program removes directories. With this sync interval, only a change looks at them again.
+    local.run(&["mount", "add", "/data", folder.path().to_str().unwrap(), "--sync-interval", "1h"]);
+    for name in ["made", "written", "moved/d"] {
+        put(folder.path().join(name).join("f"), b"f");
+        set_ttl(&format!("/data/{name}"));
+    }
+    ["made", "written", "moved"].iter().for_each(|name| fs::remove_dir_all(folder.path().join(name)).unwrap());
+    put(folder.path().join("new/d/f"), b"f");
+    client.mkdir("/data/made", false).unwrap();
+    client
+        .create("/data/written/d/f", CreateOptions { parents: true, ..CreateOptions::default() })
+        .unwrap()
+        .close()
+        .unwrap();
+    client.rename("/data/new", "/data/moved", false).unwrap();
+    assert_eq!(ttls(), ["/lake/kept"]);
+
+    put(local.home.join("root/watched/f"), b"f");
+    set_ttl("/watched");
+    fs::remove_dir_all(local.home.join("root/watched")).unwrap();
+    poll("the TTL has ended", || if ttls() == ["/lake/kept"] { Ok(()) } else { Err(format!("{:?}", ttls())) });
+}
+
 #[test]
 fn jobs_and_ttls_over_http() {
     let local = Process::local(&[]);

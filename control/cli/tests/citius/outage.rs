@@ -26,7 +26,7 @@ const SLOW_ANSWERS_MAX: usize = 20;
 const METHODS: [&[u8]; 5] = [b"GET ", b"HEAD ", b"PUT ", b"POST ", b"DELETE "];
 
 /// A TCP proxy before a server. It can be closed and opened again at the same address.
-struct Proxy {
+pub(crate) struct Proxy {
     ports: Ports<1>,
     server: String,
     state: Arc<ProxyState>,
@@ -72,7 +72,7 @@ impl ProxyState {
 }
 
 impl Proxy {
-    fn start(endpoint: &str) -> Self {
+    pub(crate) fn start(endpoint: &str) -> Self {
         let ports = Ports::take().unwrap();
         let server = endpoint.strip_prefix("http://").unwrap().to_owned();
         let mut proxy = Self { ports, server, state: Arc::new(ProxyState::new()), listener: None };
@@ -80,7 +80,7 @@ impl Proxy {
         proxy
     }
 
-    fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.ports[0]).into()
     }
 
@@ -121,7 +121,7 @@ impl Proxy {
     }
 
     /// Closes the proxy after it has forwarded this number of requests.
-    fn close_after(&self, requests: i64) {
+    pub(crate) fn close_after(&self, requests: i64) {
         self.state.requests_left.store(requests, Ordering::SeqCst);
     }
 

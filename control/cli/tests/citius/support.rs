@@ -59,7 +59,8 @@ pub(crate) struct Process {
     /// Another build to run at the next start.
     pub(crate) program: Option<String>,
     arguments: Vec<String>,
-    environment: Vec<(&'static str, &'static str)>,
+    /// Additional variables for the next start.
+    pub(crate) environment: Vec<(&'static str, &'static str)>,
     /// Whether a write past the file size limit fails instead of killing the process.
     is_limited: bool,
     child: Option<Child>,

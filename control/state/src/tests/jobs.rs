@@ -191,3 +191,28 @@ fn an_expired_path_is_spared_if_it_is_renamed_or_given_more_time() {
     fixture.attempt(task(2, 0), finish(task(2, 0), None));
     assert_eq!(fixture.ttl_paths(), ["/extended", "/failing"], "a failed delete is tried again later");
 }
+
+#[test]
+fn the_time_of_day_is_shown_and_ends_no_ttl() {
+    let mut fixture = Fixture::new();
+    fixture.done(ttl("/a", 5, TtlAction::Delete));
+    fixture.done(Change::SetTimeOfDay { offset_ms: 1000 });
+    fixture.state = State::restore(&mut snapshot_of(&fixture.state).as_slice()).unwrap();
+    fixture.done(JobChange::Expire.into());
+    assert!(!fixture.state.is_expired(&path("/a")));
+    assert_eq!(fixture.state.ttls(None).next().unwrap().expires_ms, fixture.now_ms + 1005);
+    fixture.file(key(1), "/f");
+    assert_eq!(fixture.state.file(key(1)).unwrap().modified_ms, fixture.now_ms + 1000);
+}
+
+#[test]
+fn ttls_around_a_path_are_those_above_and_below_it() {
+    let mut fixture = Fixture::new();
+    for path in ["/a", "/a.b", "/a/b", "/a/b/c/d", "/a/bc", "/a/x", "/data/a"] {
+        fixture.done(ttl(path, 5, TtlAction::Delete));
+    }
+    assert_eq!(fixture.state.ttls_around(&path("/a/b")), ["/a", "/a/b", "/a/b/c/d"].map(path));
+    fixture.begun(rename("/a/b", "/c", false));
+    let settled = ["/a", "/a/b", "/a/b/c/d", "/z"].map(|text| fixture.state.has_settled_ttl(&path(text)));
+    assert_eq!(settled, [true, false, false, false]);
+}

@@ -492,6 +492,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::SetAttributes { .. } => "SetAttributes",
         Change::SetPinned { .. } => "SetPinned",
         Change::Lineage(_) => "Lineage",
+        Change::SetTimeOfDay { .. } => "SetTimeOfDay",
         Change::SetQuota { .. } => "SetQuota",
         Change::Job(change) if matches!(**change, JobChange::Finish(..)) => "TaskFinish",
         Change::Job(_) => "Job",

@@ -155,6 +155,11 @@ fn master_samples(s: &mut Samples) {
     s.ask("batch.condition", &Batch { first: Serial(1), operations }, &[]);
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
+    let operations = vec![
+        Operation::WallClock { worker: WorkerId(1), time_ms: NOW_MS },
+        Operation::WaitReason { path: "/a".into() },
+    ];
+    s.ask("batch.waits", &Batch { first: Serial(1), operations }, &[]);
     s.ask("batch.lineage", &lineage::batch(), &[]);
     s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
     s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10 }, &[]);

@@ -41,6 +41,7 @@ impl State {
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
+            Operation::WaitReason { .. } => Ok(Outcome::Done),
             Operation::MountList => Ok(Outcome::Mounts(Vec::new())),
             Operation::Open { path, .. } => {
                 let stored = find(path)?;

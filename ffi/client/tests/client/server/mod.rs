@@ -418,6 +418,7 @@ impl Session<'_> {
             Kind::Warm => reply!(Warm, self.warm(&head.read::<Warm>().unwrap())),
             // This worker never needs its memory back.
             Kind::Recall => reply!(citius_wire::Recall, Err(Failure::new(Status::Unsupported, "no recalls"))),
+            Kind::Counters => reply!(citius_wire::CountersRequest, Ok(citius_wire::Counters::default())),
             Kind::Free => reply!(Free, Ok(Freed { bytes: 10 })),
             Kind::Resident => reply!(Resident, self.resident(&head.read::<Resident>().unwrap())),
             kind => panic!("unexpected {kind:?}"),

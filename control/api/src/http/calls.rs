@@ -1,0 +1,108 @@
+//! Runs the blocking calls of the client on threads, so that calls that wait cannot keep others from running.
+//!
+//! ```text
+//!  queued ──▶ running ──after a moment──▶ slow ──▶ ended
+//!                └ no room among the slow ones, or the caller has left: it fails when it next waits
+//! ```
+
+use citius_client::WaitObserver;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Calls of one role that run at once, besides the slow ones. Others are queued.
+const RUNNING_MAX: usize = 64;
+const SLOW_MAX: usize = 128;
+/// A call that has run for this long is slow.
+const SLOW_MIN: Duration = Duration::from_millis(250);
+/// Each call may need a connection of its own.
+pub(super) const CALLS_MAX: usize = RUNNING_MAX + SLOW_MAX;
+
+thread_local! {
+    /// Whether the call on this thread must stop waiting.
+    static MUST_END: RefCell<Arc<AtomicBool>> = RefCell::default();
+}
+
+/// The calls of one role.
+pub(super) struct Calls {
+    running: Arc<Semaphore>,
+    slow: Arc<Semaphore>,
+}
+
+/// Ends the waits of a call when its request is dropped.
+struct EndOnDrop(Arc<AtomicBool>);
+
+impl Drop for EndOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+impl Default for Calls {
+    fn default() -> Self {
+        Self { running: Arc::new(Semaphore::new(RUNNING_MAX)), slow: Arc::new(Semaphore::new(SLOW_MAX)) }
+    }
+}
+
+impl Calls {
+    /// The observer for the clients whose calls run here.
+    pub(super) fn observer() -> WaitObserver {
+        WaitObserver::new(|_, _| MUST_END.with_borrow(|must_end| !must_end.load(Relaxed)))
+    }
+
+    /// `None` after a panic.
+    pub(super) async fn run<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let mut permit = Arc::clone(&self.running).acquire_owned().await.ok()?;
+        let (request, slow) = (EndOnDrop(Arc::default()), Arc::clone(&self.slow));
+        let (must_end, of_thread) = (Arc::clone(&request.0), Arc::clone(&request.0));
+        let mut thread = tokio::task::spawn_blocking(move || {
+            MUST_END.set(of_thread);
+            let result = call();
+            MUST_END.take();
+            result
+        });
+        // A task of its own, because the thread outlives a request that is dropped.
+        let supervised = tokio::spawn(async move {
+            if let Ok(ended) = tokio::time::timeout(SLOW_MIN, &mut thread).await {
+                return ended;
+            }
+            match slow.try_acquire_owned() {
+                Ok(slow) => drop(std::mem::replace(&mut permit, slow)),
+                Err(_) => must_end.store(true, Relaxed),
+            }
+            let ended = thread.await;
+            drop(permit);
+            ended
+        });
+        supervised.await.ok()?.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use citius_client::{Config, Status};
+    use futures::StreamExt;
+
+    #[tokio::test]
+    async fn waiting_calls_are_limited_let_others_run_and_end_with_their_requests() {
+        let (calls, config) = (Calls::default(), Config { on_wait: Some(Calls::observer()), ..Config::default() });
+        let wait = move || {
+            while config.may_wait(&crate::error(Status::Busy, "full"), Duration::ZERO) {
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        };
+        let mut waiting: futures::stream::FuturesUnordered<_> =
+            (0..CALLS_MAX + 5).map(|_| calls.run(wait.clone())).collect();
+        while waiting.len() > SLOW_MAX {
+            waiting.next().await.unwrap().unwrap();
+        }
+        assert_eq!((calls.run(|| 7).await, calls.slow.available_permits()), (Some(7), 0));
+        drop(waiting);
+        let all_ended = tokio::time::timeout(Duration::from_secs(60), calls.slow.acquire_many(SLOW_MAX as u32));
+        assert!(all_ended.await.is_ok());
+    }
+}
