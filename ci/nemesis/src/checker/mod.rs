@@ -1,0 +1,149 @@
+//! Checks a history against docs/guarantees.md, using only what clients saw, and names the kind of a violation.
+
+mod model;
+mod search;
+#[cfg(test)]
+mod tests;
+
+use citius_client::WriteType;
+use serde::{Deserialize, Serialize};
+
+use self::model::{Effect, Step};
+use self::search::Verdict;
+use crate::history::{Call, ContentId, History, Name, Operation, Outcome, SUCCESS, Seen};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    Lost,
+    Resurrected,
+    WrongBytes,
+    TwoWinners,
+    StaleRead,
+    OutOfOrder,
+    /// A process ended or panicked by itself.
+    Crash,
+    NoRecovery,
+    /// The search reached its limit, so the history is not known to be right.
+    Undecided,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Violation {
+    pub(crate) kind: Kind,
+    pub(crate) evidence: String,
+}
+
+impl Violation {
+    fn at(kind: Kind, call: &Call) -> Self {
+        Self { kind, evidence: call.to_string() }
+    }
+}
+
+/// Returns the first violation of a history.
+pub(crate) fn check(history: &History) -> Result<(), Violation> {
+    check_contents(history)?;
+    check_order(history)?;
+    // The model knows one namespace. With another program, the under-store is a second one until the file is persisted.
+    if history.calls.iter().any(|call| matches!(call.operation, Operation::StoreCreate { .. })) {
+        return check_conflict(history);
+    }
+    check_linearizable(history)
+}
+
+/// Every file that was seen is one that was written, and only `must-cache` files are reported as lost.
+fn check_contents(history: &History) -> Result<(), Violation> {
+    let is_written = |id: ContentId| {
+        history.calls.iter().any(|call| match call.operation {
+            Operation::Write { content, .. } | Operation::StoreCreate { content, .. } => content == id,
+            _ => false,
+        })
+    };
+    for call in &history.calls {
+        let seen = match &call.outcome {
+            Outcome::Saw(seen) => std::slice::from_ref(seen),
+            Outcome::Listed(seen) => seen,
+            _ => &[],
+        };
+        for seen in seen {
+            match *seen {
+                Seen::WrongBytes => return Err(Violation::at(Kind::WrongBytes, call)),
+                Seen::File(id) | Seen::Lost(Some(id)) if !is_written(id) => {
+                    return Err(Violation::at(Kind::WrongBytes, call));
+                }
+                Seen::Lost(Some(id)) if !may_be_lost(history, id) => return Err(Violation::at(Kind::Lost, call)),
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn may_be_lost(history: &History, id: ContentId) -> bool {
+    history.calls.iter().any(|call| {
+        matches!(call.operation, Operation::Write { content, write_type: WriteType::MustCache, .. } if content == id)
+    })
+}
+
+/// Once the under-store has `_SUCCESS`, it has the other files. The workload reads the under-store during a run only in
+/// directories whose files were all acknowledged before `_SUCCESS` was created, and are not changed again.
+fn check_order(history: &History) -> Result<(), Violation> {
+    let store_reads = history.calls.iter().filter_map(|call| match (call.operation, &call.outcome) {
+        (Operation::StoreRead(name), Outcome::Saw(seen)) => Some((call, name, *seen != Seen::Absent)),
+        _ => None,
+    });
+    let marker = store_reads.clone().find(|(_, name, is_there)| *name == SUCCESS && *is_there);
+    let Some((marker, ..)) = marker else { return Ok(()) };
+    let mut missing = store_reads.filter(|(call, _, is_there)| call.began_us >= marker.ended_us && !is_there);
+    missing.next().map_or(Ok(()), |(call, ..)| Err(Violation::at(Kind::OutOfOrder, call)))
+}
+
+/// One client and another program have created the same name, both without overwriting. The file of the other program
+/// stays at that name, and the client's file is kept under some name.
+fn check_conflict(history: &History) -> Result<(), Violation> {
+    let finally_seen = |id, is_place: &dyn Fn(Operation) -> bool| {
+        history.calls.iter().any(|call| is_place(call.operation) && call.outcome == Outcome::Saw(Seen::File(id)))
+    };
+    for call in history.calls.iter().filter(|call| call.outcome == Outcome::Done) {
+        let is_kept = match call.operation {
+            Operation::StoreCreate { name, content } => {
+                finally_seen(content, &|place| place == Operation::FinalStoreRead(name))
+            }
+            Operation::Write { content, .. } => finally_seen(content, &Operation::is_final),
+            _ => true,
+        };
+        if !is_kept {
+            return Err(Violation::at(Kind::Lost, call));
+        }
+    }
+    Ok(())
+}
+
+/// The kind of a violation follows from the least evidence that shows it: the changes alone, the changes and the final
+/// state, or also the reads in between.
+fn check_linearizable(history: &History) -> Result<(), Violation> {
+    let search = |is_included: &dyn Fn(&Call) -> bool| {
+        let steps = model::steps(history, is_included);
+        match search::find_order(&steps) {
+            Verdict::Found => Ok(None),
+            Verdict::Blocked { step, files } => Ok(Some((steps[step], files))),
+            Verdict::Undecided => Err(Violation { kind: Kind::Undecided, evidence: "too many orders".into() }),
+        }
+    };
+    let at = |kind, step: Step| Err(Violation::at(kind, &history.calls[step.call]));
+    let is_change =
+        |call: &Call| call.operation.is_change() && matches!(call.outcome, Outcome::Done | Outcome::Unknown(_));
+    let Some((stale, _)) = search(&|_| true)? else { return Ok(()) };
+    if let Some((step, _)) = search(&is_change)? {
+        return at(Kind::TwoWinners, step);
+    }
+    match search(&|call| is_change(call) || call.operation.is_final())? {
+        Some((step, files)) if is_resurrection(step, |name| files[name].is_none()) => at(Kind::Resurrected, step),
+        Some((step, _)) => at(Kind::Lost, step),
+        None => at(Kind::StaleRead, stale),
+    }
+}
+
+fn is_resurrection(step: Step, should_be_absent: impl Fn(Name) -> bool) -> bool {
+    matches!(step.effect, Effect::Expect { name, .. } if should_be_absent(name))
+}

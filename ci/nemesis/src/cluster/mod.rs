@@ -1,0 +1,111 @@
+//! Three masters, four workers and their under-stores, each on a host of its own.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `network` | the hosts, and the router between them that drops packets |
+//! | `server` | a master or a worker: its process and its clock |
+//! | `disk` | a small file system that can be filled |
+//! | `stores` | the under-stores, and direct access to them |
+//! | `proxy` | the front of the S3 server, which delays replies and catches requests |
+
+mod disk;
+mod network;
+mod proxy;
+mod server;
+mod stores;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use citius_client::{Client, Config, Endpoint, Token};
+
+pub(crate) use self::network::{CLIENTS, HOSTS, Host, Loss, MASTERS, OPERATOR, STORE, WORKERS};
+pub(crate) use self::proxy::Request;
+pub(crate) use self::server::Server;
+pub(crate) use self::stores::{Mount, Stores};
+use crate::random::Random;
+
+/// The folder of all state. It is in memory, and only the processes of the run see it.
+const STATE: &str = "/run/nemesis";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+
+pub(crate) struct Cluster {
+    pub(crate) stores: Stores,
+    servers: Vec<Server>,
+    token: Token,
+    started: Instant,
+}
+
+impl Cluster {
+    /// Starts everything, and mounts the under-stores. The calling thread ends up on the operator's host.
+    pub(crate) fn start(citius: &Path, weed: &Path, logs: &Path, random: &mut Random) -> Result<Self> {
+        let started = Instant::now();
+        // libfaketime names files in /dev/shm after process ids, which other runs have too.
+        for folder in ["/run", "/dev/shm"] {
+            execute("mount", &["-t", "tmpfs", "none", folder])?;
+        }
+        fs::create_dir_all(state("root"))?;
+        network::create()?;
+        OPERATOR.enter()?;
+        let mut token = Token([0; 32]);
+        random.fill(&mut token.0);
+        fs::write(state("token"), token.to_hex())?;
+        let stores = Stores::start(weed, logs)?;
+        let mut servers = Vec::new();
+        for host in MASTERS.into_iter().chain(WORKERS) {
+            let server = Server::start(host, citius, logs)?;
+            wait_until(START_TIMEOUT, || server.is_ready())
+                .with_context(|| format!("{host} does not start: see its log in {}", logs.display()))?;
+            servers.push(server);
+        }
+        let cluster = Self { stores, servers, token, started };
+        cluster.stores.mount(&cluster.connect(START_TIMEOUT)?)?;
+        Ok(cluster)
+    }
+
+    /// The time since the start, on a clock that no fault changes.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub(crate) fn server(&self, host: Host) -> &Server {
+        self.servers.iter().find(|server| server.host == host).expect("the host runs a master or a worker")
+    }
+
+    pub(crate) fn servers(&self) -> &[Server] {
+        &self.servers
+    }
+
+    /// A client whose calls give up after `timeout`. Its connections belong to the host of the thread that makes them.
+    pub(crate) fn connect(&self, timeout: Duration) -> Result<Client> {
+        let endpoint = Endpoint { master: server::master_addresses(), token: self.token.clone() };
+        Ok(Client::connect(endpoint, Config { timeout, transfer_timeout: timeout, ..Config::default() })?)
+    }
+}
+
+pub(crate) fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> Result<()> {
+    let began = Instant::now();
+    while !condition() {
+        if began.elapsed() > timeout {
+            bail!("waited in vain for {timeout:?}");
+        }
+        sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn state(name: &str) -> PathBuf {
+    Path::new(STATE).join(name)
+}
+
+fn execute(program: &str, arguments: &[&str]) -> Result<()> {
+    let output = Command::new(program).args(arguments).output().with_context(|| format!("cannot run {program}"))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} {} failed: {said}", arguments.join(" "));
+    Ok(())
+}

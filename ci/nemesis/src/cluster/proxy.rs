@@ -1,0 +1,130 @@
+//! The front of the S3 server. It makes the store slow, and lets a fault begin exactly when a request arrives.
+
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::network::{Host, MASTERS};
+
+/// Time for the server to complete a request whose sender has left. SeaweedFS would cancel it; Amazon S3 does not.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// A kind of request that a fault can wait for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Request {
+    /// The deletion of an object that `rm -r` removes.
+    DeleteInTree,
+    /// Any request that changes the store.
+    Change,
+}
+
+impl Request {
+    fn matches(self, bytes: &[u8]) -> bool {
+        let line = String::from_utf8_lossy(&bytes[..bytes.len().min(120)]);
+        let line = line.lines().next().unwrap_or_default();
+        match self {
+            Self::DeleteInTree => {
+                (line.starts_with("POST ") && line.contains("?delete"))
+                    || (line.starts_with("DELETE ") && line.contains("/rewrite-"))
+            }
+            Self::Change => ["PUT /", "POST /", "DELETE /"].iter().any(|method| line.starts_with(method)),
+        }
+    }
+}
+
+struct Trap {
+    senders: Vec<Host>,
+    request: Request,
+    caught: Sender<Caught>,
+}
+
+/// A request that reaches the server when this is dropped.
+pub(crate) struct Caught {
+    pub(crate) sender: Host,
+    _release: Sender<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct Proxy {
+    /// The delay of replies to masters, and to workers.
+    delays: Mutex<(Duration, Duration)>,
+    traps: Mutex<Vec<Trap>>,
+}
+
+impl Proxy {
+    /// Forwards connections to `server`, on the host of the calling thread.
+    pub(super) fn serve(self: &Arc<Self>, listener: &TcpListener, server: SocketAddr) {
+        for client in listener.incoming().flatten() {
+            let proxy = Arc::clone(self);
+            // A connection that fails is one more fault.
+            thread::spawn(move || drop(proxy.forward(&client, server)));
+        }
+    }
+
+    pub(crate) fn delay_replies(&self, to_masters: Duration, to_workers: Duration) {
+        *self.delays.lock() = (to_masters, to_workers);
+    }
+
+    pub(crate) fn delay_to_masters(&self) -> Duration {
+        self.delays.lock().0
+    }
+
+    /// Waits for the next such request of one of these hosts, and holds it back.
+    pub(crate) fn catch(&self, senders: &[Host], request: Request, timeout: Duration) -> Option<Caught> {
+        let (caught, receiver) = mpsc::channel();
+        self.traps.lock().push(Trap { senders: senders.to_vec(), request, caught });
+        receiver.recv_timeout(timeout).ok()
+    }
+
+    fn forward(&self, client: &TcpStream, server: SocketAddr) -> io::Result<()> {
+        let (peer, server) = (client.peer_addr()?.ip(), TcpStream::connect(server)?);
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        let is_master = MASTERS.iter().any(|host| host.address() == peer);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                pump(&server, client, |bytes| {
+                    let (to_masters, to_workers) = *self.delays.lock();
+                    if bytes.starts_with(b"HTTP/") {
+                        thread::sleep(if is_master { to_masters } else { to_workers });
+                    }
+                });
+                let _ = client.shutdown(Shutdown::Both);
+            });
+            pump(client, &server, |bytes| self.hold_if_awaited(peer, bytes));
+            thread::sleep(COMPLETION_TIMEOUT);
+            server.shutdown(Shutdown::Both)
+        })
+    }
+
+    fn hold_if_awaited(&self, peer: IpAddr, bytes: &[u8]) {
+        let mut traps = self.traps.lock();
+        let sprung = traps.iter().enumerate().find_map(|(index, trap)| {
+            let sender = trap.senders.iter().find(|host| host.address() == peer)?;
+            trap.request.matches(bytes).then_some((index, *sender))
+        });
+        let Some((index, sender)) = sprung else { return };
+        let (release, released) = mpsc::channel();
+        // If nobody waits any more, the message is dropped, which releases the request.
+        drop(traps.swap_remove(index).caught.send(Caught { sender, _release: release }));
+        drop(traps);
+        let _ = released.recv();
+    }
+}
+
+/// Copies bytes until either side ends.
+fn pump(mut from: &TcpStream, mut to: &TcpStream, inspect: impl Fn(&[u8])) {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let Ok(count @ 1..) = from.read(&mut buffer) {
+        inspect(&buffer[..count]);
+        if to.write_all(&buffer[..count]).is_err() {
+            return;
+        }
+    }
+}

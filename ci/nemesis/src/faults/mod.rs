@@ -1,0 +1,83 @@
+//! Injects faults at random, one after the other on each track.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `kinds` | the kinds of fault, and the tracks |
+//! | `inject` | how each kind begins and ends |
+//! | `operator` | what an operator sees: the leader, and the members |
+
+mod inject;
+mod kinds;
+mod operator;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Result;
+use parking_lot::Mutex;
+
+use self::inject::Injector;
+pub(crate) use self::kinds::Kind;
+use self::kinds::{TRACKS, Track};
+use self::operator::Operator;
+use crate::checker::Violation;
+use crate::cluster::{Cluster, wait_until};
+use crate::cue::Cues;
+use crate::random::Random;
+
+/// Far above every timeout of Citius that a fault can run into, also on a busy machine.
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// A fault that has ended. Times count from the start of the run.
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    /// The hosts and parameters that were chosen.
+    pub(crate) detail: String,
+    pub(crate) began: Duration,
+    pub(crate) ended: Duration,
+    /// When the disturbed processes were members of the cluster again.
+    pub(crate) rejoined: Duration,
+}
+
+#[derive(Default)]
+pub(crate) struct Faults {
+    pub(crate) cues: Cues,
+    pub(crate) ended: Mutex<Vec<Fault>>,
+    /// Crashes, and faults from which the cluster did not recover.
+    pub(crate) violations: Mutex<Vec<Violation>>,
+}
+
+impl Faults {
+    /// Injects faults until `is_over` is set, and returns when all are healed. Sets `is_over` itself if it cannot go on.
+    pub(crate) fn run(&self, cluster: &Cluster, random: &mut Random, is_over: &AtomicBool) -> Result<()> {
+        let operator = &Operator::connect(cluster, &self.violations)?;
+        thread::scope(|scope| {
+            let tracks = TRACKS.each_ref().map(|track| {
+                let injector = Injector::new(cluster, operator, &self.cues, random.fork());
+                scope.spawn(move || {
+                    let result = self.run_track(track, injector, is_over);
+                    is_over.store(true, Ordering::Relaxed);
+                    result
+                })
+            });
+            tracks.into_iter().try_for_each(|track| track.join().expect("a track does not panic"))
+        })
+    }
+
+    fn run_track(&self, track: &Track, mut injector: Injector<'_>, is_over: &AtomicBool) -> Result<()> {
+        // Each track begins soon, so that a short run has all of them.
+        let mut rest = Duration::from_millis(track.rest_ms.start as u64);
+        while wait_until(rest, || is_over.load(Ordering::Relaxed)).is_err() {
+            let kind = injector.random.weighted(track.kinds);
+            let Some(fault) = injector.inject(kind)? else { continue };
+            self.ended.lock().push(fault);
+            if injector.operator.has_given_up() {
+                break;
+            }
+            rest = injector.random.millis(track.rest_ms.clone());
+        }
+        Ok(())
+    }
+}

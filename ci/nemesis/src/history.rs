@@ -1,0 +1,146 @@
+//! The calls that clients made in one directory, and what they were told.
+
+use std::fmt;
+
+use citius_client::WriteType;
+
+/// The names in a directory. Few names make clients meet, and keep the search of the checker small.
+pub(crate) const NAMES: [&str; 4] = ["a", "b", "c", "_SUCCESS"];
+/// The name that tells other programs that the files before it are complete.
+pub(crate) const SUCCESS: Name = 3;
+
+/// An index into [`NAMES`].
+pub(crate) type Name = usize;
+/// Identifies the bytes of one write. No two writes of a history have the same.
+pub(crate) type ContentId = u8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// Create, write and close.
+    Write {
+        name: Name,
+        content: ContentId,
+        write_type: WriteType,
+        overwrite: bool,
+    },
+    Rename {
+        from: Name,
+        to: Name,
+        overwrite: bool,
+    },
+    Delete(Name),
+    /// `rm -r` of the directory.
+    DeleteTree,
+    Read(Name),
+    Stat(Name),
+    List,
+    /// A read through Citius after all faults have ended and the backlog is persisted.
+    FinalRead(Name),
+    /// A read directly from the under-store at that time.
+    FinalStoreRead(Name),
+    /// A read directly from the under-store, which may lack pending files.
+    StoreRead(Name),
+    /// Another program creates the file directly in the under-store, unless one is there.
+    StoreCreate {
+        name: Name,
+        content: ContentId,
+    },
+    /// A final read of the files whose names no client chose: Citius keeps the loser of a conflict under such a name.
+    FinalReadOfOther,
+}
+
+impl Operation {
+    pub(crate) fn is_change(self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Rename { .. } | Self::Delete(_) | Self::DeleteTree)
+    }
+
+    pub(crate) fn is_final(self) -> bool {
+        matches!(self, Self::FinalRead(_) | Self::FinalStoreRead(_) | Self::FinalReadOfOther)
+    }
+
+    /// The row of the scoreboard that counts this operation; `None` for those that are not the work of clients.
+    pub(crate) fn label(self) -> Option<&'static str> {
+        match self {
+            Self::Write { write_type: WriteType::CacheThrough, .. } => Some("write, `cache-through`"),
+            Self::Write { write_type: WriteType::Through, .. } => Some("write, `through`"),
+            Self::Write { write_type: WriteType::AsyncThrough, .. } => Some("write, `async-through`"),
+            Self::Write { write_type: WriteType::MustCache, .. } => Some("write, `must-cache`"),
+            Self::Rename { .. } => Some("rename"),
+            Self::Delete(_) => Some("delete"),
+            Self::DeleteTree => Some("delete a directory"),
+            Self::Read(_) => Some("read"),
+            Self::Stat(_) => Some("stat"),
+            Self::List => Some("list"),
+            _ => None,
+        }
+    }
+}
+
+/// The state of a name, as a client saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Seen {
+    Absent,
+    File(ContentId),
+    /// A file whose data Citius reports as lost. A failed open does not tell which file it is.
+    Lost(Option<ContentId>),
+    /// A length or bytes that no write had.
+    WrongBytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The change is acknowledged.
+    Done,
+    Saw(Seen),
+    Listed([Seen; NAMES.len()]),
+    /// Refused because the target exists.
+    Exists,
+    /// Refused because the source does not exist.
+    Missing,
+    /// Failed with this error, and certainly without an effect.
+    Refused(String),
+    /// Failed with this error. The change may have happened, or may still happen.
+    Unknown(String),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) client: &'static str,
+    pub(crate) operation: Operation,
+    pub(crate) outcome: Outcome,
+    /// Microseconds since the start of the run.
+    pub(crate) began_us: u64,
+    pub(crate) ended_us: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    pub(crate) directory: String,
+    /// Whether the under-store renames by a copy and a delete, so that readers can see both names.
+    pub(crate) renames_by_copy: bool,
+    pub(crate) calls: Vec<Call>,
+}
+
+impl Call {
+    /// Whether this call shows that a master, a worker and the under-store work together.
+    pub(crate) fn is_persisted_write(&self) -> bool {
+        self.outcome == Outcome::Done
+            && matches!(self.operation, Operation::Write { write_type, .. } if write_type.is_persisted_at_close())
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [began, ended] = [self.began_us, self.ended_us].map(|us| us as f64 / 1e6);
+        write!(f, "{began:11.6} {ended:11.6} {} {:?} -> {:?}", self.client, self.operation, self.outcome)
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}, with the names {NAMES:?}:", self.directory)?;
+        let mut calls: Vec<_> = self.calls.iter().collect();
+        calls.sort_by_key(|call| call.began_us);
+        calls.iter().try_for_each(|call| writeln!(f, "  {call}"))
+    }
+}

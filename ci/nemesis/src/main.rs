@@ -1,0 +1,45 @@
+//! The command line of the nemesis.
+#![allow(clippy::print_stdout)]
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, Result};
+use citius_nemesis::{Options, Scoreboard, run};
+use clap::Parser;
+
+/// Inject random faults into a cluster of Citius, and check what its clients saw. Needs root
+#[derive(Parser)]
+struct Arguments {
+    #[command(flatten)]
+    options: Options,
+    /// Add the run to ci/record/nemesis.jsonl and generate docs/faults.md, both below the current directory
+    #[arg(long)]
+    record: bool,
+    /// This process is the first of its own namespaces
+    #[arg(long, hide = true)]
+    isolated: bool,
+}
+
+fn main() -> Result<ExitCode> {
+    let arguments = Arguments::parse();
+    if !arguments.isolated {
+        // The kernel removes all processes, mounts and networks of a run when it ends, in whatever way.
+        let error = Command::new("unshare")
+            .args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
+            .arg(env::current_exe()?)
+            .args(env::args_os().skip(1))
+            .arg("--isolated")
+            .exec();
+        return Err(error).context("cannot run unshare: install util-linux");
+    }
+    let record = run(&arguments.options)?;
+    let has_passed = record.has_passed();
+    println!("\n{}", Scoreboard::of(vec![record.clone()]));
+    if arguments.record {
+        Scoreboard::add(Path::new("."), &record)?;
+    }
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

@@ -1,0 +1,198 @@
+//! One run: start, faults and workload, audit, check.
+#![allow(clippy::print_stdout)]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::checker::{self, Kind, Violation};
+use crate::cluster::{Cluster, wait_until};
+use crate::faults::{self, Fault, Faults, RECOVERY_TIMEOUT};
+use crate::history::History;
+use crate::random::Random;
+use crate::record::Record;
+use crate::workload::{self, Directory, Workload};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// The time after the beginning of a long loss of packets by which the kernel has sent the requests that it held up.
+const RETRANSMISSION_TIME: Duration = Duration::from_secs(65);
+/// Violations of each kind that are printed. The folder of the run has all.
+const PRINTED_MAX: u64 = 5;
+
+/// The parameters of a run. It lasts until it has reached all three minimums.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// The citius binary to test
+    #[arg(long, env = "CITIUS_BIN", value_name = "FILE")]
+    citius: PathBuf,
+    /// The binary of SeaweedFS, as ci/servers/install unpacks it
+    #[arg(long, value_name = "FILE")]
+    weed: PathBuf,
+    /// The seed of all choices [default: from the clock]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Inject faults for at least this many seconds
+    #[arg(long, default_value_t = 150)]
+    seconds: u64,
+    /// Inject at least this many faults
+    #[arg(long, default_value_t = 10)]
+    faults: usize,
+    /// Go on until at least this many operations are acknowledged
+    #[arg(long, default_value_t = 1000)]
+    operations: u64,
+    /// The folder in which a failed run leaves its logs and histories, under its seed
+    #[arg(long, default_value = "target/nemesis", value_name = "DIR")]
+    out: PathBuf,
+}
+
+/// Makes one run, and prints its progress and its violations. The process must have namespaces of its own.
+///
+/// # Errors
+/// If the run could not be made. Violations are no errors; they are in the record.
+pub fn run(options: &Options) -> Result<Record> {
+    let now = SystemTime::now();
+    let seed = options.seed.unwrap_or(now.duration_since(SystemTime::UNIX_EPOCH)?.as_secs());
+    let mut record = Record {
+        date: humantime::format_rfc3339(now).to_string()[..10].to_owned(),
+        commit: commit(),
+        seed,
+        cores: thread::available_parallelism()?.get(),
+        ..Record::default()
+    };
+    let folder = std::path::absolute(options.out.join(seed.to_string()))?;
+    if folder.exists() {
+        fs::remove_dir_all(&folder)?;
+    }
+    fs::create_dir_all(&folder)?;
+    println!(
+        "seed {seed}; times count from {}; logs are in {}",
+        humantime::format_rfc3339_millis(now),
+        folder.display()
+    );
+    let find = |path: &Path| path.canonicalize().with_context(|| format!("cannot find {}", path.display()));
+    let mut random = Random::new(seed);
+    let cluster = Cluster::start(&find(&options.citius)?, &find(&options.weed)?, &folder, &mut random)?;
+
+    let (workload, faults) = (Workload::connect(&cluster)?, Faults::default());
+    let disturbed = disturb(options, &cluster, &workload, &faults, &mut random);
+    let (mut ended, mut violations) = (faults.ended.into_inner(), faults.violations.into_inner());
+    ended.sort_by_key(|fault| fault.began);
+    fs::write(folder.join("faults.txt"), ended.iter().map(describe).collect::<String>())?;
+    let directories = workload.directories.into_inner();
+    let audited =
+        disturbed.and_then(|()| settle(&cluster, &ended)).and_then(|()| workload::audit(&cluster, &directories));
+    let histories: Vec<History> = directories.iter().map(Directory::history).collect();
+    fs::write(folder.join("histories.txt"), histories.iter().map(History::to_string).collect::<String>())?;
+    violations.extend(crashes(&cluster)?);
+    audited.with_context(|| format!("the run with seed {seed} ended early, after these violations: {violations:?}"))?;
+
+    violations.extend(histories.iter().filter_map(|history| {
+        let Violation { kind, evidence } = checker::check(history).err()?;
+        Some(Violation { kind, evidence: format!("{}: {}\n{history}", history.directory, evidence.trim_start()) })
+    }));
+    record.seconds = cluster.now().as_secs();
+    record.count(&histories, &ended);
+    report(&violations, &mut record, &folder)?;
+    Ok(record)
+}
+
+/// Runs the workload under faults, until the run is long enough.
+fn disturb(
+    options: &Options,
+    cluster: &Cluster,
+    workload: &Workload<'_>,
+    faults: &Faults,
+    random: &mut Random,
+) -> Result<()> {
+    let (are_faults_over, is_work_over) = (AtomicBool::new(false), AtomicBool::new(false));
+    let (mut for_workload, mut for_faults) = (random.fork(), random.fork());
+    let until = cluster.now() + Duration::from_secs(options.seconds);
+    let progress = || (faults.ended.lock().len(), workload.acknowledged.load(Ordering::Relaxed));
+    let is_enough = || {
+        let (faults, operations) = progress();
+        cluster.now() >= until && faults >= options.faults && operations >= options.operations
+    };
+    let is_stuck = || cluster.now() > workload.last_served() + RECOVERY_TIMEOUT;
+    thread::scope(|scope| {
+        let clients = scope.spawn(|| workload.run(&faults.cues, &mut for_workload, &is_work_over));
+        let injector = scope.spawn(|| faults.run(cluster, &mut for_faults, &are_faults_over));
+        while wait_until(PROGRESS_INTERVAL, || {
+            is_enough() || is_stuck() || injector.is_finished() || clients.is_finished()
+        })
+        .is_err()
+        {
+            let (faults, operations) = progress();
+            println!("{:5} s: {faults} faults, {operations} acknowledged operations", cluster.now().as_secs());
+        }
+        are_faults_over.store(true, Ordering::Relaxed);
+        let injected = injector.join();
+        let (was_stuck, healed) = (is_stuck(), cluster.now());
+        if wait_until(RECOVERY_TIMEOUT, || workload.last_served() > healed).is_err() || was_stuck {
+            let evidence = format!("a mount persisted no file for {RECOVERY_TIMEOUT:?}, around {healed:.0?}");
+            faults.violations.lock().push(Violation { kind: Kind::NoRecovery, evidence });
+        }
+        is_work_over.store(true, Ordering::Relaxed);
+        ensure!(clients.join().is_ok(), "a client panicked");
+        injected.ok().context("a fault panicked")?
+    })
+}
+
+/// Waits until no request is on its way any more, and the backlog is persisted.
+fn settle(cluster: &Cluster, faults: &[Fault]) -> Result<()> {
+    println!("{:5} s: all faults have ended; waiting for the backlog", cluster.now().as_secs());
+    if let Some(last) = faults.iter().rfind(|fault| fault.kind == faults::Kind::UploadsHeldUp) {
+        thread::sleep((last.began + RETRANSMISSION_TIME).saturating_sub(cluster.now()));
+    }
+    workload::await_backlog(cluster)?;
+    println!("{:5} s: reading all files", cluster.now().as_secs());
+    Ok(())
+}
+
+/// The processes that have ended since their last fault, and the panics in all logs.
+fn crashes(cluster: &Cluster) -> Result<Vec<Violation>> {
+    let mut evidence = Vec::new();
+    for server in cluster.servers() {
+        evidence.extend(server.exit_status().map(|status| format!("{} ended by itself with {status}", server.host)));
+        let log = fs::read(&server.log)?;
+        let log = String::from_utf8_lossy(&log);
+        evidence.extend(
+            log.lines().filter(|line| line.contains("panicked at")).map(|line| format!("{}: {line}", server.host)),
+        );
+    }
+    Ok(evidence.into_iter().map(|evidence| Violation { kind: Kind::Crash, evidence }).collect())
+}
+
+/// Counts and prints the violations. Removes the folder of a run that has none.
+fn report(violations: &[Violation], record: &mut Record, folder: &Path) -> Result<()> {
+    if violations.is_empty() {
+        return Ok(fs::remove_dir_all(folder)?);
+    }
+    let mut text = String::new();
+    for Violation { kind, evidence } in violations {
+        let count = record.violations.entry(*kind).or_default();
+        *count += 1;
+        if *count <= PRINTED_MAX {
+            println!("{kind:?}: {}", evidence.lines().next().unwrap_or_default());
+        }
+        text += &format!("{kind:?}: {evidence}\n");
+    }
+    let file = folder.join("violations.txt");
+    println!("seed {}: {} violations; their histories are in {}", record.seed, violations.len(), file.display());
+    Ok(fs::write(file, text)?)
+}
+
+fn describe(fault: &Fault) -> String {
+    let [began, ended, rejoined] = [fault.began, fault.ended, fault.rejoined].map(|time| time.as_secs_f64());
+    format!("{began:9.3} {ended:9.3} {rejoined:9.3} {}: {}\n", fault.kind.label(), fault.detail)
+}
+
+/// The commit of the current directory, which the binary is taken to be built from.
+fn commit() -> String {
+    let output = Command::new("git").args(["describe", "--always", "--dirty", "--exclude=*"]).output();
+    output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

@@ -1,0 +1,92 @@
+//! Reads every name at the end of a run, through Citius and directly from the under-store.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use citius_client::{Client, Persistence};
+
+use super::session::{Directory, Session};
+use crate::checker::may_be_lost;
+use crate::cluster::{Cluster, OPERATOR, wait_until};
+use crate::history::{NAMES, Operation, Outcome, Seen};
+use crate::random::Random;
+
+/// The time limit of a call. Nothing disturbs the cluster any more.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The backlog is stuck if it does not shrink for this long. Retries are at most 30 s apart.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(120);
+const ATTEMPTS_MAX: usize = 3;
+const THREADS: usize = 8;
+
+/// Waits until the backlog is empty or stuck. In the second case, the audit finds its files missing in the under-store.
+pub(crate) fn await_backlog(cluster: &Cluster) -> Result<()> {
+    let client = cluster.connect(CALL_TIMEOUT)?;
+    let files = || client.cluster().map_or(u64::MAX, |cluster| cluster.backlog.files);
+    let mut left = files();
+    while left > 0 && wait_until(BACKLOG_TIMEOUT, || files() < left).is_ok() {
+        left = files();
+    }
+    Ok(())
+}
+
+/// Adds the final reads to the history of each directory.
+pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> {
+    let (client, next) = (cluster.connect(CALL_TIMEOUT)?, AtomicUsize::new(0));
+    let work = || {
+        while let Some(directory) = directories.get(next.fetch_add(1, Ordering::Relaxed)) {
+            audit_directory(cluster, &client, directory)?;
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("an audit does not panic"))
+    })
+}
+
+fn audit_directory(cluster: &Cluster, client: &Client, directory: &Directory) -> Result<()> {
+    let session = Session { cluster, directory, host: OPERATOR, client, random: Random::new(0) };
+    let (history, entries) = (directory.history(), session.entries()?);
+    let was_used = |name| {
+        history.calls.iter().any(|call| match call.operation {
+            Operation::Write { name: used, .. } | Operation::Rename { to: used, .. } => used == name,
+            Operation::StoreCreate { name: used, .. } => used == name,
+            _ => false,
+        })
+    };
+    for name in (0..NAMES.len()).filter(|name| was_used(*name)) {
+        let seen = session.record(Operation::FinalRead(name), || final_read(&session, &directory.path_of(name)));
+        // Below a `must-cache` file that was not persisted, the under-store may keep the file that it replaced.
+        let is_in_memory =
+            entries.iter().any(|entry| entry.path == NAMES[name] && entry.persistence != Persistence::Persisted);
+        let is_exempt = match seen {
+            Outcome::Saw(Seen::File(id)) => is_in_memory && may_be_lost(&history, id),
+            Outcome::Saw(Seen::Lost(_)) => true,
+            _ => false,
+        };
+        if !is_exempt
+            && let Outcome::Refused(error) =
+                session.record(Operation::FinalStoreRead(name), || session.read_in_store(name))
+        {
+            bail!("cannot read the under-store: {error}");
+        }
+    }
+    for entry in entries.iter().filter(|entry| !NAMES.contains(&entry.path.as_str())) {
+        let path = format!("{}/{}", directory.path, entry.path);
+        session.record(Operation::FinalReadOfOther, || final_read(&session, &path));
+    }
+    Ok(())
+}
+
+/// A file that a healthy cluster cannot read is as good as lost.
+fn final_read(session: &Session<'_>, path: &str) -> Outcome {
+    for _ in 0..ATTEMPTS_MAX {
+        match session.read_path(path) {
+            Outcome::Refused(error) => eprintln!("cannot read {path}: {error}"),
+            outcome => return outcome,
+        }
+    }
+    Outcome::Saw(Seen::Lost(None))
+}

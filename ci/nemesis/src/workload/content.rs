@@ -1,0 +1,78 @@
+//! The bytes of files. The length of a file tells which write it came from, so a stat identifies it as well as a read.
+
+use std::sync::LazyLock;
+
+use crate::history::{ContentId, Seen};
+use crate::random::Random;
+
+/// The writes of one directory. A length modulo this number is the id of its content.
+pub(super) const CONTENTS_MAX: usize = 128;
+/// The smallest block size, with which files of a few MiB are spread over several workers.
+pub(super) const BLOCK_BYTES: usize = 2 << 20;
+const POOL_BYTES: usize = 16 << 20;
+
+/// Each content is a slice of these bytes, because copying and comparing are fast also in a debug build.
+static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut pool = vec![0; POOL_BYTES];
+    Random::new(0).fill(&mut pool);
+    pool
+});
+
+#[derive(Clone, Copy)]
+pub(super) enum Size {
+    Small,
+    Medium,
+    SeveralBlocks,
+}
+
+/// The contents of one directory, by their ids.
+#[derive(Default)]
+pub(super) struct Contents(Vec<&'static [u8]>);
+
+impl Contents {
+    pub(super) fn add(&mut self, size: Size, random: &mut Random) -> (ContentId, &'static [u8]) {
+        let id = self.0.len();
+        assert!(id < CONTENTS_MAX, "a directory has too many writes");
+        let about = random.within(match size {
+            Size::Small => CONTENTS_MAX..10_000,
+            Size::Medium => 10_000..400_000,
+            Size::SeveralBlocks => BLOCK_BYTES + CONTENTS_MAX..BLOCK_BYTES * 2,
+        });
+        let length = about / CONTENTS_MAX * CONTENTS_MAX + id;
+        self.0.push(&POOL[random.within(0..POOL_BYTES - length)..][..length]);
+        (id as ContentId, self.0[id])
+    }
+
+    pub(super) fn by_length(&self, length: u64) -> Seen {
+        let id = length as usize % CONTENTS_MAX;
+        match self.0.get(id) {
+            Some(bytes) if bytes.len() as u64 == length => Seen::File(id as ContentId),
+            _ => Seen::WrongBytes,
+        }
+    }
+
+    pub(super) fn by_bytes(&self, bytes: &[u8]) -> Seen {
+        match self.by_length(bytes.len() as u64) {
+            Seen::File(id) if self.0[usize::from(id)] == bytes => Seen::File(id),
+            _ => Seen::WrongBytes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tells_contents_apart_and_notices_one_wrong_bit_or_a_missing_end() {
+        let (mut contents, mut random) = (Contents::default(), Random::new(1));
+        for size in [Size::Small, Size::Medium, Size::SeveralBlocks] {
+            let (id, bytes) = contents.add(size, &mut random);
+            assert_eq!(contents.by_bytes(bytes), Seen::File(id));
+            assert_eq!(contents.by_bytes(&bytes[..bytes.len() - CONTENTS_MAX]), Seen::WrongBytes);
+            let mut damaged = bytes.to_vec();
+            damaged[bytes.len() / 2] ^= 1;
+            assert_eq!(contents.by_bytes(&damaged), Seen::WrongBytes);
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The work of up to three clients in one directory. One scenario is arbitrary; the others aim at dangerous moments.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::thread::{self, Scope, sleep};
+use std::time::Duration;
+
+use citius_client::{CreateOptions, WriteType};
+
+use super::content::Size;
+use super::session::{Session, Write};
+use crate::cluster::wait_until;
+use crate::cue::Cue;
+use crate::history::{Name, Operation, Outcome, SUCCESS, Seen};
+use crate::random::Random;
+
+/// Stats of one watcher, which would otherwise take the CPU from the cluster while a write waits.
+const WATCHES_MAX: usize = 300;
+/// How long a program looks for `_SUCCESS` in the under-store.
+const SUCCESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first session belongs to the calling thread.
+pub(super) type Sessions<'a> = [Session<'a>; 3];
+
+#[derive(Clone, Copy)]
+pub(super) struct Scenario {
+    /// The beginning of the names of its directories.
+    pub(super) name: &'static str,
+    pub(super) run: fn(Sessions<'_>),
+}
+
+/// The scenarios with their weights.
+pub(super) const SCENARIOS: [(usize, Scenario); 8] = [
+    (30, Scenario { name: "mixed", run: mixed }),
+    (20, REWRITE),
+    (15, SUPERSEDE),
+    (10, RACE),
+    (8, Scenario { name: "watch", run: watch }),
+    (3, AWAIT_SUCCESS),
+    (3, Scenario { name: "conflict", run: conflict }),
+    (1, Scenario { name: "below", run: below }),
+];
+pub(super) const RACE: Scenario = Scenario { name: "race", run: race };
+const REWRITE: Scenario = Scenario { name: "rewrite", run: rewrite };
+const SUPERSEDE: Scenario = Scenario { name: "supersede", run: supersede };
+const AWAIT_SUCCESS: Scenario = Scenario { name: "success", run: success };
+
+impl From<Cue> for Scenario {
+    fn from(cue: Cue) -> Self {
+        match cue {
+            Cue::Supersede => SUPERSEDE,
+            Cue::Success => AWAIT_SUCCESS,
+            Cue::Rewrite => REWRITE,
+        }
+    }
+}
+
+/// Any operations by one to three clients at once. After each, the client looks at all names.
+fn mixed(mut sessions: Sessions<'_>) {
+    let (clients, names) = (sessions[0].random.within(1..4), sessions[0].random.within(2..4));
+    thread::scope(|scope| {
+        for session in sessions.into_iter().take(clients) {
+            spawn(scope, session, move |mut session| {
+                for _ in 0..session.random.within(10..25) {
+                    any_operation(&mut session, names);
+                    (0..names).for_each(|name| session.stat(name));
+                }
+            });
+        }
+    });
+}
+
+fn any_operation(session: &mut Session<'_>, names: usize) {
+    let random = &mut session.random;
+    let (name, overwrite) = (random.within(0..names), random.percent(65));
+    let (other, write) = ((name + random.within(1..names)) % names, any_write(random, overwrite));
+    match random.within(0..100) {
+        0..30 => _ = session.write(name, write),
+        30..40 => _ = session.rename(name, other, overwrite),
+        40..48 => _ = session.delete(name),
+        48..90 => session.read(name),
+        _ => session.list(),
+    }
+}
+
+/// A job replaces its output: `rm -r`, then new files in the same place.
+fn rewrite([mut job, ..]: Sessions<'_>) {
+    for round in 0..job.random.within(2..4) {
+        if round > 0 {
+            job.delete_tree();
+        }
+        for name in 0..job.random.within(1..4) {
+            let write = any_write(&mut job.random, false);
+            job.write(name, write);
+            job.read(name);
+        }
+        job.list();
+    }
+}
+
+/// Files are deleted, renamed or overwritten while their uploads may be under way, and not touched again.
+fn supersede([mut client, ..]: Sessions<'_>) {
+    for name in 0..2 {
+        client.write(name, pending(Size::Small));
+    }
+    client.pause(Duration::from_millis(300));
+    for name in 0..2 {
+        let write = any_write(&mut client.random, true);
+        match client.random.within(0..5) {
+            0..2 => client.delete(name),
+            2..4 => client.write(name, write),
+            _ => client.rename(name, 2, true),
+        };
+        client.read(name);
+    }
+}
+
+/// One client closes a new file while two others ask for its name, by an exclusive create and by a rename.
+fn race([mut first, creator, mut renamer]: Sessions<'_>) {
+    let temporary = any_write(&mut renamer.random, false);
+    renamer.write(1, temporary);
+    // The rivals look for the name in the store, which takes a few of its replies.
+    let lookup = first.cluster.stores.proxy.delay_to_masters() * 3 + Duration::from_millis(20);
+    let (write, hold) = (any_write(&mut first.random, false), first.random.millis(0..lookup.as_millis() as usize));
+    let has_creator = first.random.percent(50);
+    let has_renamer = !has_creator || first.random.percent(30);
+    thread::scope(|scope| {
+        first.write_with(0, write, || {
+            if has_creator {
+                spawn(scope, creator, |mut creator| {
+                    let write = any_write(&mut creator.random, false);
+                    creator.write(0, write);
+                });
+            }
+            if has_renamer {
+                spawn(scope, renamer, |renamer| _ = renamer.rename(1, 0, false));
+            }
+            sleep(hold);
+        });
+    });
+    first.read(0);
+}
+
+/// Two clients watch a file that is overwritten with changing write types.
+fn watch([mut writer, watchers @ ..]: Sessions<'_>) {
+    let is_over = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        let starts = watchers.map(|watcher| {
+            let (start, starts) = mpsc::channel::<usize>();
+            spawn(scope, watcher, move |watcher| {
+                for mut left in starts {
+                    watcher.watch(0, || {
+                        left -= 1;
+                        left > 0 && !is_over.load(Ordering::Relaxed)
+                    });
+                }
+            });
+            start
+        });
+        for round in 0..6 {
+            let write = if round % 2 == 0 { pending(Size::Small) } else { any_write(&mut writer.random, true) };
+            is_over.store(false, Ordering::Relaxed);
+            writer.write_with(0, Write { overwrite: true, ..write }, || {
+                starts.iter().for_each(|start| _ = start.send(WATCHES_MAX));
+            });
+            is_over.store(true, Ordering::Relaxed);
+        }
+    });
+}
+
+/// Another program waits for `_SUCCESS` in the under-store, and then reads the output there.
+fn success([mut job, ..]: Sessions<'_>) {
+    let size = job.random.pick(&[Size::Small, Size::Medium, Size::SeveralBlocks]);
+    let files = [(0, Size::Small), (1, Size::Small), (2, size), (SUCCESS, Size::Small)];
+    if !files.into_iter().all(|(name, size)| job.write(name, pending(size))) {
+        return;
+    }
+    if wait_until(SUCCESS_TIMEOUT, || job.read_in_store(SUCCESS) != Outcome::Saw(Seen::Absent)).is_ok() {
+        for name in [SUCCESS, 2, 1, 0] {
+            job.record(Operation::StoreRead(name), || job.read_in_store(name));
+        }
+    }
+}
+
+/// Another program commits a name in the under-store that a pending file has just got.
+fn conflict([mut client, ..]: Sessions<'_>) {
+    let name: Name = client.random.within(0..2);
+    if client.write(name, pending(Size::Small)) && (name == 0 || client.rename(name, 0, false)) {
+        client.create_in_store(0);
+    }
+}
+
+/// A create below a file that is being written must not leave a directory where that file belongs.
+fn below([mut writer, ..]: Sessions<'_>) {
+    let (client, path) = (writer.client, format!("{}/below", writer.directory.path_of(0)));
+    writer.write_with(0, pending(Size::Small), || {
+        drop(client.create(&path, CreateOptions { parents: true, ..CreateOptions::default() }));
+    });
+}
+
+fn pending(size: Size) -> Write {
+    Write { write_type: WriteType::AsyncThrough, overwrite: false, size }
+}
+
+fn any_write(random: &mut Random, overwrite: bool) -> Write {
+    let write_type = random.weighted(&[
+        (4, WriteType::CacheThrough),
+        (1, WriteType::Through),
+        (4, WriteType::AsyncThrough),
+        (1, WriteType::MustCache),
+    ]);
+    let size = random.weighted(&[(376, Size::Small), (23, Size::Medium), (1, Size::SeveralBlocks)]);
+    Write { write_type, overwrite, size }
+}
+
+/// Runs a client in a thread on its host.
+fn spawn<'scope, 'a: 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    session: Session<'a>,
+    work: impl FnOnce(Session<'a>) + Send + 'scope,
+) {
+    scope.spawn(move || {
+        session.host.enter().expect("the host was entered before");
+        work(session);
+    });
+}

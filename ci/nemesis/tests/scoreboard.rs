@@ -1,0 +1,17 @@
+//! docs/faults.md shows the recorded runs, and no other figures.
+
+use std::fs;
+use std::path::Path;
+
+use citius_nemesis::Scoreboard;
+
+#[test]
+fn the_page_matches_the_record() {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let (path, expected) = (repository.join("docs/faults.md"), Scoreboard::page(&repository).unwrap());
+    if std::env::var_os("CITIUS_WRITE_DOCS").is_some() {
+        fs::write(&path, &expected).unwrap();
+    }
+    let advice = "regenerate the page with: CITIUS_WRITE_DOCS=1 cargo test -p citius-nemesis --test scoreboard";
+    assert_eq!(fs::read_to_string(path).unwrap(), expected, "{advice}");
+}
