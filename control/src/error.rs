@@ -78,6 +78,11 @@ pub enum Error {
     /// The cluster did not take this master.
     #[error("cannot join the cluster: {0}")]
     Join(Failure),
+    /// The cluster was recovered from a backup, or from another master.
+    #[error(
+        "the cluster was recovered without this master, so it serves no more: start it with an empty home and --join"
+    )]
+    Retired,
     /// The state refused to create the cluster.
     #[error("cannot create the cluster: {0}")]
     Refused(Failure),

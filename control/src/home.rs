@@ -5,6 +5,8 @@
 //!    format       the name of its format
 //!    listen       with several masters: the last listen address
 //!    home-root    in a master that has joined: the URI of root/ in the home of the first master; may be empty
+//!    retired      in a master that must not start, because the cluster was recovered without it
+//!  raft-until-*/  the log before `citius masters recover`
 //!  root/          the default under-store of /
 //! ```
 
@@ -16,6 +18,8 @@ use crate::error::Error;
 use crate::raft::private;
 
 pub(crate) const LISTEN_FILE: &str = "listen";
+pub(crate) const HOME_ROOT_FILE: &str = "home-root";
+pub(crate) const RETIRED_FILE: &str = "retired";
 /// The format of the home that this release reads and writes.
 const FORMAT: &str = "citius-master 1";
 

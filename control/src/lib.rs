@@ -3,7 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `master` | the master process: configuration, start, shutdown |
-//! | `member` | follows the log, creates a service for each term that it leads, and connects masters |
+//! | `member` | follows the log, creates a service for each term that it leads, connects masters, and hands over when it is cut off |
+//! | `disaster` | makes a home from a backup, or from the log of one surviving master |
 //! | `home` | small files beside the log |
 //! | [`state`] | the replicated state: everything that cannot be fetched from an under-store again |
 //! | [`raft`] | the durable, replicated log of commands that change the state |
@@ -17,6 +18,7 @@
 //! Dependencies: `master` uses all modules; `rpc`, `http` and `schedule` use `service`; `service` uses `raft`, `state` and
 //! `sync`.
 
+mod disaster;
 mod error;
 mod home;
 mod http;
@@ -32,6 +34,7 @@ pub use citius_raft as raft;
 /// The replicated state, in a crate of its own.
 pub use citius_state as state;
 pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
+pub use disaster::{BackupObject, RecoveredState, verify_backup};
 pub use error::Error;
 pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};

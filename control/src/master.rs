@@ -204,15 +204,9 @@ impl Master {
 
         let runtime = Handle::current();
         let (stop, stopped) = watch::channel(false);
-        runtime.spawn({
-            let (member, mut stopped) = (Arc::clone(&member), stopped.clone());
-            async move {
-                tokio::select! {
-                    biased;
-                    _ = stopped.wait_for(|stop| *stop) => {}
-                    () = member.run(term) => {}
-                }
-            }
+        let running = Arc::clone(&member);
+        spawn_until_stopped(&stop, async move {
+            tokio::join!(running.run(term), running.hand_over_when_cut_off(), running.retire_former_masters());
         });
         let unauthenticated_max = part_of_open_files(UNAUTHENTICATED_DIVISOR, UNAUTHENTICATED_RANGE);
         let shared = rpc::Shared {
@@ -239,9 +233,16 @@ impl Master {
             .map_err(Error::listen("HTTP", http_address))?;
         let ephemeral = if config.ephemeral { vec![raft_dir, config.home.join("root")] } else { Vec::new() };
         let master = Self { member, addresses, stop, rpc, http, ephemeral };
-        if let Err(failure) = master.member.join(config.join.as_deref(), &advertised, &config.token).await {
-            master.shutdown().await;
-            return Err(Error::Join(failure));
+        let (member, seeds) = (Arc::clone(&master.member), config.join);
+        match member.join(seeds.as_deref(), &advertised).await {
+            Ok(true) => {}
+            Ok(false) => spawn_until_stopped(&master.stop, async move {
+                member.confirm_membership(seeds.as_deref(), &advertised).await;
+            }),
+            Err(failure) => {
+                master.shutdown().await;
+                return Err(Error::Join(failure));
+            }
         }
         Ok(master)
     }
@@ -287,6 +288,17 @@ impl Master {
     }
 }
 
+fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
+    let mut stopped = stop.subscribe();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stop| *stop) => {}
+            () = task => {}
+        }
+    });
+}
+
 fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
     ServiceConfig {
         home_root,
@@ -329,7 +341,7 @@ fn listen_for_rpc(wanted: SocketAddr, listen_file: &Path) -> Result<(TcpListener
 
 /// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same folder.
 async fn inherited_home_root(config: &MasterConfig, raft_dir: &Path) -> Result<Option<String>, Error> {
-    let file = raft_dir.join("home-root");
+    let file = raft_dir.join(home::HOME_ROOT_FILE);
     let recorded = home::read(&file)?;
     // A home with a log and without the record has founded its cluster.
     let Some(masters) = config.join.as_ref().filter(|_| recorded.is_none() && !raft_dir.join("log").exists()) else {
@@ -354,6 +366,9 @@ async fn open_member(
 ) -> Result<(Arc<Member>, Option<Term>), Error> {
     let raft_dir = config.home.join("raft");
     home::check_format(&raft_dir)?;
+    if raft_dir.join(home::RETIRED_FILE).exists() {
+        return Err(Error::Retired);
+    }
     let inherited = inherited_home_root(config, &raft_dir).await?;
     let is_joining = inherited.is_some();
     let home_root = inherited.map_or_else(|| home_root(config), Ok)?;
@@ -368,7 +383,8 @@ async fn open_member(
     };
     let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
     let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
-    let member = Member::new(raft, service_config(config, home_root), addresses, raft_dir.join(home::LISTEN_FILE));
+    let listen_file = raft_dir.join(home::LISTEN_FILE);
+    let member = Member::new(raft, service_config(config, home_root), addresses, listen_file, config.token.clone());
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";

@@ -40,5 +40,6 @@ mod warm_restart;
 mod worker;
 
 pub use error::{Error, Result};
+pub use journal::rescue::{RescuedFile, rescue_journals};
 pub use warm_restart::{KeeperConfig, KeptMemory, run_keeper};
 pub use worker::{MemoryGrant, Worker, WorkerConfig};

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use citius_raft::Transport;
+use citius_raft::{CallProgress, Transport};
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
@@ -39,7 +39,7 @@ pub(crate) struct SimulatedTransport {
 }
 
 impl Transport for SimulatedTransport {
-    fn call(&self, address: &str, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
+    fn call(&self, address: &str, request: Bytes, _: CallProgress) -> BoxFuture<'static, io::Result<Bytes>> {
         let link = Link { from: self.host, to: address.parse().expect("an address is a number") };
         let response = call(self.cluster.clone(), link, |log| async move { log.receive(request).await });
         Box::pin(async { response.await?.map_err(io::Error::other) })

@@ -12,7 +12,7 @@ pub fn status(client: &Client) -> Result<Cluster, Error> {
 
 /// All masters.
 pub fn masters(client: &Client) -> Result<Vec<Master>, Error> {
-    Ok(client.masters()?.into_iter().map(Master::from).collect())
+    Ok(client.masters_health()?.into_iter().map(Master::from).collect())
 }
 
 /// Removes the master with this address or id.

@@ -11,7 +11,7 @@ mod tree;
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
-pub(crate) use masters::{MastersCommand, PlaygroundArgs};
+pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};

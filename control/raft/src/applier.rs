@@ -15,9 +15,9 @@ use super::batch::Batch;
 use super::clock::AppliedTime;
 use super::first_error::FirstError;
 use super::log::{EntryId, index_after};
-use super::machine::{AnyMachine, Position};
-use super::runtime::unblock;
-use super::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
+use super::machine::{AnyMachine, Position, SnapshotWriter};
+use super::runtime::{self, unblock};
+use super::snapshot::{self, SnapshotDir, SnapshotFile, SnapshotHeader};
 use super::snapshot_scheduler::LogGrowth;
 use super::types::{Entry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 
@@ -75,21 +75,31 @@ impl Snapshots {
         if self.is_freezing.load(Ordering::Acquire) { applied.read_recursive() } else { applied.read() }
     }
 
-    /// Writes a snapshot of the present state. Entries wait only while the machine is frozen, and readers do not wait.
+    /// Writes a snapshot of the present state, and makes it the current one.
     pub(crate) fn take(&self) -> io::Result<()> {
-        let frozen = {
-            let applied = self.applied.read();
-            self.is_freezing.store(true, Ordering::Release);
-            // An entry that failed may have been applied in part, which its header does not show.
-            let frozen = self.first_error.check().map(|()| (applied.header.clone(), applied.machine.freeze()));
-            // Before the lock is released: from then on, entries must not starve.
-            self.is_freezing.store(false, Ordering::Release);
-            frozen
-        };
-        let (header, body) = frozen?;
+        let (header, body) = self.freeze()?;
         self.dir.write(&header, body)?;
         *self.unreported.lock() = Some(header);
         Ok(())
+    }
+
+    /// Writes a snapshot of the present state to a file without a name.
+    pub(crate) fn export(&self) -> io::Result<SnapshotFile> {
+        let (header, body) = self.freeze()?;
+        let mut file = self.dir.unnamed_file(&format!("exported-{}", runtime::random()))?;
+        snapshot::write(&mut *file, &header, body)?;
+        Ok(file)
+    }
+
+    /// Entries wait only while the machine is frozen, and readers do not wait.
+    fn freeze(&self) -> io::Result<(SnapshotHeader, SnapshotWriter)> {
+        let applied = self.applied.read();
+        self.is_freezing.store(true, Ordering::Release);
+        // An entry that failed may have been applied in part, which its header does not show.
+        let frozen = self.first_error.check().map(|()| (applied.header.clone(), applied.machine.freeze()));
+        // Before the lock is released: from then on, entries must not starve.
+        self.is_freezing.store(false, Ordering::Release);
+        frozen
     }
 
     /// Replaces the state with the snapshot of another member.
@@ -114,7 +124,7 @@ impl Snapshots {
 
 impl<M: AnyMachine + ?Sized> AppliedState<M> {
     /// Applies one entry and returns the replies to its commands.
-    fn apply(&mut self, entry: &Entry) -> io::Result<Replies> {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> io::Result<Replies> {
         let id = EntryId::from(&entry.log_id);
         let replies = match &entry.payload {
             EntryPayload::Blank => Replies::new::<()>(Vec::new()),
@@ -220,7 +230,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::batch::BatchBuilder;
-    use super::super::machine::{Machine, SnapshotWriter};
+    use super::super::machine::Machine;
     use super::*;
     use std::sync::mpsc;
 

@@ -20,8 +20,8 @@ pub enum Error {
     /// A file does not hold what was written to it. The check changed nothing.
     #[error(
         "{} is damaged: {what}. Nothing was changed. If there are other masters, remove this one with `citius masters rm` \
-         and join again with an empty home. Otherwise restore the home from a backup, or move it away to start with an \
-         empty namespace", path.display()
+         and join again with an empty home. Otherwise run `citius masters restore` with a backup, or move the home away to \
+         start with an empty namespace", path.display()
     )]
     Corrupt {
         /// The file or directory.

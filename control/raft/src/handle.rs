@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::applier::AppliedState;
 use super::batch::framed_bytes;
 use super::config::{Config, ENTRY_BYTES_MAX, PROPOSALS_QUEUED_MAX};
+use super::directory::File;
 use super::error::Error;
 use super::log::index_after;
 use super::machine::Machine;
@@ -147,12 +148,36 @@ impl<M: Machine> Raft<M> {
         self.change_members(Box::pin(members::add(&self.node, id, address))).await
     }
 
-    /// Removes a member, which is not told. A leader that removes itself hands over shortly afterwards.
+    /// Removes a member, which is not told, if a majority of the others keeps up with the log. A leader that removes itself hands over shortly afterwards.
     ///
     /// # Errors
     /// As [`Raft::add_member`].
     pub async fn remove_member(&self, id: u64) -> Result<()> {
         self.change_members(Box::pin(members::remove(&self.node, id))).await
+    }
+
+    /// Ends the term of this leader, and asks `successor` to campaign. If that one is not elected, any voter may be.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`].
+    pub fn hand_over(&self, successor: u64) -> Result<()> {
+        let term = self.serving_term()?;
+        *self.node.successor.lock() = Some(successor);
+        self.node.decide(|election, _| election.advance_term(term + 1));
+        self.node.tick_now.notify_one();
+        Ok(())
+    }
+
+    /// Whether the leader has found that this member lacks entries for too long, and it has not caught up since.
+    pub fn is_lagging(&self) -> bool {
+        let applied_next_index = self.node.snapshots.applied_next_index.load(Ordering::Acquire);
+        self.node.lag.lock().is_lagging(applied_next_index, runtime::now())
+    }
+
+    /// Writes the present state, with the members and a checksum, to a file that is gone when it is closed. Blocks for as long
+    /// as a snapshot takes. [`offline::import`](crate::offline::import) reads a copy of the file.
+    pub fn export(&self) -> Result<Box<dyn File>> {
+        self.node.snapshots.export().map_err(Error::io("write a backup in", &self.node.errors.dir))
     }
 
     async fn change_members(&self, change: impl Future<Output = Result<()>>) -> Result<()> {

@@ -30,7 +30,8 @@
 //!
 //! Between members: network.rs sends the requests of message.rs, and receiver.rs answers them. election.rs decides on
 //! heartbeats, campaigns and the read lease, and ticker.rs carries that out. members.rs adds and removes members, and
-//! snapshot_transfer.rs brings them up to date. No other crate uses openraft.
+//! snapshot_transfer.rs brings them up to date. lag.rs tells which of them are behind. offline.rs continues from a backup or
+//! from one surviving member. No other crate uses openraft.
 //!
 //! The directory:
 //! ```text
@@ -50,6 +51,7 @@ mod error;
 mod first_error;
 mod handle;
 mod instant;
+mod lag;
 mod log;
 mod machine;
 mod members;
@@ -57,6 +59,7 @@ mod membership;
 mod message;
 mod network;
 mod node;
+pub mod offline;
 pub mod private;
 mod proposer;
 mod receiver;
@@ -88,7 +91,7 @@ pub use error::Error;
 pub use handle::{Metrics, Raft};
 pub use machine::{Machine, Position, SnapshotWriter};
 pub use members::Member;
-pub use network::Transport;
+pub use network::{CallProgress, Transport};
 
 /// The result of every fallible call of this module.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -10,7 +10,9 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::BasicNode;
 use openraft::{ChangeMembers, EntryPayload, LogIdOptionExt, Precondition};
 
+use super::batch::BatchBuilder;
 use super::error::Error;
+use super::log::index_after;
 use super::node::Node;
 use super::types::{LogId, Membership, Types};
 use super::{Result, runtime};
@@ -37,6 +39,10 @@ pub struct Member {
     pub matched_next_index: Option<u64>,
     /// The time since its last answer, or since the election if it has given none. Known on the leader.
     pub silent_ms: Option<u64>,
+    /// Whether it lacks entries that the leader has had for five seconds. Known on the leader.
+    pub is_lagging: bool,
+    /// The error that has stopped its log. Known on the leader.
+    pub log_error: Option<String>,
 }
 
 /// A copy of the committed membership, to be changed and proposed.
@@ -48,13 +54,19 @@ struct Draft {
 
 pub(crate) fn list(node: &Node) -> Vec<Member> {
     let (membership, leader) = (node.with_metrics(|metrics| metrics.membership_config.clone()), node.leader());
-    let member = |(&id, at): (&u64, &BasicNode)| Member {
-        id,
-        address: at.addr.clone(),
-        is_voter: membership.voter_ids().any(|voter| voter == id),
-        is_leader: leader == Some(id),
-        matched_next_index: node.matched_next_index(id),
-        silent_ms: node.election.lock().silence_of(id, runtime::now()).map(|silence| silence.as_millis() as u64),
+    let member = |(&id, at): (&u64, &BasicNode)| {
+        let silence = node.election.lock().silence_of(id, runtime::now());
+        let log_error = node.lag.lock().log_error_of(id);
+        Member {
+            id,
+            address: at.addr.clone(),
+            is_voter: membership.voter_ids().any(|voter| voter == id),
+            is_leader: leader == Some(id),
+            matched_next_index: node.matched_next_index(id),
+            silent_ms: silence.map(|silence| silence.as_millis() as u64),
+            is_lagging: node.is_lagging(id),
+            log_error,
+        }
     };
     membership.nodes().map(member).collect()
 }
@@ -98,7 +110,32 @@ pub(crate) async fn remove(node: &Node, id: u64) -> Result<()> {
     if draft.voters.is_empty() {
         return Err(refused(format!("master {id} is the last voter; add another master first")));
     }
+    check_can_commit(node, &draft.voters).await?;
     draft.commit(node).await
+}
+
+/// Has a majority of `voters` write an empty entry. Heartbeats prove nothing: a member answers them while it is far behind,
+/// and while its disk hangs. A membership that such members must confirm would stop the cluster, and cannot be taken back.
+async fn check_can_commit(node: &Node, voters: &BTreeSet<u64>) -> Result<()> {
+    let term = node.serving_term().ok_or_else(|| node.not_leader())?;
+    let goal = index_after(node.last_entry()) + 1;
+    let written = node.core.write(BatchBuilder::new(0).finish(node.clock.now_ms())).with_leader(term).await;
+    written.map_err(|fatal| node.errors.fatal_error(&fatal))?;
+    let deadline = runtime::now() + CATCH_UP_TIMEOUT;
+    loop {
+        let count = voters.iter().filter(|id| node.matched_next_index(**id) >= Some(goal)).count();
+        if count > voters.len() / 2 {
+            return Ok(());
+        }
+        if runtime::now() >= deadline {
+            return Err(postponed(format!(
+                "only {count} of the {} voters that would remain keep up with the log, which is no quorum; see \
+                 `citius masters ls`",
+                voters.len()
+            )));
+        }
+        runtime::sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
 }
 
 /// Returns when the learner answers heartbeats and has everything that was committed at the time of the call.

@@ -77,6 +77,8 @@ messages! {
         4 Append { vote: StoredVote, previous: Option<EntryId>, committed: Option<EntryId>, records: Vec<Record> },
         5 SnapshotPiece { transfer: Transfer, offset: u64, bytes: Bytes },
         6 Resignation { term: u64, is_successor: bool },
+        /// The target lags: it lacks entries that are due, or has not applied those before this index.
+        7 Lagging { due_next_index: u64 },
         /// Asks for the time on the machine of the target.
         16 WallClock,
     }
@@ -94,6 +96,8 @@ messages! {
         5 Vote { is_granted: bool, vote: StoredVote, last: Option<EntryId> },
         /// The piece of the snapshot that is needed next.
         6 NextPiece { offset: u64 },
+        /// The answer to a heartbeat after an error has stopped the log, with its message.
+        7 Stopped { why: Bytes },
         /// Milliseconds since 1970.
         16 WallClock { time_ms: u64 },
     }
@@ -214,7 +218,7 @@ mod tests {
         sample.replace('_', "0000000").bytes().filter(u8::is_ascii_digit).map(|digit| digit - b'0').collect()
     }
 
-    fn requests() -> [(Request, &'static str); 6] {
+    fn requests() -> [(Request, &'static str); 7] {
         let (vote, last, bytes) = (VOTE, Some(ID), Bytes::from_static(&[7]));
         let records = vec![Record { id: ID, payload: bytes.clone() }];
         let transfer = Transfer { vote, last, bytes: 8 };
@@ -228,6 +232,7 @@ mod tests {
             ),
             (Request::SnapshotPiece { transfer, offset: 6, bytes }, "1 9_ 5 2_13_ 14_5_ 8_ 6_ 10007"),
             (Request::Resignation { term: 2, is_successor: true }, "1 9_ 6 2_ 1"),
+            (Request::Lagging { due_next_index: 2 }, "1 9_ 7 2_"),
         ]
     }
 
@@ -245,6 +250,7 @@ mod tests {
             (Response::Heartbeat { has_promised: true, term: 2, committed_next_index: 6 }, "1 4 1 2_ 6_"),
             (Response::Vote { is_granted: false, vote: VOTE, last: Some(ID) }, "1 5 0 2_13_ 14_5_"),
             (Response::NextPiece { offset: 7 }, "1 6 7_"),
+            (Response::Stopped { why: Bytes::from_static(&[8]) }, "1 7 10008"),
         ] {
             assert_eq!(response.encode(), golden(sample));
             assert_eq!(Response::decode(golden(sample)), Some(response));

@@ -1,6 +1,8 @@
 //! Requests to other members: the [`Transport`], and openraft's network over it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -13,7 +15,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 
-use super::config::{Config, MESSAGE_BYTES_TARGET, REPLICATION_TIMEOUT, VOTE_TIMEOUT};
+use super::config::{Config, MESSAGE_BYTES_TARGET, REPLICATION_TIMEOUT, STALL_TIMEOUT, VOTE_TIMEOUT};
 use super::log::EntryId;
 use super::message::{Request, Response};
 use super::snapshot::SnapshotFile;
@@ -27,7 +29,18 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// The future is polled on the raft thread, and dropped after a timeout. Calls to one address overlap, and must not
     /// wait for each other: a heartbeat is answered at once, an append after an fsync.
-    fn call(&self, address: &str, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>>;
+    fn call(&self, address: &str, request: Bytes, progress: CallProgress) -> BoxFuture<'static, io::Result<Bytes>>;
+}
+
+/// Lets a transport extend the timeout of a call, so that entries and snapshots cross a link of any speed.
+#[derive(Clone, Debug, Default)]
+pub struct CallProgress(Arc<AtomicBool>);
+
+impl CallProgress {
+    /// Reports that more of the request has reached the other member.
+    pub fn report(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 impl fmt::Debug for dyn Transport {
@@ -42,6 +55,8 @@ pub(crate) struct Network {
     transport: Option<Arc<dyn Transport>>,
     /// Addresses are looked up for each call, because openraft keeps its clients when an address changes.
     pub(crate) membership: Arc<Mutex<Arc<StoredMembership>>>,
+    /// How long the last heartbeat that each member answered took.
+    pub(crate) round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     snapshot_piece_bytes: usize,
 }
 
@@ -58,7 +73,12 @@ pub(crate) struct Peer {
 impl Network {
     pub(crate) fn new(config: &Config) -> Network {
         let snapshot_piece_bytes = config.snapshot_piece_bytes.clamp(1, MESSAGE_BYTES_TARGET);
-        Network { transport: config.transport.clone(), membership: Arc::default(), snapshot_piece_bytes }
+        Network {
+            transport: config.transport.clone(),
+            membership: Arc::default(),
+            round_trips: Arc::default(),
+            snapshot_piece_bytes,
+        }
     }
 
     pub(crate) fn address_of(&self, id: u64) -> Option<String> {
@@ -76,14 +96,31 @@ impl Network {
 }
 
 impl Peer {
-    /// Sends a request. A large one gets `timeout` once more for each [`MESSAGE_BYTES_TARGET`].
+    /// Sends a request that is of no use after `timeout`.
     pub(crate) async fn call(&self, request: Request, timeout: Duration) -> io::Result<Response> {
+        runtime::timeout(timeout, self.send(request.encode(self.id), CallProgress::default())).await?
+    }
+
+    /// Sends entries or a piece of a snapshot, and waits for as long as they make progress. Members of earlier releases report
+    /// none, so a large request gets its first timeout once more for each [`MESSAGE_BYTES_TARGET`].
+    pub(crate) async fn replicate(&self, request: Request) -> io::Result<Response> {
+        let (request, progress) = (request.encode(self.id), CallProgress::default());
+        let round_trip = self.network.round_trips.lock().get(&self.id).copied().unwrap_or_default();
+        let mut timeout = REPLICATION_TIMEOUT * (1 + request.len() / MESSAGE_BYTES_TARGET) as u32 + 2 * round_trip;
+        let mut sending = std::pin::pin!(self.send(request, progress.clone()));
+        loop {
+            match runtime::timeout(timeout, &mut sending).await {
+                Err(_) if progress.0.swap(false, Ordering::Relaxed) => timeout = STALL_TIMEOUT,
+                outcome => return outcome?,
+            }
+        }
+    }
+
+    async fn send(&self, request: Bytes, progress: CallProgress) -> io::Result<Response> {
         let transport =
             self.network.transport.as_ref().ok_or_else(|| io::Error::other("this member has no transport"))?;
         let address = self.network.address_of(self.id).unwrap_or_else(|| self.first_address.clone());
-        let request = request.encode(self.id);
-        let timeout = timeout * (1 + request.len() / MESSAGE_BYTES_TARGET) as u32;
-        let response = runtime::timeout(timeout, transport.call(&address, request)).await??;
+        let response = transport.call(&address, request, progress).await?;
         Response::decode(response).ok_or_else(|| io::Error::other("this release does not know the response"))
     }
 }
@@ -116,7 +153,7 @@ impl RaftNetworkV2<Types> for Peer {
             committed: append.leader_commit.as_ref().map(EntryId::from),
             records: append.entries.iter().map(record_of).collect(),
         };
-        match self.call(request, REPLICATION_TIMEOUT).await {
+        match self.replicate(request).await {
             Ok(Response::Accepted) => {
                 self.delivered = append.entries.last().map(|entry| entry.log_id);
                 Ok(AppendEntriesResponse::Success)

@@ -15,6 +15,7 @@ use super::applier::Snapshots;
 use super::clock::{Clock, WallClocks};
 use super::election::{Election, Lease, View};
 use super::error::Error;
+use super::lag::Lag;
 use super::log::{EntryId, LogStore, StoredVote};
 use super::network::Network;
 use super::proposer::ErrorMapper;
@@ -35,6 +36,9 @@ pub(crate) struct Node {
     pub(crate) wall_clocks: WallClocks,
     /// Changes go through [`Node::decide`].
     pub(crate) election: Mutex<Election>,
+    pub(crate) lag: Mutex<Lag>,
+    /// The member to which this one hands over when it resigns next, if that was chosen.
+    pub(crate) successor: Mutex<Option<u64>>,
     pub(crate) leadership: watch::Sender<Option<u64>>,
     pub(crate) has_proposals_in_flight: AtomicBool,
     pub(crate) partial_snapshot: tokio::sync::Mutex<Option<PartialSnapshot>>,
@@ -67,6 +71,8 @@ impl Node {
             clock: Clock::start(),
             wall_clocks: WallClocks::default(),
             election: Mutex::new(Election::new(id, started, runtime::random())),
+            lag: Mutex::default(),
+            successor: Mutex::default(),
             leadership: watch::Sender::new(None),
             has_proposals_in_flight: AtomicBool::new(false),
             partial_snapshot: tokio::sync::Mutex::new(None),
@@ -187,6 +193,12 @@ impl Node {
     /// On the leader, how far the log of `member` is durable and equal to its own.
     pub(crate) fn matched_next_index(&self, member: u64) -> Option<u64> {
         self.with_metrics(|metrics| Some(metrics.replication.as_ref()?.get(&member)?.next_index()))
+    }
+
+    /// On the leader, whether `member` lacks entries that are due; see lag.rs.
+    pub(crate) fn is_lagging(&self, member: u64) -> bool {
+        let due_next_index = self.lag.lock().due_next_index();
+        member != self.id && self.matched_next_index(member).is_some_and(|matched| matched < due_next_index)
     }
 
     /// Asks this member's openraft for its vote.

@@ -14,13 +14,16 @@ use super::node::Node;
 use super::runtime::Runtime;
 use super::storage::entry_of;
 use super::types::LogId;
-use super::{Result, snapshot_transfer};
+use super::{Result, runtime, snapshot_transfer};
 
 /// Decodes a request, carries it out, and encodes the response.
 pub(crate) async fn receive(node: &Arc<Node>, request: Bytes) -> Result<Bytes> {
     let (target, request) = Request::decode(request).ok_or_else(|| invalid("this release does not know its format"))?;
     if target != node.id {
         return Err(invalid(&format!("it is for member {target}, but this address now belongs to member {}", node.id)));
+    }
+    if let (Request::Heartbeat { .. }, Some(why)) = (&request, node.errors.first_error.message()) {
+        return Ok(Response::Stopped { why: why.to_owned().into() }.encode());
     }
     node.check_running()?;
     let response = match request {
@@ -59,6 +62,10 @@ pub(crate) async fn receive(node: &Arc<Node>, request: Bytes) -> Result<Bytes> {
         Request::Resignation { term, is_successor } => {
             node.decide(|election, _| election.on_resignation(term, is_successor));
             node.tick_now.notify_one();
+            Response::Accepted
+        }
+        Request::Lagging { due_next_index } => {
+            node.lag.lock().on_notice(due_next_index, runtime::now());
             Response::Accepted
         }
         Request::Vote { .. } | Request::Append { .. } | Request::SnapshotPiece { .. } => {

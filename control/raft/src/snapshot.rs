@@ -126,18 +126,7 @@ impl SnapshotDir {
 
     /// Writes a new snapshot and makes it the current one. On an error the old one stays.
     pub(crate) fn write(&self, header: &SnapshotHeader, body: SnapshotWriter) -> io::Result<()> {
-        self.replace(header.clone(), |file| {
-            let mut out =
-                DigestingWriter { to: BufWriter::with_capacity(BUFFER_BYTES, file), digest: blake3::Hasher::new() };
-            let encoded = header.encode();
-            out.write_all(&MAGIC)?;
-            out.write_all(&(encoded.len() as u64).to_le_bytes())?;
-            out.write_all(&encoded)?;
-            body(&mut out)?;
-            let digest = out.digest.finalize();
-            out.to.write_all(digest.as_bytes())?;
-            out.to.flush()
-        })
+        self.replace(header.clone(), |file| write(file, header, body))
     }
 
     /// Installs a snapshot of another member: restores `machine` from it and makes it the current one.
@@ -159,9 +148,9 @@ impl SnapshotDir {
             .transpose()
     }
 
-    /// A file for a snapshot that is arriving. Its space is freed when it is closed.
-    pub(crate) fn unnamed_file(&self) -> io::Result<SnapshotFile> {
-        let name = format!("received{TEMPORARY_SUFFIX}");
+    /// A file for a snapshot that is arriving or leaving. Its space is freed when it is closed.
+    pub(crate) fn unnamed_file(&self, stem: &str) -> io::Result<SnapshotFile> {
+        let name = format!("{stem}{TEMPORARY_SUFFIX}");
         let file = self.dir.create(&name)?;
         self.dir.remove(&name)?;
         Ok(file)
@@ -189,13 +178,26 @@ impl SnapshotDir {
     }
 }
 
+/// Writes a whole snapshot to an empty file.
+pub(crate) fn write(file: &mut dyn File, header: &SnapshotHeader, body: SnapshotWriter) -> io::Result<()> {
+    let mut out = DigestingWriter { to: BufWriter::with_capacity(BUFFER_BYTES, file), digest: blake3::Hasher::new() };
+    let encoded = header.encode();
+    out.write_all(&MAGIC)?;
+    out.write_all(&(encoded.len() as u64).to_le_bytes())?;
+    out.write_all(&encoded)?;
+    body(&mut out)?;
+    let digest = out.digest.finalize();
+    out.to.write_all(digest.as_bytes())?;
+    out.to.flush()
+}
+
 /// Verifies the whole snapshot, and returns its header.
 pub(crate) fn verify(file: &mut dyn File) -> io::Result<SnapshotHeader> {
     open_body(file).map(|(header, _)| header)
 }
 
 /// Verifies the whole snapshot, then restores `machine` from it.
-fn restore(file: &mut dyn File, machine: &mut dyn AnyMachine) -> io::Result<SnapshotHeader> {
+pub(crate) fn restore(file: &mut dyn File, machine: &mut dyn AnyMachine) -> io::Result<SnapshotHeader> {
     let (header, mut body) = open_body(file)?;
     machine.restore_from(&mut body)?;
     if body.limit() != 0 {

@@ -11,8 +11,14 @@ use openraft::LogIdOptionExt;
 use tokio::sync::Notify;
 
 use super::log::{EntryId, index_after};
+use super::members;
 use super::node::Node;
 use super::runtime::unblock;
+
+/// The log that is kept for a follower has at most the size of two snapshots and this many shortest intervals between them.
+const INTERVALS_KEPT_MAX: u64 = 8;
+/// Nothing is kept for a follower that has been silent for longer.
+const SILENT_MS_MAX: u64 = 3000;
 
 /// Counts the bytes logged since the last snapshot began.
 #[derive(Debug)]
@@ -67,7 +73,7 @@ pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
         // If the machine panics while it is written, only this snapshot fails, not the log.
         match unblock(move || taking.take()).await {
             Ok(()) => {
-                if purge(&node, previous).await.is_none() {
+                if purge(&node, previous, log_bytes_min).await.is_none() {
                     return;
                 }
             }
@@ -82,14 +88,23 @@ pub(crate) async fn run(node: Arc<Node>, log_bytes_min: u64) {
 ///
 /// With several members the entries since the `previous` snapshot stay. So a follower needs a snapshot only if it is
 /// behind by a whole interval between snapshots.
-async fn purge(node: &Node, previous: Option<EntryId>) -> Option<()> {
-    let (latest, _) = node.snapshots.dir.figures();
+///
+/// More stays for a follower that is catching up. Otherwise a slow link could deliver one snapshot after the other, each too
+/// old when it has arrived. If the link is faster than the log grows, the log grows by less than the snapshot meanwhile.
+async fn purge(node: &Node, previous: Option<EntryId>, log_bytes_min: u64) -> Option<()> {
+    let (latest, snapshot_bytes) = node.snapshots.dir.figures();
     node.core.trigger().snapshot().await.ok()?;
     let wait = node.core.wait(None);
     let metrics =
         wait.metrics(|metrics| metrics.snapshot.next_index() >= index_after(latest), "snapshot").await.ok()?;
     let is_alone = metrics.membership_config.nodes().count() == 1;
-    if let Some(upto) = if is_alone { latest } else { previous } {
+    let log_bytes = node.log.upgrade()?.lock().stats().bytes_on_disk;
+    let has_room = log_bytes < 2 * snapshot_bytes + INTERVALS_KEPT_MAX * log_bytes_min;
+    let is_needed = members::list(node).iter().any(|member| {
+        member.silent_ms.is_some_and(|silent_ms| silent_ms < SILENT_MS_MAX)
+            && member.matched_next_index.is_some_and(|matched| matched < index_after(previous))
+    });
+    if let Some(upto) = if is_alone { latest } else { previous.filter(|_| !(is_needed && has_room)) } {
         node.core.trigger().purge_log(upto.index).await.ok()?;
     }
     Some(())

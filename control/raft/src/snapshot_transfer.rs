@@ -11,7 +11,6 @@ use openraft::Snapshot;
 use openraft::type_config::alias::SnapshotOf;
 
 use super::Result;
-use super::config::REPLICATION_TIMEOUT;
 use super::error::Error;
 use super::log::{EntryId, StoredVote};
 use super::message::{Request, Response, Transfer};
@@ -38,7 +37,7 @@ pub(crate) async fn send(
     let last = snapshot.meta.last_log_id.as_ref().map(EntryId::from);
     // Restoring a large snapshot outlasts the timeout of its last piece. The next attempt finds out here that it arrived.
     let probe = Request::Append { vote, previous: last, committed: None, records: Vec::new() };
-    match peer.call(probe, REPLICATION_TIMEOUT).await? {
+    match peer.replicate(probe).await? {
         Response::Refused => {}
         response => return Ok(response),
     }
@@ -54,7 +53,7 @@ pub(crate) async fn send(
             Ok((file, bytes.into()))
         })
         .await?;
-        match peer.call(Request::SnapshotPiece { transfer, offset, bytes }, REPLICATION_TIMEOUT).await? {
+        match peer.replicate(Request::SnapshotPiece { transfer, offset, bytes }).await? {
             Response::NextPiece { offset: next } if next < transfer.bytes => offset = next,
             response => return Ok(response),
         }
@@ -78,7 +77,7 @@ pub(crate) async fn receive(node: Arc<Node>, transfer: Transfer, offset: u64, by
     let stored = unblock(move || {
         let mut file = match partial {
             Some(partial) if offset > 0 => partial.file,
-            _ => snapshots.dir.unnamed_file()?,
+            _ => snapshots.dir.unnamed_file("received")?,
         };
         file.write_all(&bytes)?;
         // Damage is refused here. If openraft ran into it, this member would stop.

@@ -1,7 +1,8 @@
 //! The task that drives election.rs: it reports time and openraft's state to it, and carries out its actions.
 
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::join_all;
@@ -10,15 +11,21 @@ use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 
-use super::election::{Action, Election, Heartbeat, LEASE};
-use super::log::{EntryId, StoredVote};
+use super::election::{Action, Election, Heartbeat};
+use super::log::{EntryId, StoredVote, index_after};
 use super::message::{Request, Response};
+use super::network::Peer;
 use super::node::Node;
 use super::runtime::{self, sleep, spawn};
 use super::types::Types;
 
 /// How long a leader that resigns waits for a follower. One that misses the message waits for its election timeout.
 const RESIGNATION_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a leader that resigns waits for a chosen successor to get its last entries. Without them it is not elected.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(400);
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Longer than the lease. A late answer still shows that the member runs, and keeps the connection of a congested link.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// An id that no member has.
 const NOBODY: u64 = 0;
@@ -44,7 +51,11 @@ pub(crate) async fn run(node: Arc<Node>) {
             continue;
         }
         tick = sleep(node.election.lock().tick_interval());
-        match node.decide(Election::tick) {
+        let action = node.decide(Election::tick);
+        let is_leading = matches!(action, Some(Action::SendHeartbeats { .. }));
+        let leader_next_index = is_leading.then(|| index_after(node.last_entry()));
+        node.lag.lock().tick(leader_next_index, runtime::now());
+        match action {
             Some(Action::SendHeartbeats { term }) => send_heartbeats(&node, term),
             Some(Action::Campaign) => spawn(campaign(node.clone())),
             Some(Action::Resign { term }) if resigned_term.replace(term) != Some(term) => {
@@ -55,7 +66,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
     if node.check_running().is_ok() {
         let fatal = node.with_metrics(|metrics| metrics.running_state.clone().err()).unwrap_or(Fatal::Panicked);
-        node.errors.first_error.record("replicate the log", std::io::Error::other(fatal.to_string()));
+        node.errors.first_error.record("replicate the log", io::Error::other(fatal.to_string()));
     }
     close(&node).await;
 }
@@ -74,7 +85,8 @@ fn send_heartbeats(node: &Arc<Node>, term: u64) {
         let node = node.clone();
         spawn(async move {
             let sent_at = runtime::now();
-            let response = peer.call(Request::Heartbeat { heartbeat }, LEASE).await;
+            let response = peer.call(Request::Heartbeat { heartbeat }, HEARTBEAT_TIMEOUT).await;
+            note_answer(&node, peer.id, &response, sent_at);
             let Ok(Response::Heartbeat { has_promised, term, committed_next_index }) = response else { return };
             node.decide(|election, _| {
                 if has_promised {
@@ -89,7 +101,27 @@ fn send_heartbeats(node: &Arc<Node>, term: u64) {
             if is_idle && committed_next_index < committed.next_index() {
                 drop(node.core.trigger().heartbeat().await);
             }
+            notify_if_lagging(&node, &peer).await;
         });
+    }
+}
+
+fn note_answer(node: &Node, member: u64, response: &io::Result<Response>, sent_at: Instant) {
+    let log_error = match response {
+        Ok(Response::Stopped { why }) => Some(String::from_utf8_lossy(why).into_owned()),
+        Ok(_) => None,
+        Err(_) => return,
+    };
+    let now = runtime::now();
+    node.network.round_trips.lock().insert(member, now - sent_at);
+    node.lag.lock().on_answer(member, log_error, now);
+}
+
+async fn notify_if_lagging(node: &Node, peer: &Peer) {
+    if node.is_lagging(peer.id) {
+        let committed_next_index = node.with_metrics(|metrics| metrics.local_committed.next_index());
+        let due_next_index = node.lag.lock().due_next_index().min(committed_next_index);
+        drop(peer.call(Request::Lagging { due_next_index }, HEARTBEAT_TIMEOUT).await);
     }
 }
 
@@ -128,13 +160,19 @@ async fn step_down(node: Arc<Node>, term: u64) {
     drop(node.request_own_vote(vote, Some(EntryId { term: vote.term, index: 0 })).await);
 }
 
-/// Releases the voters from their promises, and asks the one with the longest log to campaign at once.
+/// Releases the voters from their promises, and asks one to campaign at once: the chosen one, or that with the longest log.
 async fn hand_over(node: &Node, term: u64) {
     let voters = node.voters();
     let mut peers = node.network.peers(node.id);
     peers.retain(|peer| voters.contains(&peer.id));
-    peers.sort_by_cached_key(|peer| node.matched_next_index(peer.id));
+    let chosen = node.successor.lock().take();
+    peers.sort_by_cached_key(|peer| (Some(peer.id) == chosen, node.matched_next_index(peer.id)));
     let Some(successor) = peers.pop() else { return };
+    let deadline = runtime::now() + SUCCESSOR_TIMEOUT;
+    let is_behind = || node.matched_next_index(successor.id) < Some(index_after(node.last_entry()));
+    while chosen.is_some() && is_behind() && runtime::now() < deadline {
+        sleep(SUCCESSOR_POLL_INTERVAL).await;
+    }
     let resignation = |is_successor| Request::Resignation { term, is_successor };
     join_all(peers.iter().map(|peer| peer.call(resignation(false), RESIGNATION_TIMEOUT))).await;
     drop(successor.call(resignation(true), RESIGNATION_TIMEOUT).await);

@@ -100,10 +100,12 @@ pub(super) fn text(member: &Member) -> String {
 }
 
 fn of_leader(metrics: &mut MetricsPage, service: &Service) {
-    let (cluster, masters) = (service.cluster_info(), masters::infos(&service.raft));
-    let unreachable = masters.iter().filter(|master| master.is_reachable == Some(false)).count();
+    let (cluster, masters) = (service.cluster_info(), masters::health(&service.raft));
+    let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
     metrics.gauge("citius_masters", "Masters of the cluster", masters.len() as u64);
     metrics.gauge("citius_masters_unreachable", "Masters that do not answer the leader", unreachable as u64);
+    let lagging = masters.iter().filter(|master| master.is_lagging).count();
+    metrics.gauge("citius_masters_lagging", "Masters that lack log entries older than 5 s", lagging as u64);
 
     let cache = service.cache_figures();
     metrics.counter("citius_master_cache_hits_total", "Lookups answered from the cache", cache.hits);

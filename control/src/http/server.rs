@@ -102,14 +102,10 @@ async fn healthy(State(state): State<Arc<AppState>>) -> Response {
     guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::LogStopped, &message)
 }
 
-/// Reports whether this master can serve the web UI and direct clients: it works, and knows a leader.
+/// Reports whether this master can serve the web UI and direct clients: it works, votes, and keeps up with a leader.
 async fn ready(state: State<Arc<AppState>>) -> Response {
-    if state.member.raft.leader().is_none() && state.member.raft.stopped_by().is_none() {
-        return guard::error_response(
-            StatusCode::SERVICE_UNAVAILABLE,
-            Status::NotLeader,
-            "this master knows no leader",
-        );
+    if let Some(reason) = state.member.unready_reason().filter(|_| state.member.raft.stopped_by().is_none()) {
+        return guard::error_response(StatusCode::SERVICE_UNAVAILABLE, Status::NotLeader, reason);
     }
     healthy(state).await
 }

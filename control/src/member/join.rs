@@ -32,19 +32,62 @@ async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo
 
 impl Member {
     /// Makes sure that this master is a voter at `address`. Without `seeds`, only a member's address is corrected.
-    pub(crate) async fn join(&self, seeds: Option<&str>, address: &str, token: &Token) -> Result<(), Failure> {
+    ///
+    /// A master is not told of its removal. But it cannot wait for a leader, whose election may need it. Returns false if it has
+    /// relied on its own log instead; then [`Member::confirm_membership`] must follow.
+    pub(crate) async fn join(&self, seeds: Option<&str>, address: &str) -> Result<bool, Failure> {
         if self.is_alone() {
-            return Ok(());
+            return Ok(true);
         }
-        let (id, logged) = (self.raft.id(), masters::infos(&self.raft));
+        let mut known = self.known_masters(seeds, address);
+        let current = timeout(LIST_TIMEOUT, list(&mut known, &self.token)).await.ok().and_then(Result::ok);
+        let is_confirmed = current.is_some();
+        let masters = current.map_or_else(|| masters::infos(&self.raft), |(masters, _)| masters);
+        Ok(self.join_unless_voter(&masters, &mut known, seeds, address).await? || is_confirmed)
+    }
+
+    /// Waits for a leader, and joins if it does not have this master. It ends with the first heartbeat, which only members get:
+    /// a master that is removed while it runs must stay out.
+    pub(crate) async fn confirm_membership(&self, seeds: Option<&str>, address: &str) {
+        let mut known = self.known_masters(seeds, address);
+        loop {
+            let heartbeat = async {
+                while self.raft.leader().is_none() {
+                    sleep(MEMBERS_POLL_INTERVAL).await;
+                }
+            };
+            let listed = tokio::select! {
+                () = heartbeat => return,
+                listed = list(&mut known, &self.token) => listed,
+            };
+            let joined = match listed {
+                Ok((masters, _)) => self.join_unless_voter(&masters, &mut known, seeds, address).await,
+                Err(failure) => Err(failure),
+            };
+            let Err(failure) = joined else { return };
+            tracing::error!("cannot join the cluster: {failure}");
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    fn known_masters(&self, seeds: Option<&str>, address: &str) -> KnownMasters {
+        let logged = self.master_addresses();
         // This master may be elected meanwhile.
-        let all: Vec<&str> =
-            seeds.into_iter().chain(logged.iter().map(|master| &*master.address)).chain([address]).collect();
-        let mut known = KnownMasters::new(&all.join(","));
-        // A master is not told of its removal. But it cannot wait for a leader, whose election may need it.
-        let current = timeout(LIST_TIMEOUT, list(&mut known, token)).await.ok().and_then(Result::ok);
-        match current.map_or(logged, |(masters, _)| masters).iter().find(|master| master.id == id) {
-            Some(own) if own.is_voter && own.address == address => return Ok(()),
+        let all: Vec<&str> = seeds.into_iter().chain(logged.iter().map(String::as_str)).chain([address]).collect();
+        KnownMasters::new(&all.join(","))
+    }
+
+    /// Returns whether this master had to join.
+    async fn join_unless_voter(
+        &self,
+        masters: &[MasterInfo],
+        known: &mut KnownMasters,
+        seeds: Option<&str>,
+        address: &str,
+    ) -> Result<bool, Failure> {
+        let id = self.raft.id();
+        match masters.iter().find(|master| master.id == id) {
+            Some(own) if own.is_voter && own.address == address => return Ok(false),
             None if seeds.is_none() => {
                 let message = "this master was removed, or never finished joining: start it with --join HOST:PORT";
                 return Err(Failure::new(Status::InvalidArgument, message));
@@ -53,12 +96,12 @@ impl Member {
         }
         let cluster = self.raft.with_state(|machine| machine.state.cluster());
         let join = MastersOperation::Join { id, address: address.to_owned(), cluster };
-        ask_leader(&mut known, token, Operation::Masters(Box::new(join))).await?;
+        ask_leader(known, &self.token, Operation::Masters(Box::new(join))).await?;
         // This master can replace the leader only when the workers know it, which they do after their next heartbeat.
         let has_workers = self.raft.with_state(|machine| !machine.state.ring().members.is_empty());
         let heartbeat = Duration::from_millis(if has_workers { self.config.heartbeat_ms.into() } else { 0 });
         sleep(heartbeat + 2 * MEMBERS_POLL_INTERVAL).await;
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -72,7 +115,7 @@ async fn ask_leader(known: &mut KnownMasters, token: &Token, operation: Operatio
         known.demote(&address);
         let attempt = async {
             let (mut stream, hint) =
-                timeout(CONNECT_TIMEOUT, transport::connect(&address, token, 0)).await.map_err(silent)??;
+                timeout(CONNECT_TIMEOUT, transport::connect(&address, token)).await.map_err(silent)??;
             known.learn(&address, &hint)?;
             let (mut reply, _) =
                 timeout(REPLY_TIMEOUT, transport::request(&mut stream, &batch)).await.map_err(silent)??;

@@ -9,7 +9,10 @@
 //! **A new leader is a restarted master.** Locks, caches and queues belong to the [`Service`] of one term, whose handle of the
 //! log works in no other term. So a failover needs no recovery of its own: it takes the path that every start takes.
 
+pub(crate) mod handover;
 pub(crate) mod join;
+pub(crate) mod probe;
+pub(crate) mod retirement;
 pub(crate) mod transport;
 
 use std::path::PathBuf;
@@ -17,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use citius_wire::{LeaderHint, Welcome, WorkerId};
+use citius_wire::{LeaderHint, Token, Welcome, WorkerId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -35,12 +38,16 @@ pub(crate) struct Member {
     pub(crate) config: ServiceConfig,
     pub(crate) rpc: Arc<RpcCounters>,
     pub(crate) started: Instant,
+    token: Token,
+    probe_stores: probe::ProbeStores,
     addresses: Addresses,
     /// Holds the listen address once there are several masters: the others must find this one there after a restart, even if
     /// the port was picked at random.
     listen_file: PathBuf,
     /// Set if this master has founded a cluster at the address of a member of another one.
     is_usurper: AtomicBool,
+    /// Set if the cluster was recovered without this master.
+    is_retired: AtomicBool,
     foreign_peer_warning: Once,
     /// The service while this master leads. Connections close at every change, and their clients get a new hint.
     serving: watch::Sender<Option<Arc<Service>>>,
@@ -58,15 +65,19 @@ impl Member {
         config: ServiceConfig,
         addresses: Addresses,
         listen_file: PathBuf,
+        token: Token,
     ) -> Arc<Self> {
         Arc::new(Self {
             raft,
             config,
             rpc: Arc::default(),
             started: Instant::now(),
+            token,
+            probe_stores: probe::ProbeStores::default(),
             addresses,
             listen_file,
             is_usurper: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
             foreign_peer_warning: Once::new(),
             serving: watch::Sender::new(None),
         })
@@ -83,6 +94,20 @@ impl Member {
     /// Whether this master is the only one of its cluster.
     pub(crate) fn is_alone(&self) -> bool {
         matches!(&self.raft.members()[..], [only] if only.id == self.raft.id())
+    }
+
+    /// The reason why this master should get no traffic, although its log works.
+    pub(crate) fn unready_reason(&self) -> Option<&'static str> {
+        if self.is_retired.load(Relaxed) {
+            Some("the cluster was recovered without this master")
+        } else if self.raft.leader().is_none() {
+            Some("this master knows no leader")
+        } else if self.raft.is_lagging() {
+            Some("this master lags behind the leader")
+        } else {
+            let is_voter = self.raft.members().iter().any(|member| member.id == self.raft.id() && member.is_voter);
+            (!is_voter).then_some("this master does not vote yet")
+        }
     }
 
     /// The reply to a hello, and its payload.
@@ -118,6 +143,10 @@ impl Member {
     pub(crate) async fn run(&self, mut term: Option<Term>) {
         let (mut leadership, mut members) = (self.raft.leadership(), self.master_addresses());
         while !self.is_usurper.load(Relaxed) {
+            if self.is_retired.load(Relaxed) || term.as_ref().is_some_and(|term| term.service.is_superseded()) {
+                drop(term);
+                return self.stop_for_good().await;
+            }
             // If the log of the only master stops, its service stays to tell clients why.
             let is_last_resort = || self.raft.stopped_by().is_some() && members.len() == 1;
             if term.take_if(|term| term.service.has_ended() && !is_last_resort()).is_some() {
@@ -146,6 +175,17 @@ impl Member {
             "this home is a new cluster, but other masters with the same token expect a member of theirs here, so nothing \
              is served: run `citius masters rm` with this address, and start again with an empty home and --join"
         );
+    }
+
+    /// Leaves a cluster that has been replaced by its recovery. The home keeps its log, but no longer starts.
+    async fn stop_for_good(&self) {
+        self.is_retired.store(true, Relaxed);
+        self.serving.send_replace(None);
+        if let Err(error) = crate::home::write(&self.listen_file.with_file_name(crate::home::RETIRED_FILE), "") {
+            tracing::warn!(%error, "cannot record that this master has retired; do not start it again");
+        }
+        self.raft.shutdown().await;
+        tracing::error!("{}", crate::Error::Retired);
     }
 
     /// Whether to accept the connection of another master. If the first master loses its home and founds a cluster again, it

@@ -4,27 +4,34 @@
 //! ```text
 //!  length u32 | CRC32 of the message u32 | message          little endian
 //! ```
+//! While a request is arriving, the receiver sends an empty message now and then. So the sender can tell a slow link from a
+//! dead one, whatever buffers and tunnels lie between them. Earlier releases neither ask for these messages nor send them.
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use citius_wire::{ClientId, Encoder, Failure, FrameBuffer, Hello, MASTER_PEER_SHARD, Request, Status, Token};
 use futures::future::BoxFuture;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::net::tcp::WriteHalf;
 use tokio::time::timeout;
 
-use crate::raft::{MESSAGE_BYTES_MAX, Raft, Transport};
+use crate::raft::{CallProgress, MESSAGE_BYTES_MAX, Raft, Transport};
 use crate::service::StateMachine;
 
 /// Idle connections to one master: enough for entries, heartbeats, votes and a snapshot.
 const IDLE_MAX: usize = 8;
-/// A connection without a complete call for this long is closed.
+/// A connection on which nothing arrives for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time between two reports that a request is arriving: well below the timeout of the log.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// The client id in the hello of a master that understands these reports.
+const PEER_WITH_PROGRESS: ClientId = ClientId([1; 16]);
 const REPLY_BYTES_EXPECTED: usize = 4096;
 
 type Stream = BufReader<TcpStream>;
@@ -41,9 +48,23 @@ impl TcpTransport {
         Self { token, idle: Arc::default() }
     }
 
-    async fn call_on(&self, address: &str, mut stream: Stream, request: &[u8]) -> io::Result<Bytes> {
-        send(&mut stream, request).await?;
-        let reply = receive(&mut stream).await?;
+    async fn call_on(
+        &self,
+        address: &str,
+        mut stream: Stream,
+        request: &[u8],
+        progress: &CallProgress,
+    ) -> io::Result<Bytes> {
+        let (mut input, mut output) = tokio::io::split(&mut stream);
+        let reply = async {
+            loop {
+                match receive(&mut input, None).await? {
+                    report if report.is_empty() => progress.report(),
+                    reply => return Ok(reply),
+                }
+            }
+        };
+        let ((), reply) = futures::future::try_join(send(&mut output, request), reply).await?;
         let mut idle = self.idle.lock();
         let streams = idle.entry_ref(address).or_default();
         streams.push(stream);
@@ -53,54 +74,72 @@ impl TcpTransport {
 }
 
 impl Transport for TcpTransport {
-    fn call(&self, address: &str, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
+    fn call(&self, address: &str, request: Bytes, progress: CallProgress) -> BoxFuture<'static, io::Result<Bytes>> {
         let (this, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
             let idle = this.idle.lock().get_mut(&address).and_then(Vec::pop);
             // The peer may have restarted since. That must not cost an election, and the log tolerates duplicates.
             if let Some(stream) = idle
-                && let Ok(reply) = this.call_on(&address, stream, &request).await
+                && let Ok(reply) = this.call_on(&address, stream, &request, &progress).await
             {
                 return Ok(reply);
             }
-            let (stream, _) = connect(&address, &this.token, MASTER_PEER_SHARD).await.map_err(io::Error::other)?;
-            this.call_on(&address, BufReader::new(stream), &request).await
+            let hello = Hello { token: this.token.clone(), client: PEER_WITH_PROGRESS, shard: MASTER_PEER_SHARD };
+            let (stream, _) = greet(&address, &hello).await.map_err(io::Error::other)?;
+            progress.report();
+            this.call_on(&address, BufReader::new(stream), &request, &progress).await
         })
     }
 }
 
 /// Answers the calls of another master, until one fails.
-pub(crate) async fn serve(stream: TcpStream, raft: &Raft<StateMachine>) -> io::Result<()> {
-    let mut stream = BufReader::new(stream);
+pub(crate) async fn serve(mut stream: TcpStream, raft: &Raft<StateMachine>, client: ClientId) -> io::Result<()> {
+    let (input, mut output) = stream.split();
+    let mut input = BufReader::new(input);
     loop {
-        let request = timeout(IDLE_TIMEOUT, receive(&mut stream)).await??;
+        let request = receive(&mut input, (client == PEER_WITH_PROGRESS).then_some(&mut output)).await?;
         let reply = raft.receive(request).await.map_err(io::Error::other)?;
-        timeout(IDLE_TIMEOUT, send(&mut stream, &reply)).await??;
+        timeout(IDLE_TIMEOUT, send(&mut output, &reply)).await??;
     }
 }
 
-async fn send(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
+async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let head = [message.len() as u32, crc32fast::hash(message)].map(u32::to_le_bytes);
     stream.write_all_buf(&mut Buf::chain(head.as_flattened(), message)).await
 }
 
-async fn receive(stream: &mut Stream) -> io::Result<Bytes> {
+/// Reads a message, and reports its progress to the sender if `reports` is given.
+async fn receive(stream: &mut (impl AsyncRead + Unpin), mut reports: Option<&mut WriteHalf<'_>>) -> io::Result<Bytes> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a message of another master is damaged");
-    let (length, crc) = (stream.read_u32_le().await? as usize, stream.read_u32_le().await?);
+    let head = timeout(IDLE_TIMEOUT, stream.read_u64_le()).await??;
+    let (length, crc) = (head as u32 as usize, (head >> 32) as u32);
     if length > MESSAGE_BYTES_MAX {
         return Err(damaged());
     }
-    let mut message = vec![0; length];
-    stream.read_exact(&mut message).await?;
+    let (mut message, mut filled, mut reported) = (vec![0; length], 0, Instant::now());
+    while filled < length {
+        match timeout(IDLE_TIMEOUT, stream.read(&mut message[filled..])).await?? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => filled += count,
+        }
+        if let Some(output) = reports.as_mut().filter(|_| reported.elapsed() >= PROGRESS_INTERVAL) {
+            timeout(IDLE_TIMEOUT, send(output, &[])).await??;
+            reported = Instant::now();
+        }
+    }
     if crc32fast::hash(&message) == crc { Ok(message.into()) } else { Err(damaged()) }
 }
 
-/// Connects to a master, and returns the payload of its welcome too.
-pub(super) async fn connect(address: &str, token: &Token, shard: u16) -> Result<(TcpStream, Vec<u8>), Failure> {
+/// Connects to a master as a client, and returns the payload of its welcome too.
+pub(crate) async fn connect(address: &str, token: &Token) -> Result<(TcpStream, Vec<u8>), Failure> {
+    greet(address, &Hello { token: token.clone(), client: ClientId([0; 16]), shard: 0 }).await
+}
+
+pub(super) async fn greet(address: &str, hello: &Hello) -> Result<(TcpStream, Vec<u8>), Failure> {
     let unreachable = |error| Failure::new(Status::Unavailable, format!("cannot connect to {address}: {error}"));
     let mut stream = TcpStream::connect(address).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;
-    let (_, payload) = request(&mut stream, &Hello { token: token.clone(), client: ClientId([0; 16]), shard }).await?;
+    let (_, payload) = request(&mut stream, hello).await?;
     Ok((stream, payload))
 }
 

@@ -26,6 +26,7 @@ use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower,
 };
+use crate::member::retirement::NOTICE_CLIENT;
 use crate::member::transport;
 use crate::service::Service;
 
@@ -55,10 +56,10 @@ pub(super) async fn serve(
     drop(slot);
     let (peer, _slot) = match admitted {
         Some(Admitted::Client(peer, slot)) => (peer, slot),
-        Some(Admitted::Master) if shared.member.admit_peer() => {
-            return transport::serve(stream, &shared.member.raft).await;
+        Some(Admitted::Master(client)) if shared.member.admit_peer() => {
+            return transport::serve(stream, &shared.member.raft, client).await;
         }
-        Some(Admitted::Master) | None => return Ok(()),
+        Some(Admitted::Master(_)) | None => return Ok(()),
     };
     buffer.limit_frames(REQUEST_BYTES_MAX);
     let serving = async {
@@ -136,7 +137,7 @@ struct Peer {
 enum Admitted {
     Client(Peer, ConnectionSlot),
     /// It takes no slot: clients must not be able to cut masters off from each other.
-    Master,
+    Master(ClientId),
 }
 
 /// Reads the hello and replies to it; `None` if the connection must be closed.
@@ -153,7 +154,9 @@ async fn handshake(
         Ok(Ok(FirstFrame::Hello { request_id, hello })) => {
             let role = shared.token.role_of(&hello.token);
             if role == Some(Role::Administrator) && hello.shard == MASTER_PEER_SHARD {
-                (request_id, Ok(Admitted::Master))
+                (request_id, Ok(Admitted::Master(hello.client)))
+            } else if hello.client == NOTICE_CLIENT && hello.shard == MASTER_PEER_SHARD {
+                (request_id, Err(shared.member.on_notice(&hello)))
             } else if let Some(role) = role {
                 (
                     request_id,

@@ -2,13 +2,17 @@
 
 use std::io;
 
-use citius_wire::{Batch, BatchReply, Encoder, Failure, FrameBuffer, Kind, MastersOperation, Operation, Role, Status};
+use citius_wire::{
+    Batch, BatchReply, Encoder, Failure, FrameBuffer, Kind, MastersOperation, MastersOutcome, Operation, Outcome, Role,
+    Status,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{HELLO_TIMEOUT, WRITE_TIMEOUT};
 use crate::member::Member;
+use crate::member::handover::FOLLOWER_PROBE_TIMEOUT;
 use crate::service::masters;
 
 pub(super) async fn serve(
@@ -42,6 +46,11 @@ async fn answer(operations: &[Operation], role: Role, member: &Member) -> Result
     match operations {
         [Operation::Masters(operation)] if matches!(**operation, MastersOperation::List | MastersOperation::Digest) => {
             Ok(BatchReply { results: vec![masters::execute(&member.raft, &member.config, operation).await] })
+        }
+        [Operation::Masters(operation)] if let MastersOperation::Probe(targets) = &**operation => {
+            let unreached = member.unreached(targets.iter().cloned().collect(), FOLLOWER_PROBE_TIMEOUT).await;
+            let outcome = MastersOutcome::Unreached(unreached.into_iter().collect());
+            Ok(BatchReply { results: vec![Ok(Outcome::Masters(Box::new(outcome)))] })
         }
         _ => {
             let error = crate::raft::Error::NotLeader { leader: member.raft.leader() };

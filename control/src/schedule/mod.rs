@@ -8,6 +8,7 @@
 //! | delete orphaned temporary files and uploads | at start, and after the ring has changed |
 //! | start recomputations and checkpoints | when a lost file is read, and several times a second |
 //! | log the time; look for TTLs whose path has vanished | every second, as needed |
+//! | forget the files of a recovered state that were persisted since | every second, until the recovery is finished |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -46,6 +47,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("lineage", Box::pin(Arc::clone(service).run_lineage())),
         ("time", Box::pin(keep_time(Arc::clone(service)))),
         ("ttls", Box::pin(Arc::clone(service).watch_ttls())),
+        ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {
@@ -77,6 +79,7 @@ async fn run_expiry(service: Arc<Service>) {
             leases::expire(&service).await;
             service.expire_dead_workers().await;
             service.tend_jobs().await;
+            service.drop_idle_backups();
         }
     }
 }
@@ -103,7 +106,8 @@ async fn run_recovery(service: Arc<Service>) {
             write_recovery::clean_aborted_writes(&service).await;
             // The epoch changes when a worker leaves, which may have left temporaries without a record.
             let epoch = service.state(|state| state.ring().epoch);
-            if swept_epoch != Some(epoch) || uploads.is_any_old(service.now_ms()) {
+            let is_due = swept_epoch != Some(epoch) || uploads.is_any_old(service.now_ms());
+            if is_due && !service.state(|state| state.is_recovering()) {
                 write_recovery::sweep_orphans(&service, &mut uploads).await;
                 swept_epoch = Some(epoch);
             }
@@ -112,6 +116,14 @@ async fn run_recovery(service: Arc<Service>) {
             () = service.recovery_needed.notified() => {}
             () = tokio::time::sleep(RECOVERY_INTERVAL) => {}
         }
+    }
+}
+
+async fn forget_outdated_files(service: Arc<Service>) {
+    let mut checked = hashbrown::HashSet::new();
+    while service.state(|state| state.is_recovering()) {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        service.forget_outdated_files(&mut checked).await;
     }
 }
 

@@ -189,11 +189,10 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAg
     let ages = &*uploads;
     join_all(service.mounts().into_iter().map(|mounted| async move {
         let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };
-        let key_prefix = service.key_prefix();
         let is_known = |FileId(id)| {
             // Without the lease, the state may lack the files of a successor.
             service.check_read_lease().is_err()
-                || !id.starts_with(&key_prefix)
+                || !service.state(|state| state.is_own_key(FileKey(id)))
                 || service.staged_puts.contains(FileId(id))
                 || service.is_attempt(FileKey(id))
                 || service.state(|state| state.file(FileKey(id)).is_some())

@@ -28,6 +28,8 @@
 //! | `pending_intents` | intents that wait for their under-store, and why |
 //! | `workers`, `registry` | registration and heartbeats; the worker registry with its task queues |
 //! | `report` | cluster and mount information for clients, HTTP and metrics |
+//! | `masters`, `backups`, `recovery` | operations on the masters; backups; the time after a restore or a recovery |
+//! | `suspects` | the under-stores and workers from which this leader may be cut off |
 //! | `checkup` | diagnosis of an under-store |
 //! | `failure`, `traffic` | errors and counters of under-stores and log, converted to wire types |
 //! | `fault` | crash points for tests |
@@ -37,6 +39,7 @@
 
 mod attributes;
 mod backlog;
+mod backups;
 mod batch;
 mod batch_cache;
 mod cache_rules;
@@ -61,11 +64,13 @@ mod pending_intents;
 mod persist_plan;
 mod pipelined_stats;
 mod reading;
+mod recovery;
 mod registry;
 mod report;
 mod resolve;
 mod staged_puts;
 mod state_machine;
+mod suspects;
 mod task_board;
 mod ttls;
 mod waits;
@@ -74,10 +79,12 @@ mod writers;
 mod writing;
 
 pub use checkup::check_under_store;
+pub(crate) use failure::of_mount as store_failure;
 pub use fault::{FaultHook, FaultPoint};
 pub(crate) use listing::PageSink;
 pub(crate) use mounts::{
-    HOME_ROOT, REOPEN_INTERVAL, folder_of, open_checked, read_type_of, resolve_home_root, store_spec,
+    HOME_ROOT, REOPEN_INTERVAL, folder_of, open as open_unchecked, open_checked, read_type_of, resolve_home_root,
+    store_spec,
 };
 pub(crate) use report::redacted_uri;
 pub(crate) use state_machine::StateMachine;
@@ -87,7 +94,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use citius_understore::{Registry, Staged, UnderStore};
-use citius_wire::{ClusterId, Failure, MountId, Ring, Work};
+use citius_wire::{Failure, MountId, Ring, Work};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -166,6 +173,10 @@ pub(crate) struct Service {
     staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
     pub(crate) staged_puts: StagedPuts,
     registry: WorkerRegistry,
+    backups: Arc<backups::Backups>,
+    recovering: recovery::Recovering,
+    /// Why this leader stays, although it is cut off from something that another master reaches.
+    pub(crate) cut_off_warning: Mutex<Option<String>>,
 }
 
 impl Service {
@@ -199,6 +210,9 @@ impl Service {
             staged_files: Mutex::default(),
             staged_puts: StagedPuts::default(),
             registry: WorkerRegistry::default(),
+            backups: Arc::default(),
+            recovering: recovery::Recovering::default(),
+            cut_off_warning: Mutex::default(),
             config,
         })
     }
@@ -327,8 +341,7 @@ impl Service {
 
     /// The first bytes of the keys of the files that this cluster writes.
     pub(crate) fn key_prefix(&self) -> KeyPrefix {
-        let ClusterId([a, b, c, d, ..]) = self.state(|state| state.cluster()).unwrap_or(ClusterId([0; 16]));
-        [a, b, c, d]
+        self.state(State::key_prefix)
     }
 
     /// All mounts, open or not.

@@ -6,6 +6,7 @@
 //! Stores are opened without a lock and on a blocking thread: they read files, such as certificates, that may lie on a
 //! server that is unreachable.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ pub(crate) struct Mounted {
     store: OnceLock<Arc<dyn UnderStore>>,
     /// Why the store is not open.
     open_error: Mutex<Option<String>>,
+    /// Whether a request has needed the store since this was last cleared.
+    pub(super) was_used: AtomicBool,
 }
 
 /// All mounts, by id.
@@ -107,7 +110,7 @@ pub(crate) async fn open_checked(
     Ok(store)
 }
 
-async fn open(
+pub(crate) async fn open(
     under_stores: Registry,
     spec: &StoreSpec,
     previous_traffic: Option<Traffic>,
@@ -164,6 +167,7 @@ impl Mounted {
             unchecked_store: OnceLock::new(),
             store: OnceLock::new(),
             open_error: Mutex::new(None),
+            was_used: AtomicBool::new(false),
         })
     }
 
@@ -203,6 +207,10 @@ impl Mounted {
     /// # Errors
     /// `Unavailable` while it is not open.
     pub(crate) fn store(&self) -> Result<&Arc<dyn UnderStore>, Failure> {
+        // A write for each request would make the cores fight over the cache line.
+        if !self.was_used.load(Relaxed) {
+            self.was_used.store(true, Relaxed);
+        }
         self.store.get().ok_or_else(|| {
             let reason = self.open_error().unwrap_or_else(|| "it is being opened".to_owned());
             let message = format!("the mount at {} ({}) is not open: {reason}", self.path, self.uri_shown);

@@ -157,9 +157,7 @@ impl Service {
                 Ok(Outcome::Done)
             }
             Operation::PersistedKey { file } => self.persisted_key(*file),
-            Operation::Masters(operation) => {
-                Box::pin(super::masters::execute(&self.raft, &self.config, operation)).await
-            }
+            Operation::Masters(operation) => Box::pin(self.execute_masters_operation(operation)).await,
             Operation::Lineage(operation) => self.read_lineage(operation),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),

@@ -94,7 +94,9 @@ impl Service {
         if let Err(failure) = self.check_read_lease() {
             warnings.push(failure.message);
         }
-        warnings.extend(super::masters::warnings(&super::masters::infos(&self.raft)));
+        warnings.extend(super::masters::warnings(&super::masters::health(&self.raft)));
+        warnings.extend(self.cut_off_warning.lock().clone());
+        warnings.extend(self.recovery_warning());
         if !workers.iter().any(|worker| worker.live) {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }

@@ -40,6 +40,7 @@ impl Service {
                 format!("invalid heartbeat: over {DIRTY_FILES_MAX} dirty files, or a task number out of range");
             return Err(Failure::new(Status::InvalidArgument, message));
         }
+        self.check_not_superseded(&heartbeat)?;
         let publisher = WorkerIncarnation { worker: heartbeat.worker, incarnation: heartbeat.incarnation };
         if !self.state(|state| state.is_live(publisher)) {
             let message = format!("this incarnation of worker {} is not in the ring: register first", heartbeat.worker);
@@ -50,9 +51,11 @@ impl Service {
             return Ok(HeartbeatReply { view: None, tasks: Vec::new(), has_backlog: false, now_ms: self.now_ms() });
         }
         // A worker that has joined the wrong cluster by mistake keeps the journal of its own.
-        let prefix = self.key_prefix();
-        let held = heartbeat.dirty.iter().chain(heartbeat.journaled.iter().filter(|key| key.0.starts_with(&prefix)));
-        let work: Vec<Work> = self.state(|state| held.filter_map(|key| work_for_dirty_file(state, *key)).collect());
+        let mut work: Vec<Work> = self.state(|state| {
+            let held = heartbeat.dirty.iter().chain(heartbeat.journaled.iter().filter(|key| state.is_own_key(**key)));
+            held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
+        });
+        self.spare_unknown_files(heartbeat.worker, &mut work);
         let tasks = self.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
         let is_behind = self.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));

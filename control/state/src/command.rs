@@ -231,6 +231,13 @@ pub enum Change {
         /// See [`super::State::time_of_day_ms`].
         offset_ms: i64,
     },
+    /// Lets workers and masters delete the data that a recovered state does not know. Returns [`Reply::Done`].
+    FinishRecovery,
+    /// Removes a file of a recovered state that only hides its successor in the under-store. Returns [`Reply::Done`].
+    ForgetOutdated {
+        /// The file; see [`super::State::is_outdated`].
+        file: FileKey,
+    },
 }
 
 /// The parameters of a new write.

@@ -276,6 +276,11 @@ impl Jobs {
         if caller.is_some_and(|caller| self.fenced.contains_key(&caller.client)) { Err(taken_away()) } else { Ok(()) }
     }
 
+    /// Numbers further jobs from after `last`.
+    pub(super) fn skip_to(&mut self, last: JobId) {
+        self.totals.submitted = last.0;
+    }
+
     fn job_mut(&mut self, id: JobId) -> &mut Job {
         Arc::make_mut(self.active.get_mut(&id).expect("the job was looked up before"))
     }

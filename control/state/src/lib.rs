@@ -14,6 +14,7 @@
 //! | `cache_rules` | pins and quotas |
 //! | `jobs`, `ttls` | jobs with their tasks; times to live, which start jobs |
 //! | `lineage/` | commands from which lost files are recomputed; checkpointing |
+//! | `recovery` | continuing from a backup, or from the log of one master |
 //! | `read` | queries, answered under a read lock |
 //! | `namespace`, `names`, `children` | the tree of names that only the log knows |
 //! | `files` | written files, orphaned uploads, outcomes of writes |
@@ -56,6 +57,7 @@ mod name_changes;
 mod names;
 mod namespace;
 mod read;
+mod recovery;
 mod sessions;
 mod snapshot;
 mod tree_snapshot;
@@ -84,6 +86,7 @@ pub use markers::SUCCESS_MARKER;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use read::{Overlay, Resolution};
+pub use recovery::{Abandoned, Recovery};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use snapshot::NamelessState;
 pub use tree_snapshot::{NameLoader, TreeSection};
@@ -129,6 +132,7 @@ pub struct State {
     jobs: Jobs,
     ttls: TtlTable,
     lineage: lineage::Records,
+    recovery: Option<Recovery>,
     sessions: Sessions,
     view_version: u64,
     time_of_day_offset_ms: i64,
@@ -159,6 +163,7 @@ impl State {
             jobs: Jobs::default(),
             ttls: TtlTable::default(),
             lineage: lineage::Records::default(),
+            recovery: None,
             sessions: Sessions::new(),
             view_version: 0,
             time_of_day_offset_ms: 0,
@@ -244,6 +249,8 @@ impl State {
             }
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
+            Change::FinishRecovery => self.finish_recovery(),
+            Change::ForgetOutdated { file } => self.forget_outdated(*file, out)?,
             Change::Job(change) => self.change_jobs(change, command.caller, now_ms, out)?,
             Change::Lineage(change) => self.change_lineage(change, now_ms, out)?,
             Change::SetTimeOfDay { offset_ms } => {

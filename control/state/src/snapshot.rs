@@ -24,6 +24,7 @@ use super::intents::{Intent, IntentId, Intents};
 use super::jobs::JobRecord;
 use super::lineage::Record;
 use super::mounts::{Mount, Mounts};
+use super::recovery::Recovery;
 use super::sessions::{Answer, Session};
 use super::tree_snapshot::{self, FileLoader, NameLoader, SlotNode, TreeSection};
 use super::workers::{Worker, Workers};
@@ -89,6 +90,8 @@ enum Section {
     Conflicts(Vec<(String, String)>),
     /// Since version 7.
     TimeOfDayOffset(i64),
+    /// Since version 7.
+    Recovery(Box<Recovery>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -191,6 +194,9 @@ impl State {
         to.defer(move |to| write_all(to, jobs.records().chain(ttls.records()), JobRecord::bytes, Section::Jobs));
         if self.lineage.last != LineageId(0) {
             write_section(to, &Section::LastLineage(self.lineage.last))?;
+        }
+        if let Some(recovery) = &self.recovery {
+            write_section(to, &Section::Recovery(Box::new(recovery.clone())))?;
         }
         let records = self.lineage.by_id.clone().into_values().map(Arc::unwrap_or_clone);
         to.defer(move |to| write_all(to, records, Record::stored_bytes, Section::Lineage));
@@ -302,6 +308,7 @@ struct Contents {
     rules: Vec<(MountId, String, Rule)>,
     jobs: Vec<JobRecord>,
     lineage: super::lineage::Records,
+    recovery: Option<Recovery>,
     sessions: Vec<SessionRecord>,
 }
 
@@ -338,6 +345,7 @@ impl Contents {
             Section::Sessions(items) => self.sessions.extend(items),
             Section::LastLineage(id) => self.lineage.last = id,
             Section::Lineage(items) => items.into_iter().for_each(|record| self.lineage.insert(record)),
+            Section::Recovery(recovery) => self.recovery = Some(*recovery),
             Section::End => return Ok(false),
         }
         Ok(true)
@@ -351,6 +359,7 @@ impl Contents {
         state.time_of_day_offset_ms = self.time_of_day_offset_ms;
         state.lineage = self.lineage;
         state.conditions = self.conditions;
+        state.recovery = self.recovery;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
             next: scalars.mount_next,

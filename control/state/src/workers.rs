@@ -158,8 +158,12 @@ impl Workers {
 
     /// Begins the next epoch, with a ring of the live workers.
     fn next_epoch(&mut self) {
-        let last = self.epoch;
-        self.epoch = Epoch(last.0 + 1);
+        self.begin_epoch(Epoch(self.epoch.0 + 1));
+    }
+
+    /// The same for any later epoch.
+    pub(super) fn begin_epoch(&mut self, epoch: Epoch) {
+        let last = std::mem::replace(&mut self.epoch, epoch);
         let members = self.workers.values().filter(|worker| worker.live).map(|worker| worker.member.clone()).collect();
         let ring = Arc::new(Ring { epoch: self.epoch, members });
         self.rings.insert(self.epoch, RetainedRing { ring, files: 0, gone: Vec::new() });

@@ -1,9 +1,9 @@
-//! A master that joins late.
+//! A master that joins late, and one that a recovery has left behind.
 
 use crate::client::Client;
-use crate::rig::{Rig, TOKEN, register};
+use crate::rig::{Rig, TOKEN, heartbeat, register};
 use citius_control::{Master, MasterConfig};
-use citius_wire::{MastersOperation, Operation, Outcome, Status};
+use citius_wire::{Heartbeat, MastersOperation, Operation, Outcome, Status};
 use std::time::{Duration, Instant};
 
 fn digest(master: &Master) -> Option<Outcome> {
@@ -49,4 +49,24 @@ fn a_newcomer_gets_a_snapshot_and_then_holds_the_same_state() {
         std::thread::sleep(Duration::from_millis(20));
     }
     runtime.block_on(newcomer.shutdown());
+}
+
+/// Such a master would tell the worker to delete every file that was written since the recovery.
+#[test]
+fn a_master_retires_when_its_worker_has_seen_a_recovery() {
+    let rig = Rig::with(|_| ());
+    let mut client = rig.client();
+    register(&mut client, 5, 1);
+    let from_recovered_cluster = |worker| Heartbeat { view_version: 1 << 40, ..heartbeat(worker, 1) };
+    assert_eq!(client.ask(&from_recovered_cluster(6)).unwrap_err().status, Status::Unavailable);
+    client.ask(&heartbeat(5, 1)).expect("a worker of another cluster retires nobody");
+    // The call panics if the master closes the connection before it has replied.
+    let mut doomed = rig.client_as(2);
+    let sending = std::thread::spawn(move || doomed.ask(&from_recovered_cluster(5)).is_ok());
+    assert!(!sending.join().unwrap_or(false));
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while rig.master().ready() {
+        assert!(Instant::now() < deadline, "it still serves");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }

@@ -254,6 +254,28 @@ fn deletes_orphaned_temporary_files() {
     });
 }
 
+#[test]
+fn keeps_unknown_temporary_files_until_a_recovery_is_finished() {
+    let mut rig = Rig::new();
+    let mut client = rig.client();
+    register(&mut client, 1, 1);
+    let mut unknown = client.create("/active", WriteType::CacheThrough).unwrap().file;
+    unknown.0[4..].fill(0xdd);
+    rig.crash();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut staged = rig.root_store().stage(&store_path("x"), FileId(unknown.0), None).await.unwrap();
+        staged.write("bytes".into()).await.unwrap();
+        staged.seal().await.unwrap();
+    });
+    citius_control::RecoveredState::from_home(rig.home.path()).unwrap().install(rig.home.path()).unwrap();
+    rig.start(|_| {});
+    // A master sweeps as soon as it starts.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert_eq!(rig.temporary_files(), [unknown.to_string()]);
+    rig.client_as(2).one(Operation::Masters(Box::new(citius_wire::MastersOperation::FinishRecovery))).unwrap();
+    eventually("the unknown file is deleted", || rig.temporary_files().is_empty());
+}
+
 /// Regression: the sweep after a change of the ring deleted the temporary files of puts in progress, which then failed.
 #[test]
 fn keeps_the_temporary_files_of_puts_in_progress() {

@@ -74,6 +74,14 @@ pub(super) fn read(path: &Path, block: BlockId, length: u32, range: Range<u32>) 
     Ok(bytes)
 }
 
+/// Reads and verifies a block whose length only its footer tells.
+pub(super) fn read_whole(path: &Path, block: BlockId) -> io::Result<Vec<u8>> {
+    let (file, mut length) = (File::open(path)?, [0; size_of::<u32>()]);
+    file.read_exact_at(&mut length, file.metadata()?.len().saturating_sub(size_of::<u32>() as u64))?;
+    let length = u32::from_le_bytes(length);
+    read(path, block, length, 0..length)
+}
+
 fn footer(block: BlockId, length: u32) -> Vec<u8> {
     [&MAGIC[..], &block.file.0, &block.index.to_le_bytes(), &length.to_le_bytes()].concat()
 }

@@ -10,6 +10,7 @@
 //! no crash leaves any behind.
 
 mod block_file;
+pub(crate) mod rescue;
 
 use crate::driver::SharedBlock;
 use bytes::Bytes;

@@ -91,8 +91,8 @@ pub use lineage::{
     LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,
 };
 pub use masters::{
-    ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTER_PEER_SHARD, MASTERS_MAX, MasterInfo,
-    MastersOperation, MastersOutcome, StateDigest, is_address,
+    ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTER_PEER_SHARD, MASTERS_MAX, MasterHealth,
+    MasterInfo, MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
     Batch, BatchReply, ClusterInfo, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo,

@@ -4,7 +4,7 @@
 //! connections when leader or members change. So a connection is either to the leader or about to break, and no request
 //! needs to know about leaders. Earlier releases skip the payload.
 
-use crate::ids::ClusterId;
+use crate::ids::{ClusterId, MountId};
 use crate::status::{Failure, Status};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub const LEADER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The [`Hello::shard`](crate::Hello::shard) of a master that connects to another, to send messages of the log.
 pub const MASTER_PEER_SHARD: u16 = u16::MAX;
 
-/// An operation on the masters. All are idempotent, and followers answer the first two as well.
+/// An operation on the masters. All are idempotent. Followers answer `List`, `Digest` and `Probe`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum MastersOperation {
     /// Returns [`MastersOutcome::List`].
@@ -39,6 +39,28 @@ pub enum MastersOperation {
         /// Its id.
         id: u64,
     },
+    /// Returns [`MastersOutcome::Health`].
+    Health,
+    /// Has a follower try to reach under-stores and workers. Returns [`MastersOutcome::Unreached`].
+    Probe(Vec<ProbeTarget>),
+    /// Reads a backup of the state, which is taken when its first piece is requested. Returns [`MastersOutcome::Backup`].
+    Backup {
+        /// A random number that the reader has chosen for this backup.
+        id: u64,
+        /// The start of the piece.
+        offset: u64,
+    },
+    /// Lets workers and masters delete the data that a recovered state does not know. Returns [`MastersOutcome::List`].
+    FinishRecovery,
+}
+
+/// A service that a leader must reach.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProbeTarget {
+    /// The under-store of a mount.
+    Mount(MountId),
+    /// The worker with this data address.
+    Worker(String),
 }
 
 /// The result of a [`MastersOperation`].
@@ -53,6 +75,28 @@ pub enum MastersOutcome {
     },
     /// The state of one master.
     Digest(StateDigest),
+    /// All masters, by id.
+    Health(Vec<MasterHealth>),
+    /// The targets of a probe that did not answer.
+    Unreached(Vec<ProbeTarget>),
+    /// A piece of a backup. It contains the secrets of mounts.
+    Backup {
+        /// The size of the whole backup.
+        total_bytes: u64,
+        /// The bytes from the requested offset on.
+        bytes: Vec<u8>,
+    },
+}
+
+/// A master, and whether it keeps up with the log. Only the leader knows.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct MasterHealth {
+    /// The master.
+    pub info: MasterInfo,
+    /// Whether it lacks entries that the leader has had for five seconds.
+    pub is_lagging: bool,
+    /// The error that has stopped its log.
+    pub log_error: Option<String>,
 }
 
 /// A master, as another one sees it.

@@ -327,7 +327,7 @@ impl Operation {
             return operation.is_administrative();
         }
         if let Self::Masters(operation) = self {
-            return !matches!(**operation, MastersOperation::List);
+            return !matches!(**operation, MastersOperation::List | MastersOperation::Health);
         }
         matches!(
             self,

@@ -109,9 +109,9 @@ pub use writer::{CreateOptions, Writer, Written};
 pub use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
     FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageInfo, LineageSpec, LineageState,
-    MEMORY_TIER, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
-    Persistence, ReadType, ResidentBlock, RunInfo, Secret, StateDigest, Status, StepResult, Tally, TierUsage, Token,
-    Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType, WriterInfo,
+    MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome,
+    PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, RunInfo, Secret, StateDigest, Status, StepResult, Tally,
+    TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

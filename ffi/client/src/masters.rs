@@ -9,8 +9,8 @@ use crate::peer::{Checkout, Peer, Peers, Usage};
 use crate::stream::Address;
 use crate::wait::LockWait;
 use citius_wire::{
-    Batch, KnownMasters, LEADER_PROBE_INTERVAL, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome,
-    Prelude, Request, Serial, StateDigest, Status,
+    Batch, KnownMasters, LEADER_PROBE_INTERVAL, MasterHealth, MasterInfo, MastersOperation, MastersOutcome, Operation,
+    Outcome, Prelude, Request, Serial, StateDigest, Status,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -150,6 +150,52 @@ impl Client {
         self.change_masters(MastersOperation::List)
     }
 
+    /// As [`Client::masters`], and whether they keep up with the log.
+    ///
+    /// # Errors
+    /// As [`Client::masters`].
+    pub fn masters_health(&self) -> Result<Vec<MasterHealth>, Error> {
+        match self.ask_leader(MastersOperation::Health) {
+            Ok(MastersOutcome::Health(masters)) => Ok(masters),
+            Ok(_) => Err(self.unexpected_outcome()),
+            // During an upgrade the leader may be of an earlier release.
+            Err(error) if error.status() == Status::Protocol => {
+                let healthy = |info| MasterHealth { info, is_lagging: false, log_error: None };
+                Ok(self.masters()?.into_iter().map(healthy).collect())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Takes a backup of the replicated state, and passes its pieces to `write`. It contains the secrets of mounts, and ends
+    /// with a checksum. `id` is a random number.
+    ///
+    /// # Errors
+    /// `PermissionDenied` with a client token; `Aborted` if the leader changes meanwhile; those of `write`.
+    pub fn backup<E: From<Error>>(&self, id: u64, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut offset = 0;
+        loop {
+            match self.ask_leader(MastersOperation::Backup { id, offset })? {
+                MastersOutcome::Backup { total_bytes, bytes } if !bytes.is_empty() => {
+                    write(&bytes)?;
+                    offset += bytes.len() as u64;
+                    if offset >= total_bytes {
+                        return Ok(());
+                    }
+                }
+                _ => return Err(self.unexpected_outcome().into()),
+            }
+        }
+    }
+
+    /// Lets workers and masters delete the data that a restored or recovered state does not know.
+    ///
+    /// # Errors
+    /// `PermissionDenied` with a client token.
+    pub fn finish_recovery(&self) -> Result<(), Error> {
+        self.change_masters(MastersOperation::FinishRecovery).map(drop)
+    }
+
     /// Removes a master from the cluster, also the leader or one that no longer runs. Returns the remaining ones.
     ///
     /// # Errors
@@ -170,10 +216,15 @@ impl Client {
     }
 
     fn change_masters(&self, operation: MastersOperation) -> Result<Vec<MasterInfo>, Error> {
+        match self.ask_leader(operation)? {
+            MastersOutcome::List { masters, .. } => Ok(masters),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    fn ask_leader(&self, operation: MastersOperation) -> Result<MastersOutcome, Error> {
         match self.0.execute(Operation::Masters(Box::new(operation)), self.0.deadline())? {
-            Outcome::Masters(ref outcome) if let MastersOutcome::List { masters, .. } = &**outcome => {
-                Ok(masters.clone())
-            }
+            Outcome::Masters(outcome) => Ok(*outcome),
             _ => Err(self.unexpected_outcome()),
         }
     }

@@ -1,6 +1,6 @@
 //! The masters of a cluster.
 
-use citius_client::MasterInfo;
+use citius_client::{MasterHealth, MasterInfo};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -29,13 +29,19 @@ pub enum MasterRole {
     Joining,
     /// It does not answer.
     Unreachable,
+    /// It lacks entries of the log that are older than five seconds.
+    Lagging,
+    /// An error has stopped its log, such as a full disk.
+    Failed,
 }
 
-impl From<MasterInfo> for Master {
-    fn from(info: MasterInfo) -> Self {
+impl From<MasterHealth> for Master {
+    fn from(MasterHealth { info, is_lagging, log_error }: MasterHealth) -> Self {
         let role = match info {
             MasterInfo { is_leader: true, .. } => MasterRole::Leader,
+            _ if log_error.is_some() => MasterRole::Failed,
             MasterInfo { is_reachable: Some(false), .. } => MasterRole::Unreachable,
+            MasterInfo { is_voter: true, .. } if is_lagging => MasterRole::Lagging,
             MasterInfo { is_voter: true, .. } => MasterRole::Follower,
             _ => MasterRole::Joining,
         };

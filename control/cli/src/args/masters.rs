@@ -2,6 +2,7 @@
 
 use super::{MountArgs, parse_size};
 use clap::{Args, Subcommand};
+use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MastersCommand {
@@ -27,6 +28,70 @@ pub(crate) enum MastersCommand {
     #[command(before_help = "Example:
   citius masters verify")]
     Verify,
+    /// Save the state of the running cluster to a file.
+    ///
+    /// The backup has the mounts with their secrets, the names of unpersisted files, attributes, pins, jobs and a checksum, but
+    /// neither the content of files nor the token. A local file gets the mode 0600. An existing file is replaced.
+    #[command(before_help = "Examples:
+  citius masters backup ./citius.backup
+  citius masters backup s3://vault/citius.backup --option aws_region=eu-west-1")]
+    Backup {
+        #[command(flatten)]
+        location: BackupLocation,
+        /// Write also into a mounted under-store, where every client can read the secrets.
+        #[arg(long)]
+        allow_mounted: bool,
+    },
+    /// Make the home of a master from a backup, when all masters are lost.
+    ///
+    /// The home must have no log, and no old master may run. It prints what may be missing.
+    #[command(before_help = "Example:
+  citius masters restore ./citius.backup --home /var/lib/citius")]
+    Restore {
+        #[command(flatten)]
+        location: BackupLocation,
+        /// Only verify the backup, and print what would happen.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Make a surviving master the only one, when half of the masters or more are lost for good.
+    ///
+    /// Stop all masters first, and run it on the one with the latest log entry. It prints what may be missing.
+    #[command(before_help = "Example:
+  citius masters recover --home /var/lib/citius")]
+    Recover {
+        /// Only print what would happen, and the last log entry.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Copy the files in journals of workers to a local folder.
+    ///
+    /// After a restore or a recovery, this saves async-through files whose names are lost. Each copy is named by the key of its
+    /// file. The blocks of a large file are spread over workers, so name copies of all journals. It needs no cluster.
+    #[command(before_help = "Example:
+  citius masters rescue ./journal-of-node4 ./journal-of-node5 --to ./rescued")]
+    Rescue {
+        /// Folders with journals: --journal of a worker, or journal in its home.
+        #[arg(value_name = "JOURNAL", required = true)]
+        journals: Vec<PathBuf>,
+        /// Folder for the copies, which must not exist.
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
+    /// Let workers delete the files that a restored or recovered state does not know.
+    #[command(before_help = "Example:
+  citius masters finish-recovery")]
+    FinishRecovery,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BackupLocation {
+    /// Local file, or URI of a file in an under-store.
+    #[arg(value_name = "FILE|URI")]
+    pub(crate) file: String,
+    /// Option of the under-store; a value of @FILE is read from that file. Can be repeated.
+    #[arg(long = "option", value_name = "KEY=VALUE")]
+    pub(crate) options: Vec<String>,
 }
 
 #[derive(Args, Debug)]

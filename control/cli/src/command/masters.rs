@@ -1,20 +1,29 @@
 //! `citius masters ls`, `rm` and `verify`.
 
+use super::backup;
 use crate::args::{GlobalArgs, MastersCommand};
 use crate::error::CliError;
 use crate::output::{counted, eprint_line, escape_unprintable, json_line, print_list, table};
 use citius_api::Master;
-use citius_client::{Client, Status};
+use citius_client::{Client, Config, Status};
 use std::time::{Duration, Instant};
 
 const VERIFY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a subcommand of `citius masters`.
-pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MastersCommand) -> Result<(), CliError> {
+pub(crate) fn run(global: &GlobalArgs, command: &MastersCommand) -> Result<(), CliError> {
+    let client = || crate::connect(global, Config { timeout: global.timeout, ..Config::default() });
     match command {
-        MastersCommand::Ls => Ok(print_list(global, &citius_api::masters(client)?, as_table)?),
-        MastersCommand::Rm { member } => Ok(citius_api::remove_master(client, member)?),
-        MastersCommand::Verify => verify(client, global),
+        MastersCommand::Ls => Ok(print_list(global, &citius_api::masters(&client()?)?, as_table)?),
+        MastersCommand::Rm { member } => Ok(citius_api::remove_master(&client()?, member)?),
+        MastersCommand::Verify => verify(&client()?, global),
+        MastersCommand::Backup { location, allow_mounted } => {
+            backup::take(&client()?, global, location, *allow_mounted)
+        }
+        MastersCommand::Restore { location, dry_run } => backup::restore(global, location, *dry_run),
+        MastersCommand::Recover { dry_run } => backup::recover(global, *dry_run),
+        MastersCommand::Rescue { journals, to } => backup::rescue(global, journals, to),
+        MastersCommand::FinishRecovery => Ok(client()?.finish_recovery()?),
     }
 }
 

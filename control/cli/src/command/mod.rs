@@ -1,5 +1,6 @@
 //! The commands that use a running cluster. Each connects, does one thing, and prints the result.
 
+mod backup;
 mod bench;
 mod cache;
 mod check;
@@ -38,6 +39,7 @@ use citius_client::Config;
 pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
     match &cli.command {
         Command::Mount(MountCommand::Check(args)) => check::run(&cli.global, args),
+        Command::Masters(command) => masters::run(&cli.global, command),
         Command::Config => config::run(&cli.global),
         Command::Doctor(args) => doctor::run(&cli.global, args),
         Command::Completion(args) => manual::completion(args),
@@ -69,8 +71,8 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         | Command::Supervise(_) => {
             unreachable!("main runs these")
         }
-        Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => {
-            unreachable!("these need no cluster")
+        Command::Masters(_) | Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => {
+            unreachable!("these connect by themselves, if they need a cluster")
         }
         Command::Ls(args) => list::run(&client, global, args),
         Command::Cat(args) => print::cat(&client, args),
@@ -95,7 +97,6 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Job(command) => job::run(&client, global, command),
         Command::Ttl(command) => ttl::run(&client, global, command),
         Command::Ui { path } => ui::run(&client, global, path.as_deref()),
-        Command::Masters(command) => masters::run(&client, global, command),
         Command::Cluster => cluster::run(&client, global),
         Command::Top(args) => top::run(client, global, args),
         Command::Bench(args) => bench::run(&client, global, args),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use citius_raft::{Config, Error, MESSAGE_BYTES_MAX, Raft, Transport};
+use citius_raft::{CallProgress, Config, Error, MESSAGE_BYTES_MAX, Raft, Transport};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -15,15 +15,38 @@ use crate::checking_machine::{CheckingMachine, command, fingerprint, open, small
 
 type Log = Raft<CheckingMachine>;
 
-/// The running members, by address.
+/// The running members, and the links to them that are slow, by address.
 #[derive(Default)]
-struct Network(Mutex<BTreeMap<String, Log>>);
+struct Network(Mutex<BTreeMap<String, Log>>, Mutex<BTreeMap<String, Link>>);
+
+/// A link that carries heartbeats and votes at once, but not entries.
+#[derive(Clone, Copy)]
+enum Link {
+    /// A large message takes three times the first timeout.
+    Slow,
+    /// No entry arrives. To the leader, a disk that hangs looks the same.
+    Stuck,
+}
 
 impl Transport for Network {
-    fn call(&self, address: &str, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
+    fn call(&self, address: &str, request: Bytes, progress: CallProgress) -> BoxFuture<'static, io::Result<Bytes>> {
         assert!(request.len() <= MESSAGE_BYTES_MAX);
         let target = self.0.lock().get(address).cloned().ok_or(io::ErrorKind::ConnectionRefused);
-        Box::pin(async move { target?.receive(request).await.map_err(io::Error::other) })
+        let link = self.1.lock().get(address).copied();
+        Box::pin(async move {
+            // The tenth byte is the kind of the request; 4 and 5 carry entries and snapshots.
+            match link.filter(|_| matches!(request[9], 4 | 5)) {
+                Some(Link::Slow) if request.len() > 10_000 => {
+                    for _ in 0..30 {
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                        progress.report();
+                    }
+                }
+                Some(Link::Stuck) => std::future::pending().await,
+                _ => {}
+            }
+            target?.receive(request).await.map_err(io::Error::other)
+        })
     }
 }
 
@@ -160,4 +183,52 @@ async fn the_founder_can_be_removed_but_not_the_last_voter() {
         assert!(matches!(last.remove_member(id).await, Err(Error::Membership { is_temporary: false, .. })));
     }
     assert!(matches!(last.receive(Bytes::from_static(b"?")).await, Err(Error::InvalidMessage { .. })));
+}
+
+/// A message once had a second, whatever its progress, so that it was sent again for ever.
+#[tokio::test]
+async fn a_follower_catches_up_over_a_slow_link() {
+    let cluster = Cluster::of(&["a", "b", "c"]).await;
+    cluster.network.1.lock().extend(["a", "b", "c"].map(|name| (name.to_owned(), Link::Slow)));
+    cluster.replicate(12_000).await;
+}
+
+/// Otherwise each snapshot could be too old when it has crossed a slow link.
+#[tokio::test]
+async fn the_log_is_kept_for_a_follower_that_answers_but_not_without_limit() {
+    let cluster = Cluster::of(&["a", "b", "c"]).await;
+    let leader = cluster.leader().await;
+    let stuck = leader.members().into_iter().find(|member| !member.is_leader).unwrap();
+    cluster.network.1.lock().insert(stuck.address, Link::Stuck);
+    let log_bytes = async |entries| {
+        for _ in 0..entries {
+            eventually(async || cluster.leader().await.propose(command(9, 1, 2000)).await.ok()).await;
+        }
+        leader.metrics().log_bytes
+    };
+    assert!(log_bytes(55).await > 110_000);
+    assert!(log_bytes(200).await < 300_000);
+}
+
+/// The removal was once logged, and then nothing could be committed any more.
+#[tokio::test]
+async fn a_follower_that_gets_no_entries_lags_and_is_no_part_of_a_quorum() {
+    let cluster = Cluster::of(&["a", "b", "c"]).await;
+    cluster.replicate(0).await;
+    let leader = cluster.leader().await;
+    let followers: Vec<_> = leader.members().into_iter().filter(|member| !member.is_leader).collect();
+    let (stuck, other) = (&followers[0], &followers[1]);
+    cluster.network.1.lock().insert(stuck.address.clone(), Link::Stuck);
+    assert!(cluster.leader().await.remove_member(other.id).await.is_err());
+    assert_eq!(leader.members().len(), 3);
+
+    let follower = cluster.network.0.lock()[&stuck.address].clone();
+    let lagging = async || {
+        let members = cluster.leader().await.members().into_iter();
+        members.filter(|member| member.is_lagging).map(|member| member.id).collect::<Vec<_>>()
+    };
+    eventually(async || (lagging().await == [stuck.id] && follower.is_lagging()).then_some(())).await;
+    cluster.network.1.lock().clear();
+    eventually(async || (lagging().await.is_empty() && !follower.is_lagging()).then_some(())).await;
+    eventually(async || cluster.leader().await.remove_member(other.id).await.ok()).await;
 }

@@ -127,6 +127,18 @@ impl State {
         self.input_files(&record.spec).filter(|file| self.is_lost(*file)).map(parent).collect()
     }
 
+    /// Fails the records whose first run has not ended. After a recovery it may have, and its outputs may have been replaced.
+    pub(crate) fn abandon_first_runs(&mut self) {
+        let unpublished = self.lineage.iter().filter(|record| record.published_ms.is_none());
+        for id in unpublished.map(|record| record.id).collect::<Vec<_>>() {
+            let text = format!(
+                "the masters were recovered before lineage record {id} had ended: look at its outputs, and run \
+                 `citius lineage recompute {id}` if they are missing"
+            );
+            self.lineage.get_mut(id).failure = Some(Failure::new(Status::Aborted, text));
+        }
+    }
+
     /// A user's request, which gives the record and its ancestors another try.
     pub(super) fn request_recovery(&mut self, id: LineageId) -> Result<(), Failure> {
         let mut open = BTreeSet::from([self.record(id)?.id]);

@@ -12,6 +12,7 @@ mod jobs;
 mod lineage;
 mod names;
 mod random;
+mod recovery;
 mod reference_model;
 mod sessions;
 mod snapshot;

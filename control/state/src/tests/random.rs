@@ -517,6 +517,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::IntentBegin { action: Action::Rename { .. }, .. } => "Rename",
         Change::IntentBegin { action: Action::Put { .. }, .. } => "Put",
         Change::IntentDone { .. } => "IntentDone",
+        Change::FinishRecovery | Change::ForgetOutdated { .. } => "Recovery",
     }
 }
 

@@ -474,11 +474,31 @@ fn members_and_writers(s: &mut Samples) {
         is_publishing: true,
     };
     let outcomes = [
-        Outcome::Masters(Box::new(MastersOutcome::List { masters: vec![master], home_root: Some(path()) })),
+        Outcome::Masters(Box::new(MastersOutcome::List { masters: vec![master.clone()], home_root: Some(path()) })),
         Outcome::Masters(Box::new(MastersOutcome::Digest(StateDigest { applied_index: 9, hash: [5; 32] }))),
         Outcome::Writers(vec![writer]),
     ];
     s.answer::<Batch>("batch.members", Ok(BatchReply { results: outcomes.map(Ok).into() }), &[]);
+    health_and_backups(s, master);
+}
+
+fn health_and_backups(s: &mut Samples, info: MasterInfo) {
+    let targets = || vec![ProbeTarget::Mount(MountId(2)), ProbeTarget::Worker("node4:7701".into())];
+    let asked = [
+        MastersOperation::Health,
+        MastersOperation::Probe(targets()),
+        MastersOperation::Backup { id: 7, offset: 8 },
+        MastersOperation::FinishRecovery,
+    ];
+    let operations = asked.map(Box::new).map(Operation::Masters).into();
+    s.ask("batch.masters", &Batch { first: Serial(1), operations }, &[]);
+    let outcomes = [
+        MastersOutcome::Health(vec![MasterHealth { info, is_lagging: true, log_error: Some("full".into()) }]),
+        MastersOutcome::Unreached(targets()),
+        MastersOutcome::Backup { total_bytes: 9, bytes: vec![1] },
+    ];
+    let results = outcomes.map(|outcome| Ok(Outcome::Masters(Box::new(outcome)))).into();
+    s.answer::<Batch>("batch.masters", Ok(BatchReply { results }), &[]);
 }
 
 fn backlog() -> BacklogInfo {

@@ -1,0 +1,216 @@
+//! `citius masters backup`, `restore`, `recover` and `rescue`.
+
+use crate::args::{BackupLocation, GlobalArgs};
+use crate::error::CliError;
+use crate::home::Home;
+use crate::home_dir;
+use crate::output::{counted, eprint_line, escape_unprintable, format_time, human_bytes, json_line, table};
+use crate::serve::mounts::{absolute_uri, parse_options};
+use crate::under_stores::UNDER_STORES;
+use citius_client::raw::wire::Failure;
+use citius_client::{Client, Status};
+use citius_control::{BackupObject, RecoveredState, redact, verify_backup};
+use serde_json::json;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Seek, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+/// Takes a backup, verifies it, and only then gives it its name.
+pub(super) fn take(
+    client: &Client,
+    global: &GlobalArgs,
+    location: &BackupLocation,
+    allow_mounted: bool,
+) -> Result<(), CliError> {
+    let uri = absolute_uri(&location.file)?;
+    let shown = redact(&uri);
+    let is_above =
+        |mount: &str| Path::new(local_path(&shown).unwrap_or(&shown)).starts_with(local_path(mount).unwrap_or(mount));
+    if let Some(mount) = client.mounts()?.iter().find(|mount| !allow_mounted && is_above(&mount.uri)) {
+        return Err(CliError::usage(format!(
+            "{shown} lies in the mount at {}, where every client could read the secrets of all mounts: choose another \
+             place, or add --allow-mounted",
+            mount.path
+        )));
+    }
+    let unwritable = |error: io::Error| CliError::failure(format!("cannot write {shown}: {error}"));
+    let folder =
+        local_path(&uri).and_then(|path| Path::new(path).parent()).map_or_else(std::env::temp_dir, Path::to_owned);
+    // Its mode is 0600.
+    let mut copy = tempfile::NamedTempFile::new_in(&folder).map_err(unwritable)?;
+    let id = getrandom::u64().map_err(|error| CliError::failure(format!("the system has no random bytes: {error}")))?;
+    client.backup(id, |piece| copy.write_all(piece).map_err(unwritable))?;
+    let coverage = verify_backup(copy.as_file_mut()).map_err(to_error)?;
+    let bytes = copy.as_file().metadata()?.len();
+    if let Some(path) = local_path(&uri) {
+        copy.as_file().sync_all().map_err(unwritable)?;
+        copy.persist(path).map_err(|error| unwritable(error.error))?;
+        File::open(folder).and_then(|folder| folder.sync_all()).map_err(unwritable)?;
+    } else {
+        let options = parse_options(&location.options)?;
+        copy.rewind()?;
+        block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.upload(copy.as_file_mut()).await })?;
+    }
+    let index = coverage.last.index;
+    if global.json {
+        json_line(&mut io::stdout().lock(), &json!({ "file": shown, "bytes": bytes, "last_index": index }))?;
+    } else if !global.quiet {
+        eprint_line!("saved the state up to log entry {index} in {shown} ({})", human_bytes(bytes));
+    }
+    Ok(())
+}
+
+/// Makes a home from a backup.
+pub(super) fn restore(global: &GlobalArgs, location: &BackupLocation, is_dry_run: bool) -> Result<(), CliError> {
+    let uri = absolute_uri(&location.file)?;
+    let mut file = if let Some(path) = local_path(&uri) {
+        File::open(path).map_err(|error| CliError::not_found(format!("cannot read {path}: {error}")))?
+    } else {
+        let (options, copy) = (parse_options(&location.options)?, tempfile::tempfile()?);
+        block_on(async { BackupObject::open(UNDER_STORES, &uri, &options).await?.download(&copy).await })?;
+        copy
+    };
+    let state = RecoveredState::from_backup(&mut file).map_err(to_error)?;
+    if is_dry_run {
+        return report(global, &state);
+    }
+    let home = Home::lock(&home_dir(global)?, false)?;
+    if home.dir().join("raft").exists() {
+        return Err(CliError::usage(format!(
+            "{} holds the log of a master: choose an empty home with --home DIR, or continue from that log with \
+             `citius masters recover`",
+            home.dir().display()
+        )));
+    }
+    install(global, &home, state)
+}
+
+/// Makes the master of a home the only one.
+pub(super) fn recover(global: &GlobalArgs, is_dry_run: bool) -> Result<(), CliError> {
+    let dir = home_dir(global)?;
+    // Locking would create a home.
+    let home = dir.exists().then(|| Home::lock(&dir, false)).transpose()?;
+    let state = RecoveredState::from_home(&dir).map_err(to_error)?;
+    match home.filter(|_| !is_dry_run) {
+        Some(home) => install(global, &home, state),
+        None => report(global, &state),
+    }
+}
+
+fn install(global: &GlobalArgs, home: &Home, mut state: RecoveredState) -> Result<(), CliError> {
+    block_on(state.check_old_masters_are_down())?;
+    let old_log = state.install(home.dir()).map_err(to_error)?;
+    report(global, &state)?;
+    if !global.json && !global.quiet {
+        old_log.inspect(|folder| eprint_line!("The old log is kept in {}.", folder.display()));
+        let token = if home.dir().join("token").exists() { "" } else { " --token-file OLD_TOKEN" };
+        eprint_line!(
+            "Next:\n  1. Start `citius master --home {}{token}` without --join, at an address that workers know.\n  \
+             2. Let the other masters join with empty homes.\n  \
+             3. Save what you need with `citius masters rescue`, and run `citius masters finish-recovery`.",
+            home.dir().display()
+        );
+    }
+    Ok(())
+}
+
+/// Prints what the state has, and what may be missing.
+fn report(global: &GlobalArgs, state: &RecoveredState) -> Result<(), CliError> {
+    let (coverage, abandoned) = (&state.coverage, &state.abandoned);
+    let writes: Vec<_> = abandoned.writes.iter().map(ToString::to_string).collect();
+    let mut out = io::stdout().lock();
+    if global.json {
+        let ttls: Vec<_> =
+            abandoned.ttls.iter().map(|it| json!({ "path": it.path, "expires_ms": it.expires_ms })).collect();
+        let report = json!({
+            "last_term": coverage.last.term,
+            "last_index": coverage.last.index,
+            "complete_until_ms": state.last_change_ms(),
+            "pending_files": state.pending_files(),
+            "aborted_writes": writes,
+            "interrupted_changes": abandoned.changes,
+            "cancelled_jobs": abandoned.jobs.iter().map(|job| job.0).collect::<Vec<_>>(),
+            "removed_ttls": ttls,
+        });
+        return Ok(json_line(&mut out, &report)?);
+    }
+    writeln!(
+        out,
+        "The state ends at {} with log entry {}. It has {}.\n\
+         Later changes may be missing: unpersisted files and their renames and deletes, mounts and their options, attributes, \
+         pins, quotas, TTLs, jobs and lineage records. Files in under-stores are not affected.",
+        format_time(state.last_change_ms()),
+        coverage.last,
+        counted(state.pending_files() as u64, "pending file"),
+    )?;
+    if state.has_root_in_home() {
+        writeln!(
+            out,
+            "The files of / are in the folder root in the home of the first master, and no part of the state."
+        )?;
+    }
+    let jobs = abandoned.jobs.iter().map(ToString::to_string).collect();
+    let ttls = abandoned.ttls.iter().map(|ttl| format!("{} at {}", ttl.path, format_time(ttl.expires_ms))).collect();
+    for (title, items) in [
+        ("Writes that are aborted, unless they have reached their under-store", &writes),
+        ("Paths whose change is not continued; it may have happened, or a part of it", &abandoned.changes),
+        ("Jobs that are cancelled", &jobs),
+        ("TTLs that are removed, because their paths may hold new data; set them again", &ttls),
+    ] {
+        if !items.is_empty() {
+            writeln!(out, "{title}:")?;
+            items.iter().try_for_each(|item| writeln!(out, "  {}", escape_unprintable(item)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies the files in journals to a new folder.
+pub(super) fn rescue(global: &GlobalArgs, journals: &[PathBuf], to: &Path) -> Result<(), CliError> {
+    let rescued = DirBuilder::new().mode(0o700).create(to).and_then(|()| citius_engine::rescue_journals(journals, to));
+    let rescued = rescued.map_err(|error| {
+        CliError::failure(format!(
+            "cannot copy the journals to {}: {error}; check their paths, and name a new folder",
+            to.display()
+        ))
+    })?;
+    let mut out = io::stdout().lock();
+    if global.json {
+        for file in &rescued {
+            let path = file.path.to_string_lossy();
+            json_line(&mut out, &json!({ "path": path, "length": file.length, "has_gap": file.has_gap }))?;
+        }
+    } else if !global.quiet {
+        let rows = rescued.iter().map(|file| {
+            let note = if file.has_gap { "cut short at a missing block" } else { "" };
+            vec![file.path.display().to_string(), human_bytes(file.length), note.to_owned()]
+        });
+        write!(out, "{}", table(&["file", ">size", "note"], rows))?;
+    }
+    let cut = rescued.iter().filter(|file| file.has_gap).count() as u64;
+    if cut > 0 {
+        let message =
+            format!("blocks are missing or damaged in {}: name the journals of all workers", counted(cut, "file"));
+        return Err(CliError::from_status(Status::DataLost, message));
+    }
+    Ok(())
+}
+
+/// The path of an absolute URI that names a local file.
+fn local_path(uri: &str) -> Option<&str> {
+    Some(uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri))
+        .filter(|it| it.starts_with('/'))
+}
+
+fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(work);
+    // Does not wait for a name server or a file system that gives no answer.
+    runtime.shutdown_background();
+    result.map_err(to_error)
+}
+
+fn to_error(failure: Failure) -> CliError {
+    CliError::from_status(failure.status, failure.message)
+}

@@ -1,0 +1,147 @@
+//! `citius masters backup`, `restore` and `recover`: a cluster goes on after the loss of most or all of its masters.
+
+use crate::async_through::{wait_for_empty_journal, write};
+use crate::bucket::Prefix;
+use crate::support::{Process, citius, files_below, noise, poll, put};
+use citius_testbed::servers::Ports;
+use citius_understore::STAGING;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+fn text(path: impl AsRef<Path>) -> String {
+    path.as_ref().display().to_string()
+}
+
+fn start_worker(masters: &str, token: &str) -> Process {
+    let sizes = ["--data-listen=127.0.0.1:0", "--memory=256MiB", "--shards=1"];
+    Process::start(&[&["worker", "--master", masters, "--token-file", token][..], &sizes].concat())
+}
+
+/// Mounts a folder in which pending files stay pending, because a file has the name of its folder for temporary files.
+fn mount_refusing(master: &Process, dir: &Path, name: &str) {
+    put(dir.join(name).join(STAGING), b"");
+    master.run(&["mount", "add", &format!("/{name}"), &text(dir.join(name))]);
+}
+
+fn wait_for_warning(master: &Process, words: &str) {
+    poll(words, || {
+        let warnings = master.client().cluster().unwrap().warnings.concat();
+        warnings.contains(words).then_some(()).ok_or(warnings)
+    });
+}
+
+#[test]
+fn one_surviving_master_continues_with_its_pending_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let (token, seed) = (text(first.home.join("token")), first.endpoint());
+    let join = |seed: &str| Process::start(&["master", "--listen=127.0.0.1:0", "--join", seed, "--token-file", &token]);
+    let mut masters = [first, join(&seed), join(&seed)];
+    let addresses = masters.each_ref().map(Process::endpoint);
+    let _worker = start_worker(&addresses.join(","), &token);
+    mount_refusing(&masters[0], dir.path(), "data");
+    let bytes = noise(5 << 20, 1);
+    write(&masters[0].client(), "/data/pending", &bytes);
+    poll("all masters have it", || {
+        let listed = masters[0].client().masters().unwrap();
+        listed.iter().all(|master| master.lag_entries == Some(0)).then_some(()).ok_or(format!("{listed:?}"))
+    });
+
+    masters[1..].iter_mut().for_each(Process::kill);
+    let refusal = masters[2].fails(1, &["masters", "recover"]);
+    assert!(refusal.contains(&format!("still runs at {seed}")), "{refusal}");
+    masters[0].kill();
+    assert_eq!(masters[2].json(&["masters", "recover", "--dry-run"])["pending_files"], 1);
+    let report = masters[2].text(&["masters", "recover"]);
+    assert!(report.contains("1 pending file") && report.contains("may be missing"), "{report}");
+    masters[2].restart();
+    std::fs::remove_file(dir.path().join("data").join(STAGING)).unwrap();
+    masters[2].run(&["persist", "/data"]);
+    assert!(std::fs::read(dir.path().join("data/pending")).unwrap() == bytes);
+
+    let returned = masters[1].try_run(&["master", "--listen=127.0.0.1:0", "--join", &addresses[2]]);
+    let error = String::from_utf8_lossy(&returned.stderr);
+    assert!(!returned.status.success() && error.contains("an empty home"), "{error}");
+    let _newcomers = [join(&addresses[2]), join(&addresses[2])];
+    assert_eq!(masters[2].json(&["masters", "verify"])["masters"], 3);
+}
+
+#[test]
+fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::<2>::take().unwrap());
+    let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+    let mut old = Process::start(&["master", "--listen", &addresses[0]]);
+    let token = text(old.home.join("token"));
+    let mut new = Process::start(&["master", "--listen", &addresses[1], "--token-file", &token]);
+    new.kill();
+    let (worker, client) = (start_worker(&addresses.join(","), &token), old.client());
+    ["early", "late"].iter().for_each(|name| mount_refusing(&old, dir.path(), name));
+    write(&client, "/early/file", b"persisted after the backup");
+    old.run(&["ttl", "set", "/early/file", "1h", "--action", "delete"]);
+    let backup = text(dir.path().join("backup"));
+    old.run(&["masters", "backup", &backup]);
+
+    std::fs::remove_file(dir.path().join("early").join(STAGING)).unwrap();
+    old.run(&["persist", "/early"]);
+    wait_for_empty_journal(&worker);
+    write(&client, "/late/file", b"unknown to the backup");
+    assert!(new.fails(2, &["masters", "restore", &backup]).contains("holds the log of a master"));
+    std::fs::remove_dir_all(new.home.join("raft")).unwrap();
+    assert!(new.fails(1, &["masters", "restore", &backup]).contains("still runs"));
+    old.kill();
+    assert_eq!(new.json(&["masters", "restore", &backup])["removed_ttls"][0]["path"], "/early/file");
+    new.restart();
+
+    poll("the file of the under-store shows", || {
+        let info = new.json(&["stat", "/early/file"]);
+        (info["persisted"] == true).then_some(()).ok_or(info.to_string())
+    });
+    assert_eq!(new.text(&["cat", "/early/file"]), "persisted after the backup");
+    assert_eq!(new.text(&["--json", "ttl", "ls"]), "");
+    wait_for_warning(&new, "(1 reported)");
+    let rescued = dir.path().join("rescued");
+    new.run(&["masters", "rescue", &text(worker.home.join("journal")), "--to", &text(&rescued)]);
+    let contents: Vec<_> = files_below(&rescued).iter().map(|path| std::fs::read(path).unwrap()).collect();
+    assert_eq!(contents, [b"unknown to the backup"]);
+    new.run(&["masters", "finish-recovery"]);
+    wait_for_empty_journal(&worker);
+
+    old.restart();
+    poll("its retirement", || old.log().contains("recovered without this master").then_some(()).ok_or(old.log()));
+    old.kill();
+    assert!(old.fails(1, &["master", "--listen=127.0.0.1:0"]).contains("recovered without this master"));
+}
+
+#[test]
+fn a_backup_is_private_verified_and_can_lie_in_an_under_store() {
+    let (dir, prefix) = (tempfile::tempdir().unwrap(), Prefix::new("backups"));
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    // More than one piece.
+    let (client, deep) = (master.client(), format!("/{:0240}", 0).repeat(14));
+    for number in 0..400 {
+        let path = format!("{deep}/{number}");
+        client.mkdir(&path, true).unwrap();
+        client.set_attributes(&path, citius_client::Attributes { mode: Some(0o700), ..Default::default() }).unwrap();
+    }
+    let backup = text(dir.path().join("backup"));
+    master.fails(4, &["masters", "backup", &backup, "--token-file", &text(master.home.join("client-token"))]);
+    assert!(master.fails(2, &["masters", "backup", &text(master.home.join("root/b"))]).contains("every client"));
+    assert!(files_below(dir.path()).is_empty());
+    let taken = master.json(&["masters", "backup", &backup]);
+    assert!(taken["bytes"].as_u64().unwrap() > 1 << 20, "{taken}");
+    assert_eq!(std::fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let (uri, options) = (format!("{}/state", prefix.uri()), prefix.options());
+    let in_store = |command: &[&str]| {
+        master.json(&[command, &[&uri], &options.iter().map(String::as_str).collect::<Vec<_>>()].concat())
+    };
+    assert_eq!(in_store(&["masters", "backup"])["last_index"], taken["last_index"]);
+    assert_eq!(in_store(&["masters", "restore", "--dry-run"])["last_index"], taken["last_index"]);
+
+    let mut bytes = std::fs::read(&backup).unwrap();
+    bytes[100_000] ^= 1;
+    put(&backup, &bytes);
+    let home = dir.path().join("home");
+    let refused = citius().args(["masters", "restore", &backup, "--home", &text(&home)]).output().unwrap();
+    assert_eq!((refused.status.code(), home.exists()), (Some(6), false), "{refused:?}");
+}

@@ -1,0 +1,94 @@
+//! Reads the state of a log that does not run, and starts a new log from a state: the two halves of a disaster recovery.
+//!
+//! The new log shares nothing with the old one. Its only member has a new id, so it refuses the messages of old members. Its
+//! term and index lie far ahead, so an old member that joins it gets a snapshot, and none of its entries is taken for a new one.
+//!
+//! All functions block.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::mpsc;
+
+use openraft::impls::BasicNode;
+
+use super::applier::AppliedState;
+use super::config::Config;
+use super::error::Error;
+use super::log::{EntryId, StoredVote, index_after};
+use super::machine::Machine;
+use super::snapshot::{self, SnapshotDir, SnapshotHeader};
+use super::storage::entry_of;
+use super::stores::Stores;
+use super::types::{Membership, StoredMembership};
+use super::{Result, runtime};
+
+/// More entries than the old log can have got after the state was saved.
+const INDEX_GAP: u64 = 1_000_000_000_000;
+
+/// The part of a log that a state covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Coverage {
+    /// The last entry. Of two members, the one with the greater entry has missed less.
+    pub last: EntryId,
+    /// The time of the log at the last command.
+    pub time_ms: u64,
+    /// The ids and addresses of the members.
+    pub members: Vec<(u64, String)>,
+}
+
+impl From<SnapshotHeader> for Coverage {
+    fn from(header: SnapshotHeader) -> Self {
+        let members = header.members.nodes().map(|(id, node)| (*id, node.addr.clone())).collect();
+        Coverage { last: header.last.unwrap_or_default(), time_ms: header.time_ms, members }
+    }
+}
+
+/// Applies the whole log in `dir` to an empty machine. That includes entries which this member never saw committed: they may
+/// have been acknowledged.
+pub fn replay<M: Machine>(dir: &Path, mut machine: M) -> Result<(M, Coverage)> {
+    let Stores { log, snapshots, .. } = Stores::open(dir, &Config::default())?;
+    let (_, header) = SnapshotDir::open(snapshots, &mut machine)?;
+    let (mut applied, log) = (AppliedState { header, machine }, log.lock());
+    if index_after(log.bounds().purged) > index_after(applied.header.last) {
+        return Err(Error::corrupt(dir, "its log starts after the end of its snapshot"));
+    }
+    loop {
+        let next = index_after(applied.header.last);
+        let record = log.read(next..next + 1).map_err(Error::io("read the log in", dir))?.pop();
+        // An entry of an earlier term is left from a log that the snapshot has replaced.
+        let Some(record) = record.filter(|record| Some(record.id) > applied.header.last) else { break };
+        entry_of(&record).and_then(|entry| applied.apply(&entry)).map_err(Error::io("apply the log in", dir))?;
+    }
+    Ok((applied.machine, applied.header.into()))
+}
+
+/// Verifies the checksum of a file from [`Raft::export`](crate::Raft::export).
+pub fn verify(file: &mut std::fs::File) -> io::Result<Coverage> {
+    snapshot::verify(file).map(Coverage::from)
+}
+
+/// Verifies a file from [`Raft::export`](crate::Raft::export), and restores an empty machine from it.
+pub fn import<M: Machine>(file: &mut std::fs::File, mut machine: M) -> io::Result<(M, Coverage)> {
+    let header = snapshot::restore(file, &mut machine)?;
+    Ok((machine, header.into()))
+}
+
+/// Creates a log in `dir`, which must have none, with the state of `machine` and one member.
+pub fn bootstrap(dir: &Path, machine: &mut impl Machine, old: &Coverage) -> Result<()> {
+    let Stores { id, log, snapshots, .. } = Stores::open(dir, &Config { is_joining: true, ..Config::default() })?;
+    // The clock keeps two recoveries from the same state apart.
+    let term = runtime::wall_time().as_secs().max(old.last.term + 1);
+    let last = EntryId { term, index: old.last.index + INDEX_GAP };
+    // The only voter records its address when it starts.
+    let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, BasicNode::new(""))]));
+    let members = StoredMembership::new(Some(last.into()), members.expect("the voter is a member"));
+    let header = SnapshotHeader { last: Some(last), members, time_ms: old.time_ms };
+    let (snapshots, _) = SnapshotDir::open(snapshots, machine)?;
+    snapshots.write(&header, machine.snapshot()).map_err(Error::io("write a snapshot in", dir))?;
+
+    let (sender, saved) = mpsc::channel();
+    let vote = StoredVote { term, elected: false, member: id };
+    let begun = log.lock().save_vote(vote, Box::new(move |result| drop(sender.send(result))));
+    begun.and_then(|()| saved.recv().map_err(io::Error::other)?).map_err(Error::io("write the log in", dir))
+}

@@ -1,0 +1,167 @@
+//! Continuing from a state that may be older than the cluster was: a backup, or the log of one surviving master.
+//!
+//! Workers, under-stores and users may have moved on since. So the state must not act on its old plans, must not take its
+//! ignorance of a file for proof that nobody needs it, and must not give out an id that may have been used meanwhile.
+
+use super::State;
+use super::command::{Effect, Reply};
+use super::files::{AbortReason, WrittenFile};
+use citius_wire::{
+    ClusterId, Epoch, Failure, FileKey, JobId, LineageId, MountId, NamespacePath, Status, TtlAction, TtlInfo,
+};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// Former masters that are remembered, over all recoveries; and as many key prefixes.
+const FORMER_MASTERS_MAX: usize = 32;
+/// The start of 2026, from which the seconds in new ids are counted.
+const ID_ORIGIN_MS: u64 = 1_767_225_600_000;
+/// A recovery skips at least this many ids of each kind.
+const ID_GAP: u64 = 1_000_000;
+
+/// The last recovery of the cluster.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    /// The ids and addresses of the masters before it, which must never serve again.
+    pub former_masters: Vec<(u64, String)>,
+    /// Whether an administrator has finished it. Until then, nothing is deleted because the state does not know it.
+    pub is_finished: bool,
+    /// The key prefixes that recoveries have chosen, newest first.
+    key_prefixes: Vec<[u8; 4]>,
+}
+
+/// The work in progress that a recovery has ended.
+#[derive(Debug, Default)]
+pub struct Abandoned {
+    /// The paths of files that were being written.
+    pub writes: Vec<NamespacePath>,
+    /// The paths of deletes, renames and other intents, which may have happened, or a part of them.
+    pub changes: Vec<String>,
+    /// The jobs that were cancelled.
+    pub jobs: Vec<JobId>,
+    /// The TTLs that would have deleted their paths.
+    pub ttls: Vec<TtlInfo>,
+}
+
+impl State {
+    /// The last recovery, if there was one.
+    pub fn recovery(&self) -> Option<&Recovery> {
+        self.recovery.as_ref()
+    }
+
+    /// Whether data that this state does not know must be kept.
+    pub fn is_recovering(&self) -> bool {
+        self.recovery.as_ref().is_some_and(|recovery| !recovery.is_finished)
+    }
+
+    /// The first bytes of the keys of new files: those of the cluster's id, until a recovery chooses others. Masters delete
+    /// only unknown data with keys of their own, so former masters leave the files of the recovered cluster alone.
+    pub fn key_prefix(&self) -> [u8; 4] {
+        self.key_prefixes().next().unwrap_or_default()
+    }
+
+    /// Whether a key was made by this cluster, before or after a recovery.
+    pub fn is_own_key(&self, key: FileKey) -> bool {
+        self.key_prefixes().any(|prefix| key.0.starts_with(&prefix))
+    }
+
+    fn key_prefixes(&self) -> impl Iterator<Item = [u8; 4]> {
+        let first = self.cluster().map(|ClusterId([a, b, c, d, ..])| [a, b, c, d]);
+        self.recovery.iter().flat_map(|recovery| recovery.key_prefixes.iter().copied()).chain(first)
+    }
+
+    /// Whether a version of the cluster view comes from a recovery that this state has no part in.
+    pub fn is_superseded_by(&self, view_version: u64) -> bool {
+        view_version.saturating_sub(self.view_version) >= ID_GAP
+    }
+
+    /// Prepares a state to be the start of a new log. This is no command: no other master has the state. `state_ms` is the
+    /// time of its log, and `now_ms` that of the wall clock.
+    pub fn recover(&mut self, masters: Vec<(u64, String)>, state_ms: u64, now_ms: u64) -> Abandoned {
+        let prefix = u32::from_le_bytes(self.key_prefix()).wrapping_add(now_ms as u32 | 1);
+        let (mut former_masters, mut key_prefixes) = (masters, vec![prefix.to_le_bytes()]);
+        if let Some(earlier) = self.recovery.take() {
+            former_masters.extend(earlier.former_masters);
+            key_prefixes.extend(earlier.key_prefixes);
+        }
+        former_masters.truncate(FORMER_MASTERS_MAX);
+        key_prefixes.truncate(FORMER_MASTERS_MAX);
+        self.recovery = Some(Recovery { former_masters, is_finished: false, key_prefixes });
+        self.skip_ids(now_ms);
+
+        // The effects are dropped on purpose: a write that is open here may have been acknowledged since.
+        let effects = &mut Vec::new();
+        let writes = self.abandon_writes(effects);
+        let changes = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
+        let interrupted = Err(Failure::new(Status::Aborted, "the masters were recovered: look at the paths"));
+        for id in self.intents().map(|intent| intent.id).collect::<Vec<_>>() {
+            self.intent_done(id, &interrupted, effects);
+        }
+        let ttls: Vec<_> = self.ttls(None).filter(|ttl| ttl.action == TtlAction::Delete).collect();
+        self.abandon_first_runs();
+        let jobs: Vec<_> = self.active_jobs().map(|job| job.id).collect();
+        for job in &jobs {
+            self.cancel_job(*job, state_ms, effects).expect("the job is active");
+        }
+        for member in self.ring().members.clone() {
+            self.release_tasks_of(member.worker, state_ms, effects);
+        }
+        // The TTL of a cancelled job is gone already.
+        ttls.iter().for_each(|ttl| drop(self.set_ttl(&ttl.path, None, state_ms)));
+        Abandoned { writes, changes, jobs, ttls }
+    }
+
+    /// Ends all writes and attempts to persist. Their publishers have finished long ago, and will not report again.
+    fn abandon_writes(&mut self, effects: &mut Vec<Effect>) -> Vec<NamespacePath> {
+        let writes: Vec<_> = self.being_written().map(|file| (file, self.path_of(file))).collect();
+        for (file, _) in &writes {
+            if file.is_unsettled() {
+                self.publish_failed(file.key, effects).expect("the file is being published");
+            } else {
+                let slot = self.files.find(file.key).expect("it was just found");
+                self.abort_write(slot, AbortReason::LeaseExpired, effects);
+            }
+        }
+        for attempt in self.backlog.attempts().map(|(_, attempt)| attempt.id).collect::<Vec<_>>() {
+            self.persist_failed(attempt, false, effects);
+        }
+        writes.into_iter().map(|(_, path)| path).collect()
+    }
+
+    /// Workers and clients keep data by mount and rings by epoch, and users know jobs by number. The clock keeps two
+    /// recoveries from the same state apart: each kind of id has a rate that its use does not reach on average.
+    fn skip_ids(&mut self, now_ms: u64) {
+        let seconds = now_ms.saturating_sub(ID_ORIGIN_MS) / 1000;
+        let skip = |last: u64, per_second: u64| (last + ID_GAP).max(seconds * per_second);
+        let mount = skip(self.mounts.next.0.into(), 1).min(u64::from(u32::MAX / 2));
+        self.mounts.next = self.mounts.next.max(MountId(mount as u32));
+        self.workers.begin_epoch(Epoch(skip(self.ring().epoch.0, 100)));
+        self.lineage.last = LineageId(skip(self.lineage.last.0, 100));
+        self.jobs.skip_to(JobId(skip(self.job_totals().submitted, 100)));
+        // Twice the gap, so that the old masters stay a whole gap behind if they go on.
+        self.view_version = skip(self.view_version + ID_GAP, ID_GAP);
+    }
+
+    pub(super) fn finish_recovery(&mut self) -> Reply {
+        if let Some(recovery) = &mut self.recovery {
+            recovery.is_finished = true;
+        }
+        Reply::Done
+    }
+
+    /// Whether a file comes from the recovered state, and workers have searched for it in vain. They remove their copies when
+    /// a file is persisted, replaced or deleted, so that has probably happened in the time that the state lacks.
+    pub fn is_outdated(&self, file: WrittenFile) -> bool {
+        self.is_recovering()
+            && !file.key.0.starts_with(&self.key_prefix())
+            && self.backlog.get(file.key).is_some_and(|entry| entry.is_lost)
+    }
+
+    pub(super) fn forget_outdated(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+        let Some(file) = self.file(key).filter(|file| self.is_outdated(*file) && !self.is_changing(*file)) else {
+            return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
+        };
+        self.check_not_persisting(file.inode)?;
+        self.remove_complete_file(self.files.find(key).expect("it was just found"), effects);
+        Ok(Reply::Done)
+    }
+}

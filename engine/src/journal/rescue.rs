@@ -1,0 +1,86 @@
+//! Copies the files in journals out to plain files, without a worker or a master: the last resort when the log that knew their
+//! names is lost.
+
+use super::{block_file, parse_name};
+use citius_wire::{BlockId, FileKey};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// A file that was copied out of journals.
+#[derive(Debug)]
+pub struct RescuedFile {
+    /// The copy, named by the key of the file.
+    pub path: PathBuf,
+    /// Its length in bytes.
+    pub length: u64,
+    /// Whether a block is missing or damaged in all journals. Then the copy ends before that block. Blocks that are missing at
+    /// the end cannot be noticed.
+    pub has_gap: bool,
+}
+
+/// Joins the verified blocks in the folders of `journals`, and writes one file for each key into `to`. Blocks.
+///
+/// # Errors
+/// If a journal cannot be listed, or a copy cannot be written.
+pub fn rescue_journals(journals: &[PathBuf], to: &Path) -> io::Result<Vec<RescuedFile>> {
+    let mut files: BTreeMap<FileKey, BTreeMap<u32, Vec<PathBuf>>> = BTreeMap::new();
+    // The folder that a worker is given has a folder for each worker id.
+    let mut paths = list(journals)?;
+    paths.extend(list(&paths.iter().filter(|path| path.is_dir()).cloned().collect::<Vec<_>>())?);
+    for path in paths {
+        if let Some(block) = path.file_name().and_then(|name| parse_name(name.to_str()?)) {
+            files.entry(block.file).or_default().entry(block.index).or_default().push(path);
+        }
+    }
+    let rescue = |(file, blocks): (FileKey, BTreeMap<u32, Vec<PathBuf>>)| {
+        let mut rescued = RescuedFile { path: to.join(file.to_string()), length: 0, has_gap: false };
+        let mut copy = File::options().write(true).create_new(true).mode(0o600).open(&rescued.path)?;
+        for (index, paths) in (0..).zip(blocks.values()) {
+            // A block with another index fails the check of its footer.
+            let read = |path: &PathBuf| block_file::read_whole(path, BlockId { file, index }).ok();
+            let Some(bytes) = paths.iter().find_map(read) else {
+                rescued.has_gap = true;
+                break;
+            };
+            copy.write_all(&bytes)?;
+            rescued.length += bytes.len() as u64;
+        }
+        copy.sync_all()?;
+        Ok(rescued)
+    };
+    let rescued = files.into_iter().map(rescue).collect::<io::Result<_>>()?;
+    super::sync_dir(to)?;
+    Ok(rescued)
+}
+
+fn list(folders: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
+    let listings = folders.iter().map(std::fs::read_dir).collect::<io::Result<Vec<_>>>()?;
+    listings.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::sector_crcs;
+
+    #[test]
+    fn blocks_are_joined_from_good_copies_up_to_the_first_gap() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let write = |journal: usize, key: u8, index: u32, bytes: &[u8], crcs_of: &[u8]| {
+            let block = BlockId { file: FileKey([key; 16]), index };
+            let path = dirs[journal].path().join(format!("{}-{index}", block.file));
+            block_file::write(&path, block, bytes, &sector_crcs(crcs_of)).unwrap();
+        };
+        write(0, 1, 0, b"bad", b"one");
+        write(1, 1, 0, b"one", b"one");
+        write(0, 1, 1, b"two", b"two");
+        write(0, 2, 0, b"one", b"one");
+        write(1, 2, 2, b"end", b"end");
+        let rescued = rescue_journals(&[0, 1].map(|it| dirs[it].path().to_owned()), dirs[2].path()).unwrap();
+        let seen: Vec<_> = rescued.iter().map(|it| (std::fs::read_to_string(&it.path).unwrap(), it.has_gap)).collect();
+        assert_eq!(seen, [("onetwo".to_owned(), false), ("one".to_owned(), true)]);
+    }
+}
