@@ -17,7 +17,7 @@
 //! | `shard` | capability handles, read-ahead, in-flight fetches (pure) |
 //! | `driver` | the event loop of a shard; reads, writes, fetches and maps blocks |
 //! | `net` | listeners, connections, replies |
-//! | `agent` | registration, heartbeats, publishing to under-stores |
+//! | `agent` | registration, heartbeats, publishing to under-stores, copies for other workers, draining |
 //! | `journal` | durable copies of `async-through` blocks, until they are persisted |
 //! | `warm_restart` | the process that keeps the memory tier over a restart |
 //! | `fault` | fault injection for tests |

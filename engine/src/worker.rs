@@ -4,7 +4,7 @@
 //! bound next, so that a port in use is found before the worker registers. Then the node registers. Connections are
 //! accepted only after that, so every client finds a worker that knows its cluster.
 
-use crate::agent::{Node, NodeConfig, report_wall_clock, run_persister};
+use crate::agent::{Node, NodeConfig, report_wall_clock, run_copier, run_persister};
 use crate::cache::policy::Eviction;
 use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::error::{Error, Result};
@@ -208,7 +208,7 @@ impl Worker {
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
-        tasks.push(tokio::spawn(run_persister(Arc::clone(&node))));
+        tasks.extend([tokio::spawn(run_persister(Arc::clone(&node))), tokio::spawn(run_copier(Arc::clone(&node)))]);
         Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory, keeper })
     }
 
@@ -237,10 +237,21 @@ impl Worker {
         self.node.cache.usage()
     }
 
+    /// Waits until `citius workers drain` has saved all files of this worker, which should then stop.
+    pub async fn released(&self) {
+        self.node.released.notified().await;
+    }
+
+    /// Has the files that only this worker holds copied or persisted, until `limit` ends; not at all without one. Then waits,
+    /// however long, until no acknowledged `async-through` block depends on its memory. Logs the files that it could not save.
+    pub async fn drain(&self, limit: Option<BoxFuture<'_, ()>>) {
+        self.node.drain(limit).await;
+    }
+
     /// Tells the master that the worker leaves, finishes running operations, and stops. Returns what stays for the next worker.
+    /// Without [`Worker::drain`] first, it loses what a crash would lose.
     pub async fn stop(self) -> Option<KeptMemory> {
         self.node.leave().await;
-        self.node.journal.flush().await;
         for task in &self.tasks {
             task.abort();
         }

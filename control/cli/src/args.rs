@@ -7,6 +7,7 @@ mod masters;
 mod operate;
 mod serve;
 mod tree;
+mod workers;
 
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
@@ -15,6 +16,7 @@ pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
+pub(crate) use workers::WorkersCommand;
 
 use crate::error::CliError;
 use clap::builder::styling::{AnsiColor, Styles};
@@ -109,6 +111,14 @@ pub(crate) enum Command {
     #[command(before_help = "Example:
   citius masters ls")]
     Masters(MastersCommand),
+    /// List, drain and remove workers.
+    ///
+    /// Drain a worker before you retire its machine. Remove one whose machine is lost.
+    #[command(subcommand)]
+    #[command(before_help = "Examples:
+  citius workers ls
+  citius workers drain node3:7701")]
+    Workers(WorkersCommand),
     /// Keep the memory of a worker until the next one starts.
     ///
     /// A worker starts this process by itself: see --keep-memory.

@@ -15,6 +15,11 @@ impl StopSignals {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
+    /// Waits for SIGINT only. A person repeats that to hurry a stop, while supervisors may send SIGTERM twice.
+    pub(crate) async fn next_interrupt(&mut self) {
+        self.interrupt.recv().await;
+    }
+
     /// Waits for a signal. It may have arrived before this call.
     pub(crate) async fn next(&mut self) {
         tokio::select! {

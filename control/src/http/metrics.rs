@@ -130,6 +130,8 @@ fn of_leader(metrics: &mut MetricsPage, service: &Service) {
     metrics.gauge("citius_workers_live", "Workers in the ring", live);
 
     metrics.backlog(&cluster.backlog);
+    let unsynced = service.unsynced_journals().values().fold(0, |sum, it| it.unsynced_bytes.saturating_add(sum));
+    metrics.gauge("citius_backlog_unsynced_bytes", "Acknowledged bytes that journals still lack", unsynced);
     service.state(|state| metrics.jobs(state));
     metrics.workers(&cluster.workers);
     let live_workers: Vec<_> = cluster.workers.iter().filter(|worker| worker.live).collect();

@@ -9,6 +9,7 @@
 //! | start recomputations and checkpoints | when a lost file is read, and several times a second |
 //! | log the time; look for TTLs whose path has vanished | every second, as needed |
 //! | forget the files of a recovered state that were persisted since | every second, until the recovery is finished |
+//! | find the unpersisted files that need new copies | every second |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -30,6 +31,8 @@ use crate::state::JobChange;
 
 /// How often writer leases and workers are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two searches for files that need new copies.
+const COPIES_INTERVAL: Duration = Duration::from_secs(1);
 /// How often recovery runs without a notification.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interrupted intents that are looked into at the same time. Most of that time they wait for late requests.
@@ -48,6 +51,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("time", Box::pin(keep_time(Arc::clone(service)))),
         ("ttls", Box::pin(Arc::clone(service).watch_ttls())),
         ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
+        ("copies", Box::pin(run_copies(Arc::clone(service)))),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {
@@ -124,6 +128,13 @@ async fn forget_outdated_files(service: Arc<Service>) {
     while service.state(|state| state.is_recovering()) {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         service.forget_outdated_files(&mut checked).await;
+    }
+}
+
+async fn run_copies(service: Arc<Service>) {
+    loop {
+        tokio::time::sleep(COPIES_INTERVAL).await;
+        service.tend_copies().await;
     }
 }
 

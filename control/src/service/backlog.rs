@@ -31,7 +31,7 @@ const BACKLOG_FILES_MAX: usize = 100_000;
 /// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
 #[derive(Default)]
 pub(super) struct Persisting {
-    plan: Mutex<PersistPlan>,
+    pub(super) plan: Mutex<PersistPlan>,
     /// The path locks of attempts with an intent, by their ids.
     locks: Mutex<HashMap<FileKey, LockGuard>>,
 }
@@ -237,7 +237,7 @@ impl Service {
             info.failing_files = failing.len() as u64;
             let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
             info.failure = last.map(|&(file, cause, failures)| backlog_failure(state, file, cause, failures));
-            if info.files > 0 && state.ring().members.is_empty() {
+            if info.files > 0 && state.persisting_ring().members.is_empty() {
                 let message = "cannot persist files: no worker is in the ring; start `citius worker`";
                 (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
             }
@@ -293,7 +293,12 @@ fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
     if state.files_awaited_by(file).next().is_some() {
         return None;
     }
-    let source = Right {
+    Some(PersistJob { attempt, source: source_of(state, file, now_ms)? })
+}
+
+/// The right of a worker to read a complete file that is in no under-store.
+pub(super) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option<Right> {
+    Some(Right {
         file: file.key,
         place: file.place,
         mount: file.mount,
@@ -304,6 +309,5 @@ fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
         access: Access::Read,
         user: CAPABILITY_USER.to_owned(),
         expires_ms: now_ms + WRITE_MS_MAX,
-    };
-    Some(PersistJob { attempt, source })
+    })
 }

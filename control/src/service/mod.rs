@@ -20,6 +20,7 @@
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `conditions` | what unpersisted files may replace in their under-store; conflicts with other programs |
 //! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
+//! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
 //! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
 //! | `ttls` | ends the TTLs of paths that have vanished |
 //! | `clocks` | the time of day, and warnings about wall clocks |
@@ -46,6 +47,8 @@ mod cache_rules;
 mod checkup;
 mod clocks;
 mod conditions;
+mod copies;
+mod copy_plan;
 mod create_many;
 mod failure;
 mod fault;
@@ -105,6 +108,7 @@ use crate::state::{Applied, Caller, Change, Command, Effect, IntentId, Reply, St
 use crate::sync::MetadataCache;
 use backlog::Persisting;
 use batch_cache::KeyPrefix;
+use copies::Copying;
 use jobs::Dispatch;
 use locks::PathLocks;
 use markers::WaitingMarkers;
@@ -167,6 +171,7 @@ pub(crate) struct Service {
     pending_intents: PendingIntents,
     persisting: Persisting,
     waiting_markers: WaitingMarkers,
+    copying: Copying,
     dispatch: Dispatch,
     output_readers: lineage::OutputReaders,
     /// Small files that are staged, by the intent that will publish them.
@@ -205,6 +210,7 @@ impl Service {
             pending_intents: PendingIntents::default(),
             persisting: Persisting::default(),
             waiting_markers: WaitingMarkers::default(),
+            copying: Copying::default(),
             dispatch: Dispatch::default(),
             output_readers: lineage::OutputReaders::default(),
             staged_files: Mutex::default(),

@@ -49,7 +49,7 @@ impl PersistPlan {
 
     /// The files that `worker` should begin to persist.
     pub(super) fn next_files(&mut self, state: &State, worker: WorkerId, now_ms: u64) -> Vec<FileKey> {
-        let (backlog, ring) = (state.backlog(), state.ring());
+        let (backlog, ring) = (state.backlog(), state.persisting_ring());
         self.failures.retain(|file, _| backlog.get(*file).is_some());
         let mut used: HashMap<MountId, u64> = HashMap::new();
         let running = backlog.attempts().filter(|(_, it)| it.publisher.is_some_and(|it| it.worker == worker));

@@ -158,6 +158,7 @@ impl Service {
             }
             Operation::PersistedKey { file } => self.persisted_key(*file),
             Operation::Masters(operation) => Box::pin(self.execute_masters_operation(operation)).await,
+            Operation::Workers(operation) => Box::pin(self.operate_workers(operation)).await,
             Operation::Lineage(operation) => self.read_lineage(operation),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),

@@ -107,6 +107,7 @@ impl Service {
                  write them again, recompute them or delete them"
             ));
         }
+        warnings.extend(self.copy_warnings());
         for mounted in self.mounts.all() {
             if mounted.open().is_none() {
                 let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());

@@ -59,7 +59,7 @@ impl Service {
         let tasks = self.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
         let is_behind = self.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));
-        let has_backlog = self.state(|state| state.backlog().files() > 0);
+        let has_backlog = self.state(|state| state.backlog().files() > 0 || !state.is_in_ring(heartbeat.worker));
         Ok(HeartbeatReply { view, tasks, has_backlog, now_ms: self.now_ms() })
     }
 

@@ -22,6 +22,7 @@ use super::write::publishing_failure;
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, Status, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 /// A file in the backlog.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -84,6 +85,11 @@ impl Backlog {
         self.entries.iter().map(|(file, entry)| (*file, entry))
     }
 
+    /// The keys of the files in order, from the beginning or after a key.
+    pub fn keys_after(&self, after: Option<FileKey>) -> impl Iterator<Item = FileKey> {
+        self.entries.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(file, _)| *file)
+    }
+
     /// The files of a mount, the oldest first.
     pub fn of_mount(&self, mount: MountId) -> impl Iterator<Item = FileKey> {
         let all = (mount, 0, FileKey([0; 16]))..=(mount, u64::MAX, FileKey([0xff; 16]));
@@ -139,7 +145,7 @@ impl Backlog {
         Some(attempt)
     }
 
-    fn entry_mut(&mut self, file: FileKey) -> &mut BacklogEntry {
+    pub(super) fn entry_mut(&mut self, file: FileKey) -> &mut BacklogEntry {
         self.entries.get_mut(&file).expect("the file is in the backlog")
     }
 

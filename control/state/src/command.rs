@@ -9,6 +9,7 @@
 //! Time comes with the log entry. Ids, keys, tokens and placements come in the commands. Nothing else enters the state.
 
 use super::conditions::ConditionChange;
+use super::copies::WorkerChange;
 use super::create_many::CreateMany;
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
@@ -238,6 +239,8 @@ pub enum Change {
         /// The file; see [`super::State::is_outdated`].
         file: FileKey,
     },
+    /// Drains or removes a worker, or gives a file other workers.
+    Workers(Box<WorkerChange>),
 }
 
 /// The parameters of a new write.

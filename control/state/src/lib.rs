@@ -9,6 +9,7 @@
 //! | `backlog` | complete files that are persisted in the background |
 //! | `conditions` | what these files may replace in their under-store; conflicts with other programs |
 //! | `markers` | the files that a `_SUCCESS` waits for |
+//! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode and times that users set |
 //! | `cache_rules` | pins and quotas |
@@ -42,6 +43,7 @@ mod children;
 mod cluster;
 mod command;
 mod conditions;
+mod copies;
 mod cow;
 mod create_many;
 mod file_table;
@@ -73,6 +75,7 @@ pub use command::{
     Action, Applied, Caller, Change, Command, Create, Effect, MountOptions, MountSpec, PriorVersions, Reply,
 };
 pub use conditions::{ConditionChange, Conflict, PersistCondition};
+pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
@@ -257,6 +260,7 @@ impl State {
                 self.time_of_day_offset_ms = *offset_ms;
                 Reply::Done
             }
+            Change::Workers(change) => self.change_workers(change, now_ms, out)?,
         };
         Ok(Applied { reply, effects })
     }

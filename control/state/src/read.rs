@@ -142,8 +142,8 @@ impl State {
     /// Whether a complete file has lost a block, because a worker that held it is gone.
     pub fn is_lost(&self, file: WrittenFile) -> bool {
         if file.write_type == WriteType::AsyncThrough {
-            // A worker that is gone may return with its journal, so only a failed search for the block proves a loss.
-            return self.backlog.get(file.key).is_some_and(|entry| entry.is_lost);
+            // A worker that is gone may return with its journal, so only its removal or a failed search proves a loss.
+            return self.backlog.get(file.key).is_some_and(|entry| entry.is_lost || self.has_removed_block(file));
         }
         let blocks = file.block_count(file.length).expect("the length was checked when the file was completed");
         file.is_complete() && self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
@@ -180,7 +180,7 @@ impl State {
         self.workers.iter()
     }
 
-    /// Whether this incarnation of a worker is in the ring.
+    /// Whether this incarnation of a worker is in the ring, or drains.
     pub fn is_live(&self, publisher: WorkerIncarnation) -> bool {
         self.workers.is_live(publisher)
     }

@@ -29,7 +29,7 @@ use super::sessions::{Answer, Session};
 use super::tree_snapshot::{self, FileLoader, NameLoader, SlotNode, TreeSection};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
-use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial};
+use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, WorkerId};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -92,6 +92,8 @@ enum Section {
     TimeOfDayOffset(i64),
     /// Since version 7.
     Recovery(Box<Recovery>),
+    /// Workers that drain; since version 7.
+    Draining(Vec<WorkerId>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -159,6 +161,7 @@ impl State {
         let generations = self.mounts().map(|mount| (mount.id, mount.generation));
         write_all(to, generations.filter(|(_, generation)| *generation > 0), |_| 0, Section::Generations)?;
         write_all(to, self.workers().cloned(), |worker| member_bytes(&worker.member), Section::Workers)?;
+        write_all(to, self.workers.draining(), |_| 0, Section::Draining)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
         let (namespace, files) = (self.namespace.clone(), self.files.freeze());
@@ -295,6 +298,7 @@ struct Contents {
     mounts: Vec<MountRecord>,
     generations: Vec<(MountId, u64)>,
     workers: Vec<Worker>,
+    draining: Vec<WorkerId>,
     rings: Vec<Ring>,
     nodes: Vec<SlotNode>,
     files: FileLoader,
@@ -324,6 +328,7 @@ impl Contents {
             Section::Mounts(items) => self.mounts.extend(items),
             Section::Generations(items) => self.generations.extend(items),
             Section::Workers(items) => self.workers.extend(items),
+            Section::Draining(items) => self.draining.extend(items),
             Section::Rings(items) => self.rings.extend(items),
             Section::Nodes(items) => self.nodes.extend(items),
             Section::Free(_) => {}
@@ -372,7 +377,8 @@ impl Contents {
             let mount = state.mounts.by_id.get_mut(&id).ok_or_else(|| invalid("a generation belongs to no mount"))?;
             mount.generation = generation;
         }
-        state.workers = Workers::restore(self.workers, self.rings).ok_or_else(|| invalid("it has no ring"))?;
+        state.workers =
+            Workers::restore(self.workers, self.draining, self.rings).ok_or_else(|| invalid("it has no ring"))?;
         state.intents = Intents {
             next: scalars.intent_next,
             by_id: self.intents.into_iter().map(|intent| (intent.id, intent)).collect(),

@@ -1,11 +1,12 @@
 //! Workers, the current ring of live workers, and older rings that still place a file.
 //!
-//! The epoch grows with every change of the live workers. An old ring is kept as long as it places a file.
+//! The epoch grows with every change of the live workers. An old ring is kept as long as it places a file. A draining
+//! worker is live, but not in the current ring.
 
 use super::files::{WorkerIncarnation, any_owner};
 use citius_wire::{Epoch, Failure, Member, Place, Ring, Status, WORKERS_MAX, WorkerId};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A worker that is or was in the ring.
@@ -17,7 +18,7 @@ pub struct Worker {
     pub backing: String,
     /// Size of its memory tier in bytes.
     pub memory_bytes: u64,
-    /// Whether it is in the ring.
+    /// Whether it runs: it is in the ring, or drains.
     pub live: bool,
     /// When it last joined or left the ring.
     pub changed_ms: u64,
@@ -35,6 +36,8 @@ struct RetainedRing {
 /// All workers and rings.
 pub(super) struct Workers {
     workers: BTreeMap<WorkerId, Worker>,
+    /// The workers whose last incarnation was drained, live or not.
+    draining: BTreeSet<WorkerId>,
     epoch: Epoch,
     /// Always contains the ring of `epoch`.
     rings: BTreeMap<Epoch, RetainedRing>,
@@ -44,7 +47,8 @@ impl Workers {
     /// No workers, at epoch 0.
     pub(super) fn new() -> Self {
         let retained = RetainedRing { ring: Arc::new(Ring::default()), files: 0, gone: Vec::new() };
-        Self { workers: BTreeMap::new(), epoch: Epoch(0), rings: BTreeMap::from([(Epoch(0), retained)]) }
+        let rings = BTreeMap::from([(Epoch(0), retained)]);
+        Self { workers: BTreeMap::new(), draining: BTreeSet::new(), epoch: Epoch(0), rings }
     }
 
     pub(super) fn ring(&self) -> &Arc<Ring> {
@@ -57,6 +61,44 @@ impl Workers {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Worker> {
         self.workers.values()
+    }
+
+    pub(super) fn get(&self, worker: WorkerId) -> Option<&Worker> {
+        self.workers.get(&worker)
+    }
+
+    pub(super) fn draining(&self) -> impl Iterator<Item = WorkerId> {
+        self.draining.iter().copied()
+    }
+
+    pub(super) fn is_draining(&self, worker: WorkerId) -> bool {
+        self.draining.contains(&worker)
+    }
+
+    /// Whether a live worker drains.
+    pub(super) fn is_any_draining(&self) -> bool {
+        self.draining.iter().any(|worker| self.workers[worker].live)
+    }
+
+    /// Takes a live incarnation out of the ring. Returns whether the ring changed.
+    pub(super) fn drain(&mut self, worker: WorkerIncarnation) -> bool {
+        let is_new = self.is_live(worker) && self.draining.insert(worker.worker);
+        if is_new {
+            self.next_epoch();
+        }
+        is_new
+    }
+
+    /// Forgets a worker that is not live.
+    pub(super) fn remove(&mut self, worker: WorkerId) {
+        assert!(self.workers.remove(&worker).is_none_or(|worker| !worker.live), "a live worker is not removed");
+        self.draining.remove(&worker);
+    }
+
+    /// Whether the ring of an epoch has a member that was removed since.
+    pub(super) fn has_removed_member(&self, epoch: Epoch) -> bool {
+        let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
+        ring.members.iter().zip(gone).any(|(member, is_gone)| *is_gone && !self.workers.contains_key(&member.worker))
     }
 
     /// Whether this incarnation of the worker is live.
@@ -87,12 +129,15 @@ impl Workers {
                 return Err(Failure::new(Status::NoSpace, text));
             };
             let longest = longest.member.worker;
-            self.workers.remove(&longest);
+            self.remove(longest);
         }
         let before = self.workers.get(&member.worker);
         let ended = before
             .filter(|worker| worker.live && worker.member.incarnation != member.incarnation)
             .map(|worker| WorkerIncarnation { worker: member.worker, incarnation: worker.member.incarnation });
+        if before.is_some_and(|worker| worker.member.incarnation != member.incarnation) {
+            self.draining.remove(&member.worker);
+        }
         let is_same = before.is_some_and(|worker| worker.live && worker.member == *member);
         if let Some(before) = before.filter(|_| is_same) {
             worker.changed_ms = before.changed_ms;
@@ -164,13 +209,18 @@ impl Workers {
     /// The same for any later epoch.
     pub(super) fn begin_epoch(&mut self, epoch: Epoch) {
         let last = std::mem::replace(&mut self.epoch, epoch);
-        let members = self.workers.values().filter(|worker| worker.live).map(|worker| worker.member.clone()).collect();
-        let ring = Arc::new(Ring { epoch: self.epoch, members });
+        let ring = Arc::new(Ring { epoch: self.epoch, members: self.serving().cloned().collect() });
         self.rings.insert(self.epoch, RetainedRing { ring, files: 0, gone: Vec::new() });
         if self.rings[&last].files == 0 {
             self.rings.remove(&last);
         }
         self.update_gone();
+    }
+
+    /// The live workers that do not drain.
+    fn serving(&self) -> impl Iterator<Item = &Member> {
+        let live = self.workers.values().filter(|worker| worker.live).map(|worker| &worker.member);
+        live.filter(|member| !self.is_draining(member.worker))
     }
 
     fn update_gone(&mut self) {
@@ -196,14 +246,16 @@ impl Workers {
     }
 
     /// Builds the tables from a snapshot. Files are counted later, as they are restored. `None` if there is no ring.
-    pub(super) fn restore(workers: Vec<Worker>, rings: Vec<Ring>) -> Option<Self> {
+    pub(super) fn restore(workers: Vec<Worker>, draining: Vec<WorkerId>, rings: Vec<Ring>) -> Option<Self> {
         let epoch = rings.iter().map(|ring| ring.epoch).max()?;
         let retained = |ring: Ring| (ring.epoch, RetainedRing { ring: Arc::new(ring), files: 0, gone: Vec::new() });
         let mut restored = Self {
             workers: workers.into_iter().map(|worker| (worker.member.worker, worker)).collect(),
+            draining: draining.into_iter().collect(),
             epoch,
             rings: rings.into_iter().map(retained).collect(),
         };
+        restored.draining.retain(|worker| restored.workers.contains_key(worker));
         restored.update_gone();
         Some(restored)
     }
@@ -227,8 +279,8 @@ impl Workers {
             Some(self.epoch),
             "the current ring is the last"
         );
-        let live = self.workers.values().filter(|worker| worker.live).map(|worker| &worker.member);
-        assert!(self.ring().members.iter().eq(live), "the ring consists of the live workers, by id");
+        assert!(self.ring().members.iter().eq(self.serving()), "the ring consists of the serving workers, by id");
+        assert!(self.draining.iter().all(|worker| self.workers.contains_key(worker)));
         for (epoch, retained) in &self.rings {
             assert_eq!(retained.ring.epoch, *epoch);
             assert!(retained.files > 0 || *epoch == self.epoch, "an old ring without files is dropped");

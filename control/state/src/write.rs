@@ -190,8 +190,8 @@ impl State {
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
         self.lineage.path_changed(|| self.namespace.path(inode));
-        if is_async {
-            self.backlog.add(self.files.get(slot), since_ms);
+        if is_async || self.is_on_draining_worker(self.files.get(slot)) {
+            self.add_to_backlog(self.files.get(slot), since_ms);
         }
         Ok(Reply::Done)
     }

@@ -3,7 +3,7 @@
 use crate::agent::rpc::RpcConnection;
 use citius_wire::{
     Batch, ClientId, Failure, FileKey, Hello, Incarnation, KnownMasters, LEADER_PROBE_INTERVAL, Operation, Outcome,
-    Request, Serial, Status, Token, WorkerId,
+    Request, Serial, Status, Token, WorkerId, WorkersOperation, WorkersOutcome,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -136,6 +136,18 @@ impl MasterClient {
         }
     }
 
+    /// As [`MasterClient::operate`], for an operation on workers.
+    pub(crate) async fn operate_workers(
+        &self,
+        operation: WorkersOperation,
+        timeout: Duration,
+    ) -> Result<WorkersOutcome, Failure> {
+        match self.operate(Operation::Workers(Box::new(operation)), timeout).await? {
+            Outcome::Workers(outcome) => Ok(*outcome),
+            _ => Err(unexpected_workers_outcome()),
+        }
+    }
+
     /// As [`MasterClient::operate`], for operations on a file being written whose outcome is [`Outcome::Done`].
     pub(crate) async fn report(&self, operation: Operation, file: FileKey, timeout: Duration) -> Result<(), Failure> {
         match self.operate(operation, timeout).await? {
@@ -153,4 +165,9 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
 /// The failure for an outcome that does not fit its operation.
 pub(crate) fn unexpected_outcome(outcome: &Outcome, file: FileKey) -> Failure {
     Failure::new(Status::Protocol, format!("unexpected reply of the master about file {file}: {outcome:?}"))
+}
+
+/// The failure for an outcome that does not fit its operation on workers.
+pub(crate) fn unexpected_workers_outcome() -> Failure {
+    Failure::new(Status::Protocol, "unexpected reply of the master to an operation on workers")
 }

@@ -4,6 +4,8 @@
 //! It runs on tokio. It reads the memory of a shard only through blocks that the shard shares.
 
 mod clock;
+mod copy;
+mod drain;
 mod master;
 mod peers;
 mod persist;
@@ -14,6 +16,7 @@ mod rpc;
 mod view;
 
 pub(crate) use clock::report_wall_clock;
+pub(crate) use copy::run_copier;
 pub(crate) use persist::run_persister;
 pub(crate) use publish::{CopySource, Publisher, Step};
 pub(crate) use view::View;
@@ -46,6 +49,8 @@ use tokio::time::{Instant, sleep, timeout};
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between attempts to register.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Time limit for telling the master that the worker leaves.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a shard's reply to the agent.
 const SHARD_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a read from another worker.
@@ -71,6 +76,10 @@ pub(crate) struct Node {
     pub(crate) journal: Arc<Journal>,
     /// Notified when the master has files to persist.
     has_backlog: Notify,
+    /// The same, for the task that copies files.
+    should_report_copies: Notify,
+    /// Notified when this worker is drained, and should stop.
+    pub(crate) released: Notify,
     pub(crate) epoch: Arc<AtomicU64>,
     shards: Vec<Arc<ShardInbox>>,
     member: Member,
@@ -119,6 +128,8 @@ impl Node {
             cache: config.cache,
             journal: config.journal,
             has_backlog: Notify::new(),
+            should_report_copies: Notify::new(),
+            released: Notify::new(),
             epoch: Arc::new(AtomicU64::new(0)),
             shards: config.shards,
             member: config.member,
@@ -195,6 +206,7 @@ impl Node {
             version_reported = self.view().version;
             match self.send_heartbeat(false).await {
                 Ok(()) => {}
+                Err(_) if self.is_leaving.load(Ordering::Relaxed) => {}
                 Err(failure) if failure.status == Status::NotFound => match self.register().await {
                     Ok(heartbeat) => interval = heartbeat,
                     Err(failure) => tracing::warn!(%failure, "cannot register with the master again; will retry"),
@@ -206,10 +218,19 @@ impl Node {
 
     /// Tells the master that this worker leaves on purpose.
     pub(crate) async fn leave(&self) {
-        self.is_leaving.store(true, Ordering::Relaxed);
-        if let Err(failure) = self.send_heartbeat(true).await {
+        if self.is_leaving.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let sent = timeout(LEAVE_TIMEOUT, self.send_heartbeat(true)).await;
+        if let Err(failure) = sent.unwrap_or_else(|_| Err(Failure::new(Status::TimedOut, "it does not answer"))) {
             tracing::warn!(%failure, "cannot tell the master that this worker leaves");
         }
+    }
+
+    /// Has the tasks that persist and copy files ask the master for work.
+    fn wake_backlog_tasks(&self) {
+        self.has_backlog.notify_one();
+        self.should_report_copies.notify_one();
     }
 
     /// Fetches the newest view from the master now, because a request named a mount, key or epoch that this worker does
@@ -256,7 +277,7 @@ impl Node {
             self.install_view(*view);
         }
         if reply.has_backlog {
-            self.has_backlog.notify_one();
+            self.wake_backlog_tasks();
         }
         // A task that did not reach every shard is sent again with the next reply.
         let _ = reply.tasks.iter().try_for_each(|task| self.run_task(task).then_some(()));

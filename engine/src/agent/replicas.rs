@@ -1,15 +1,23 @@
 //! Reads complete files that are in no under-store, from any worker that has a copy.
 //!
 //! The ring of the file's epoch says which workers got a block. The current ring says where they are now: a restarted
-//! worker has another address and perhaps other shards, but the same journal.
+//! worker has another address and perhaps other shards, but the same journal. The master is asked only if they do not have
+//! the block: the file may have been copied to other workers since it was opened, and draining ones are not in the ring.
 
+use super::master::unexpected_workers_outcome;
 use super::peers::{Peer, PeerRequest};
 use super::{Node, PEER_TIMEOUT};
 use crate::store::verify_sectors;
 use bytes::Bytes;
 use citius_wire::units::{SECTOR_BYTES, block_length};
-use citius_wire::{BlockId, Failure, Origin, ReadMode, Right, Status, WorkerId};
+use citius_wire::{
+    BlockId, Failure, Holders, Member, Origin, ReadMode, Right, Status, WorkersOperation, WorkersOutcome,
+};
 use std::ops::Range;
+use std::time::Duration;
+
+/// How long a leader is looked for, to ask for the holders of a block.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Reads verified bytes of a file: whole sectors of one block.
@@ -22,12 +30,25 @@ impl Node {
             Ok(bytes) => return Ok(bytes),
             Err(failure) => failure,
         };
-        for worker in self.other_holders(right, block.index).await? {
-            match self.read_copy_of(worker, right, range.clone()).await {
-                Ok(bytes) => return Ok(bytes),
-                Err(other) if other.status == Status::NotFound || failure.status == Status::Unavailable => {}
-                Err(other) if other.status == Status::Corrupt => failure = other,
-                Err(other) => failure = Failure { status: Status::Unavailable, ..other },
+        let expected = self.expected_holders(right, block.index).await?;
+        if let Some(bytes) = self.read_any_copy(&expected, right, &range, &mut failure).await {
+            return Ok(bytes);
+        }
+        if let Some(Holders { origin, mut running, down }) = self.present_holders(block).await? {
+            running.retain(|member| {
+                member.worker != self.worker && (origin != right.origin || !expected.contains(member))
+            });
+            let right = &Right { origin, ..right.clone() };
+            if let Some(bytes) = self.read_any_copy(&running, right, &range, &mut failure).await {
+                return Ok(bytes);
+            }
+            if let Some(worker) = down.iter().find(|worker| **worker != self.worker) {
+                let (index, path) = (block.index, &right.path);
+                let text = format!(
+                    "block {index} of {path} is on worker {worker}, which is not running: start it, or give it up with \
+                     `citius workers rm {worker}`"
+                );
+                return Err(Failure::new(Status::Unavailable, text));
             }
         }
         if failure.status == Status::NotFound {
@@ -67,31 +88,53 @@ impl Node {
         })
     }
 
-    /// The other workers that the writer sent a block to.
-    async fn other_holders(&self, right: &Right, index: u32) -> Result<Vec<WorkerId>, Failure> {
+    /// The other workers of the current ring that held a block when its file was opened.
+    async fn expected_holders(&self, right: &Right, index: u32) -> Result<Vec<Member>, Failure> {
         let (Origin::Backlog { epoch } | Origin::Memory { epoch }) = right.origin else { return Ok(Vec::new()) };
         let ring = match self.ring_of(epoch).await {
-            // The ring went with its last file, so this one was persisted or deleted.
+            // The ring went with its last file, so this one was copied, persisted or deleted.
             Err(failure) if failure.status == Status::NotFound => return Ok(Vec::new()),
             ring => ring?,
         };
         let replica = ring.replica(right.place, index).filter(|_| is_journaled(right));
         let holders = ring.owner(right.place, index).into_iter().chain(replica);
-        Ok(holders.map(|holder| ring.members[holder.member].worker).filter(|worker| *worker != self.worker).collect())
+        let others = holders.map(|holder| ring.members[holder.member].worker).filter(|worker| *worker != self.worker);
+        let view = self.view();
+        Ok(others.filter_map(|worker| view.ring.member(worker).cloned()).collect())
     }
 
-    async fn read_copy_of(&self, worker: WorkerId, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
-        let index = locate(right, &range).0.index;
-        if self.view().ring.member(worker).is_none() {
-            self.refresh().await.map_err(|failure| Failure { status: Status::Unavailable, ..failure })?;
+    /// Asks the master for the holders of a block. `None` if its file was persisted or deleted.
+    async fn present_holders(&self, BlockId { file, index }: BlockId) -> Result<Option<Holders>, Failure> {
+        match self.master.operate_workers(WorkersOperation::Locate { file, index }, LOCATE_TIMEOUT).await {
+            Ok(WorkersOutcome::Holders(holders)) => Ok(Some(holders)),
+            Ok(_) => Err(unexpected_workers_outcome()),
+            Err(failure) if failure.status == Status::NotFound => Ok(None),
+            Err(failure) => Err(Failure { status: Status::Unavailable, ..failure }),
         }
-        let view = self.view();
-        let Some(member) = view.ring.member(worker) else {
-            let status = if is_journaled(right) { Status::Unavailable } else { Status::NotFound };
-            let text = format!("block {index} of {} is on worker {worker}, which is not running: start it", right.path);
-            return Err(Failure::new(status, text));
-        };
-        let peer = Peer { address: member.data_address.clone(), shard: member.shard_of(right.place, index) };
+    }
+
+    /// Asks workers in turn. `failure` keeps the answer that leaves the most hope for the block.
+    async fn read_any_copy(
+        &self,
+        members: &[Member],
+        right: &Right,
+        range: &Range<u64>,
+        failure: &mut Failure,
+    ) -> Option<Bytes> {
+        for member in members {
+            match self.read_copy_of(member, right, range.clone()).await {
+                Ok(bytes) => return Some(bytes),
+                Err(other) if other.status == Status::NotFound || failure.status == Status::Unavailable => {}
+                Err(other) if other.status == Status::Corrupt => *failure = other,
+                Err(other) => *failure = Failure { status: Status::Unavailable, ..other },
+            }
+        }
+        None
+    }
+
+    async fn read_copy_of(&self, member: &Member, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
+        let shard = member.shard_of(right.place, locate(right, &range).0.index);
+        let peer = Peer { address: member.data_address.clone(), shard };
         let request = PeerRequest { right, key: self.signing_key()?, mode: ReadMode::Resident, timeout: PEER_TIMEOUT };
         self.peers.read(&peer, &request, range).await
     }

@@ -55,6 +55,10 @@ pub(crate) enum ShardMessage {
         age: Duration,
         reply: oneshot::Sender<Vec<FileKey>>,
     },
+    /// Asks for the names of the `must-cache` files that have blocks here.
+    MemoryOnly {
+        reply: oneshot::Sender<Vec<String>>,
+    },
     /// Commands of the cache: see [`Command`](crate::cache::Command).
     Evict(EntryId),
     Demote(EntryId, Move),

@@ -271,6 +271,7 @@ impl Shard {
                 self.executor.spawn(async move { this.trim().await });
             }
             ShardMessage::Dirty { age, reply } => drop(reply.send(self.writes.older_than(age, self.now_ms()))),
+            ShardMessage::MemoryOnly { reply } => drop(reply.send(self.writes.memory_only_files())),
             ShardMessage::Stop => self.is_stopping.set(true),
         }
     }

@@ -81,6 +81,8 @@ struct FileWrites {
     /// When its first block arrived here, in milliseconds since 1970.
     started_ms: u64,
     block_bytes: u32,
+    /// The name of a `must-cache` file, for a worker that must stop without its master.
+    memory_only_name: Option<Box<str>>,
 }
 
 /// The next bytes of a block, allocated and not yet received.
@@ -131,8 +133,16 @@ impl BlockWrites {
     }
 
     fn record_file(&self, right: &Right, now_ms: u64) {
-        let writes = FileWrites { started_ms: now_ms, block_bytes: right.block_bytes };
-        self.files.borrow_mut().entry(right.file).or_insert(writes);
+        self.files.borrow_mut().entry(right.file).or_insert_with(|| FileWrites {
+            started_ms: now_ms,
+            block_bytes: right.block_bytes,
+            memory_only_name: (!is_write_through(right)).then(|| subject_of(right).into()),
+        });
+    }
+
+    /// The names of the `must-cache` files.
+    pub(super) fn memory_only_files(&self) -> Vec<String> {
+        self.files.borrow().values().filter_map(|writes| writes.memory_only_name.as_deref().map(String::from)).collect()
     }
 
     pub(super) fn block_bytes(&self, file: FileKey) -> Option<u32> {

@@ -24,12 +24,22 @@ const DIRECT_BYTES_MIN: usize = 1 << 20;
 
 /// Writes and syncs the file of a block. The caller syncs its folder.
 pub(super) fn write(path: &Path, block: BlockId, bytes: &[u8], crcs: &[u32]) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let file = create(path)?;
     let written = write_direct(&file, bytes)?;
     file.write_all_at(&bytes[written..], written as u64)?;
+    finish(&file, block, bytes.len() as u32, crcs)
+}
+
+/// Creates an empty file for a block.
+pub(super) fn create(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
+}
+
+/// Adds checksums and footer to a file that has the bytes of a block, and syncs it.
+pub(super) fn finish(file: &File, block: BlockId, length: u32, crcs: &[u32]) -> io::Result<()> {
     let mut trailer: Vec<u8> = crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect();
-    trailer.extend(footer(block, bytes.len() as u32));
-    file.write_all_at(&trailer, bytes.len() as u64)?;
+    trailer.extend(footer(block, length));
+    file.write_all_at(&trailer, u64::from(length))?;
     file.sync_data()
 }
 

@@ -2,7 +2,9 @@
 //!
 //! ```text
 //!  Seal --> append: verify, write, sync (not on the shard's core) --> the block may leave memory
-//!  Commit --> fails if an append has failed; waits for the appends if there is no copy on another host
+//!  Commit --> fails if an append has failed; waits for the appends if there is no copy on another host, or if too many
+//!             acknowledged blocks are unsynced. An append that fails after it is retried
+//!  order of the master --> copy: verify the block here, or fetch it from its holders
 //!  persisted or deleted --> remove
 //! ```
 //! The folder has one file for each block, named `<file key>-<index>`, and no index. Names and lengths of files are in
@@ -11,42 +13,39 @@
 
 mod block_file;
 pub(crate) mod rescue;
+mod table;
 
 use crate::driver::SharedBlock;
+use crate::store::SectorCrcs;
 use bytes::Bytes;
-use citius_wire::{BlockId, Failure, FileKey, Status};
-use std::collections::{HashMap, HashSet};
+use citius_wire::units::PAGE_BYTES;
+use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
+use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use table::{AppendEnd, Table};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 
 /// Blocks that are written at the same time. Their syncs share commits of the file system.
 const APPENDS_MAX: usize = 8;
+/// Pause before an acknowledged block is written again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The extension of a block's file while it is copied from other workers.
+const COPY_EXTENSION: &str = "copy";
 
 /// The journal of a worker.
 pub(crate) struct Journal {
     dir: PathBuf,
     runtime: Handle,
-    files: Mutex<HashMap<FileKey, JournaledFile>>,
+    table: Mutex<Table>,
     append_slots: Semaphore,
-    append_ended: Notify,
-}
-
-#[derive(Default)]
-struct JournaledFile {
-    /// Indexes of the blocks that are on the disk.
-    synced: HashSet<u32>,
-    /// Indexes of the blocks that are on their way there.
-    appending: HashSet<u32>,
-    /// Whether the writer may have been told that the file is safe.
-    is_committed: bool,
-    /// The first failure of an append before that. It ends the write.
-    failure: Option<Failure>,
+    table_changed: Notify,
 }
 
 impl Journal {
@@ -56,24 +55,37 @@ impl Journal {
         let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         dir.ancestors().skip(1).take(missing).try_for_each(sync_dir)?;
-        let mut files: HashMap<FileKey, JournaledFile> = HashMap::new();
+        let mut table = Table::default();
         for entry in std::fs::read_dir(&dir)? {
-            if let Some(block) = entry?.file_name().to_str().and_then(parse_name) {
-                files.entry(block.file).or_default().synced.insert(block.index);
+            let entry = entry?;
+            if let Some(block) = entry.file_name().to_str().and_then(parse_name) {
+                table.add_synced(block);
+            } else if entry.path().extension().is_some_and(|extension| extension == COPY_EXTENSION) {
+                remove_partial(&entry.path());
             }
         }
-        let (files, append_slots) = (Mutex::new(files), Semaphore::new(APPENDS_MAX));
-        Ok(Arc::new(Self { dir, runtime, files, append_slots, append_ended: Notify::new() }))
+        let (table, append_slots) = (Mutex::new(table), Semaphore::new(APPENDS_MAX));
+        Ok(Arc::new(Self { dir, runtime, table, append_slots, table_changed: Notify::new() }))
     }
 
     /// The files that have blocks here.
     pub(crate) fn files(&self) -> Vec<FileKey> {
-        self.lock().keys().copied().collect()
+        self.lock().files()
     }
 
     /// Whether a block is on the disk.
     pub(crate) fn has(&self, block: BlockId) -> bool {
-        self.lock().get(&block.file).is_some_and(|file| file.synced.contains(&block.index))
+        self.lock().is_synced(block)
+    }
+
+    /// The acknowledged blocks that are not on the disk.
+    pub(crate) fn usage(&self) -> JournalUsage {
+        self.lock().usage()
+    }
+
+    /// Acknowledges no more blocks before they are on the disk.
+    pub(crate) fn close(&self) {
+        self.lock().close();
     }
 
     /// Starts to write a block, unless it is here already. Never blocks. `release` is called when the copy in memory is
@@ -87,25 +99,37 @@ impl Journal {
         content: SharedBlock,
         release: impl FnOnce() + Send + 'static,
     ) -> Result<(), Failure> {
-        let mut files = self.lock();
-        let file = files.entry(block.file).or_default();
-        if let Some(failure) = &file.failure {
-            return Err(failure.clone());
-        }
-        if file.synced.contains(&block.index) || !file.appending.insert(block.index) {
+        if !self.lock().begin_append(block, content.as_ref().len() as u64)? {
             return Ok(());
         }
-        drop(files);
-        let journal = Arc::clone(self);
+        let (journal, content) = (Arc::clone(self), Arc::new(content));
         self.runtime.spawn(async move {
-            let _slot = journal.append_slots.acquire().await;
-            let written = journal.blocking(move |journal| journal.write(block, &content)).await;
-            if journal.end_append(block, written) {
-                release();
+            while journal.try_append(block, Arc::clone(&content)).await == AppendEnd::Retry {
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            journal.append_ended.notify_waiters();
+            drop(content);
+            release();
         });
         Ok(())
+    }
+
+    async fn try_append(self: &Arc<Self>, block: BlockId, content: Arc<SharedBlock>) -> AppendEnd {
+        let _slot = self.append_slots.acquire().await;
+        if !self.lock().is_appending(block) {
+            return AppendEnd::Release;
+        }
+        let written = self.blocking(move |journal| journal.write(block, &content)).await;
+        let mut table = self.lock();
+        if let (Err(failure), None) = (&written, table.failure_of(block)) {
+            tracing::error!(%block, %failure, "cannot journal a block");
+        }
+        let end = table.end_append(block, written);
+        drop(table);
+        if end == AppendEnd::Unlink {
+            self.unlink(block.file, HashSet::from([block.index]));
+        }
+        self.table_changed.notify_waiters();
+        end
     }
 
     fn write(&self, block: BlockId, content: &SharedBlock) -> Result<(), Failure> {
@@ -115,38 +139,21 @@ impl Journal {
         })?;
         let written = block_file::write(&self.path(block), block, content.as_ref(), content.crcs());
         written.and_then(|()| sync_dir(&self.dir)).map_err(|error| {
-            let status = match error.kind() {
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => Status::NoSpace,
-                _ => Status::Aborted,
-            };
-            let text = format!(
-                "cannot write to the journal {}: {error}; check its disk and free space, or write with cache-through",
-                self.dir.display()
-            );
-            Failure::new(status, text)
+            remove_partial(&self.path(block));
+            self.write_failure(&error)
         })
     }
 
-    /// Records the result of an append. Returns whether the block may leave memory.
-    fn end_append(self: &Arc<Self>, block: BlockId, written: Result<(), Failure>) -> bool {
-        let mut files = self.lock();
-        let Some(file) = files.get_mut(&block.file) else {
-            self.unlink(block.file, HashSet::from([block.index]));
-            return true;
+    fn write_failure(&self, error: &io::Error) -> Failure {
+        let status = match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => Status::NoSpace,
+            _ => Status::Aborted,
         };
-        file.appending.remove(&block.index);
-        let Err(failure) = written else {
-            file.synced.insert(block.index);
-            return true;
-        };
-        tracing::error!(%block, %failure, "cannot journal a block");
-        self.unlink(block.file, HashSet::from([block.index]));
-        if file.is_committed {
-            return false;
-        }
-        // The write will fail, and its writer must not wait for the memory of this block before it learns that.
-        file.failure.get_or_insert(failure);
-        true
+        let text = format!(
+            "cannot write to the journal {}: {error}; check its disk and free space, or write with cache-through",
+            self.dir.display()
+        );
+        Failure::new(status, text)
     }
 
     /// Promises to keep the blocks of a file until it is persisted. With `must_sync`, waits until they are on the disk.
@@ -154,34 +161,78 @@ impl Journal {
     /// # Errors
     /// The failure of an append; `Aborted` if the file has no blocks here.
     pub(crate) async fn commit(&self, key: FileKey, must_sync: bool) -> Result<(), Failure> {
-        self.wait_for(|files| match files.get_mut(&key) {
-            None => {
-                let text = "the write was aborted: the file was deleted or renamed, or its writer lease expired";
-                Some(Err(Failure::new(Status::Aborted, text)))
-            }
-            Some(JournaledFile { failure: Some(failure), .. }) => Some(Err(failure.clone())),
-            Some(file) if must_sync && !file.appending.is_empty() => None,
-            Some(file) => {
-                file.is_committed = true;
-                Some(Ok(()))
-            }
-        })
-        .await
+        self.wait_for(|table| table.commit(key, must_sync)).await
     }
 
-    /// Waits until the blocks of all committed files are written.
-    pub(crate) async fn flush(&self) {
-        let is_done = |file: &JournaledFile| !file.is_committed || file.appending.is_empty();
-        self.wait_for(|files| files.values().all(is_done).then_some(())).await;
+    /// Makes sure that a good copy of a block of `length` bytes is synced here. `read` fetches verified parts of it.
+    ///
+    /// # Errors
+    /// The failure of `read` or of the disk. A file that was here before stays as it is.
+    pub(crate) async fn copy<Read>(
+        self: &Arc<Self>,
+        block: BlockId,
+        length: u32,
+        read: impl Fn(Range<u32>) -> Read,
+    ) -> Result<(), Failure>
+    where
+        Read: Future<Output = Result<Bytes, Failure>>,
+    {
+        let append_result = |table: &mut Table| match table.failure_of(block) {
+            Some(failure) => Some(Err(failure.clone())),
+            None => (!table.is_appending(block)).then_some(Ok(())),
+        };
+        self.wait_for(append_result).await?;
+        if self.has(block) && self.write_step(move |journal| journal.verify(block, length)).await.is_ok() {
+            return Ok(());
+        }
+        let temporary = self.path(block).with_extension(COPY_EXTENSION);
+        let copied = async {
+            let path = temporary.clone();
+            let mut file = self.write_step(move |_| block_file::create(&path)).await?;
+            let mut crcs = SectorCrcs::with_capacity(length as usize);
+            for piece in pieces(length) {
+                let (offset, bytes) = (u64::from(piece.start), read(piece).await?);
+                crcs.push(&bytes);
+                file = self.write_step(move |_| file.write_all_at(&bytes, offset).map(|()| file)).await?;
+            }
+            let path = temporary.clone();
+            self.write_step(move |journal| {
+                block_file::finish(&file, block, length, &crcs.finish())?;
+                std::fs::rename(path, journal.path(block))?;
+                sync_dir(&journal.dir)
+            })
+            .await
+        };
+        let result = copied.await;
+        match result {
+            Ok(()) => self.lock().add_synced(block),
+            Err(_) => drop(tokio::fs::remove_file(temporary).await),
+        }
+        result
     }
 
-    async fn wait_for<T>(&self, check: impl Fn(&mut HashMap<FileKey, JournaledFile>) -> Option<T>) -> T {
+    /// Reads a whole block and syncs it. A crash may have torn its file, or left it in the page cache.
+    fn verify(&self, block: BlockId, length: u32) -> io::Result<()> {
+        let path = self.path(block);
+        pieces(length).try_for_each(|piece| block_file::read(&path, block, length, piece).map(drop))?;
+        File::open(path)?.sync_data()?;
+        sync_dir(&self.dir)
+    }
+
+    async fn write_step<T: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        self.blocking(move |journal| step(journal).map_err(|error| journal.write_failure(&error))).await
+    }
+
+    async fn wait_for<T>(&self, check: impl Fn(&mut Table) -> Option<T>) -> T {
         loop {
-            let append_ended = self.append_ended.notified();
+            let table_changed = self.table_changed.notified();
             if let Some(result) = check(&mut self.lock()) {
                 return result;
             }
-            append_ended.await;
+            table_changed.await;
         }
     }
 
@@ -211,9 +262,11 @@ impl Journal {
 
     /// Removes the blocks of a file that was persisted or deleted. Never blocks.
     pub(crate) fn remove(self: &Arc<Self>, key: FileKey) {
-        if let Some(file) = self.lock().remove(&key) {
-            self.unlink(key, file.synced);
+        let synced = self.lock().remove(key);
+        if !synced.is_empty() {
+            self.unlink(key, synced);
         }
+        self.table_changed.notify_waiters();
     }
 
     fn unlink(self: &Arc<Self>, file: FileKey, indexes: HashSet<u32>) {
@@ -244,8 +297,8 @@ impl Journal {
         self.dir.join(format!("{}-{}", block.file, block.index))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<FileKey, JournaledFile>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -258,40 +311,12 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use futures::FutureExt;
+/// Removes an incomplete file. If that fails too, the file does no harm: it fails its checks.
+fn remove_partial(path: &Path) {
+    let _ = std::fs::remove_file(path);
+}
 
-    const BLOCK: BlockId = BlockId { file: FileKey([1; 16]), index: 0 };
-
-    fn appending(dir: &Path) -> Arc<Journal> {
-        let journal = Journal::open(dir, Handle::current()).unwrap();
-        journal.lock().entry(BLOCK.file).or_default().appending.insert(BLOCK.index);
-        journal
-    }
-
-    #[tokio::test]
-    async fn only_a_commit_with_sync_and_a_stop_wait_for_the_disk() {
-        let dir = tempfile::tempdir().unwrap();
-        let journal = appending(dir.path());
-        assert_eq!(journal.commit(BLOCK.file, true).now_or_never(), None);
-        assert_eq!(journal.commit(BLOCK.file, false).now_or_never(), Some(Ok(())));
-        assert_eq!(journal.flush().now_or_never(), None);
-        assert!(journal.end_append(BLOCK, Ok(())));
-        assert_eq!(journal.commit(BLOCK.file, true).now_or_never(), Some(Ok(())));
-        assert_eq!(journal.flush().now_or_never(), Some(()));
-    }
-
-    #[tokio::test]
-    async fn failed_append_fails_the_commit_or_keeps_the_block_in_memory() {
-        let (dir, full) = (tempfile::tempdir().unwrap(), Failure::new(Status::NoSpace, "full"));
-        let before_commit = appending(dir.path());
-        assert!(before_commit.end_append(BLOCK, Err(full.clone())));
-        assert_eq!(before_commit.commit(BLOCK.file, false).await, Err(full.clone()));
-
-        let after_commit = appending(dir.path());
-        after_commit.commit(BLOCK.file, false).await.unwrap();
-        assert!(!after_commit.end_append(BLOCK, Err(full)));
-    }
+/// The parts in which a block is copied and verified.
+fn pieces(length: u32) -> impl Iterator<Item = Range<u32>> {
+    (0..length).step_by(PAGE_BYTES).map(move |start| start..length.min(start + PAGE_BYTES as u32))
 }

@@ -113,7 +113,8 @@ pub struct HeartbeatReply {
     pub view: Option<Box<ClusterView>>,
     /// Tasks in the order to do them; each is sent again until the worker reports it as completed.
     pub tasks: Vec<Task>,
-    /// Whether files wait to be persisted. The worker then sends a [`crate::PersistReport`].
+    /// Whether files wait to be persisted, or the worker drains. It then sends a [`crate::PersistReport`] and a
+    /// [`crate::CopyReport`].
     pub has_backlog: bool,
     /// The master's clock, as in [`Registered`].
     pub now_ms: u64,

@@ -20,6 +20,7 @@
 //! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `access` | whether a worker can use the under-store of a mount |
+//! | `workers` | draining and removing workers; copies of unpersisted files |
 //! | `cache` | read types, pins and quotas, and the use of disk tiers |
 //! | `jobs` | jobs, their tasks, and TTLs |
 //! | `lineage` | lineage records and their runs |
@@ -55,6 +56,7 @@ mod status;
 mod token;
 mod traffic;
 pub mod units;
+mod workers;
 
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
 pub use attributes::Attributes;
@@ -105,3 +107,7 @@ pub use stat::SingleStat;
 pub use status::{ExitCode, Failure, Status};
 pub use token::{Role, Token};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};
+pub use workers::{
+    CopyJob, CopyOrders, CopyReport, HOLDINGS_PATHS_MAX, Holders, Holdings, JournalUsage, WorkerState, WorkerStatus,
+    WorkersOperation, WorkersOutcome,
+};

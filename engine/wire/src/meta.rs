@@ -20,6 +20,7 @@ use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
 use crate::traffic::MountTraffic;
+use crate::workers::{WorkersOperation, WorkersOutcome};
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -288,6 +289,8 @@ pub enum Operation {
         /// The first path of that request.
         path: String,
     },
+    /// Lists, drains or removes workers, or copies their files. Returns [`Outcome::Workers`].
+    Workers(Box<WorkersOperation>),
 }
 
 impl Operation {
@@ -307,6 +310,7 @@ impl Operation {
                 | Self::CacheRules
                 | Self::MountCheck { .. }
                 | Self::Masters(_)
+                | Self::Workers(_)
                 | Self::Cluster
                 | Self::Ring { .. }
                 | Self::Backlog { .. }
@@ -325,6 +329,9 @@ impl Operation {
         }
         if let Self::Job(operation) = self {
             return operation.is_administrative();
+        }
+        if let Self::Workers(operation) = self {
+            return !matches!(**operation, WorkersOperation::List);
         }
         if let Self::Masters(operation) = self {
             return !matches!(**operation, MastersOperation::List | MastersOperation::Health);
@@ -370,6 +377,7 @@ impl fmt::Debug for Operation {
             Self::SetQuota { path, .. } => ("SetQuota", path),
             Self::CacheRules => return f.write_str("CacheRules"),
             Self::Lineage(_) => return f.write_str("Lineage"),
+            Self::Workers(_) => return f.write_str("Workers"),
             Self::MountList => return f.write_str("MountList"),
             Self::Masters(operation) => ("Masters", operation),
             Self::Cluster => return f.write_str("Cluster"),
@@ -438,6 +446,8 @@ pub enum Outcome {
     Job(Box<JobOutcome>),
     /// Lineage records.
     Lineage(Vec<LineageInfo>),
+    /// The result of an operation on workers.
+    Workers(Box<WorkersOutcome>),
 }
 
 /// The type of a directory entry.

@@ -88,6 +88,7 @@ mod version;
 mod view;
 mod wait;
 mod walk;
+mod workers;
 mod writer;
 
 pub use client::Client;
@@ -111,7 +112,7 @@ pub use citius_wire::{
     FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageInfo, LineageSpec, LineageState,
     MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome,
     PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, RunInfo, Secret, StateDigest, Status, StepResult, Tally,
-    TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WriteType, WriterInfo,
+    TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WorkerState, WorkerStatus, WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

@@ -123,14 +123,18 @@ impl Version {
         Ok(live.flat_map(|member| (0..member.shards).map(|shard| (member.worker, shard))).collect())
     }
 
-    /// Opens the path again, and returns the result if it is this file after it was persisted or recomputed.
+    /// Opens the path again, and returns the result if it is this file after it was persisted, recomputed or copied to
+    /// other workers.
     pub(crate) fn open_persisted(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
         let latest_key = |file| match client.execute(Operation::PersistedKey { file }, deadline) {
             Ok(Outcome::Persisted { file }) => Some(file),
             _ => None,
         };
         // First, because this waits for a recomputation. The recomputed file may then be persisted at any moment.
-        let next = Self::open(client, &self.path, deadline).ok().filter(|next| next.key() != self.key())?;
+        let next = Self::open(client, &self.path, deadline).ok()?;
+        if next.key() == self.key() {
+            return (self.info.persistence == Persistence::MemoryOnly && !next.is_in_memory_only()).then_some(next);
+        }
         let latest = latest_key(self.key())?;
         (latest == next.key() || Some(latest) == latest_key(next.key())).then_some(next)
     }

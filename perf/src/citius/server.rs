@@ -102,7 +102,10 @@ impl Citius {
         let mut command = Command::new(program);
         command.arg("--home").arg(folder.path().join("home")).args(arguments);
         if arguments[0] == "worker" {
-            command.args(["--data-listen", "127.0.0.1:0"]).env("CITIUS_KEEP_MEMORY", "0");
+            // The must-cache files of a measurement are not worth saving.
+            command
+                .args(["--data-listen", "127.0.0.1:0"])
+                .envs([("CITIUS_KEEP_MEMORY", "0"), ("CITIUS_STOP_TIMEOUT", "0")]);
         } else {
             command.args(["--listen", "127.0.0.1:0"]);
         }

@@ -103,6 +103,11 @@ pub(crate) struct WorkerFlags {
     /// over. Not with --ephemeral.
     #[arg(long, env = "CITIUS_KEEP_MEMORY", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) keep_memory: Duration,
+    /// How long a stopping worker copies or persists the files that only it holds; 0 gives up its must-cache files at once.
+    ///
+    /// Ctrl-C ends this time early. After it, the worker still waits until its journal has all acknowledged async-through data.
+    #[arg(long, env = "CITIUS_STOP_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    pub(crate) stop_timeout: Duration,
 }
 
 #[derive(Args, Debug)]

@@ -28,6 +28,7 @@ mod top;
 mod tree;
 mod ttl;
 mod ui;
+mod workers;
 
 use crate::args::{Cli, Command, MountCommand};
 use crate::connect;
@@ -97,6 +98,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Job(command) => job::run(&client, global, command),
         Command::Ttl(command) => ttl::run(&client, global, command),
         Command::Ui { path } => ui::run(&client, global, path.as_deref()),
+        Command::Workers(command) => workers::run(&client, global, command),
         Command::Cluster => cluster::run(&client, global),
         Command::Top(args) => top::run(client, global, args),
         Command::Bench(args) => bench::run(&client, global, args),

@@ -30,7 +30,7 @@ const MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MASTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a stopping ephemeral cluster looks at its backlog.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time after which shutdown is aborted.
+/// Time after which the shutdown of a master, or of a drained worker, is aborted.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `citius local`.
@@ -70,16 +70,17 @@ pub(crate) fn run_local(
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
             web::print_link(&client, &token, &mounts, true);
         }
-        stop.next().await;
+        let is_released = wait_for_stop(&worker, &mut stop).await;
         drop(executor);
-        if args.ephemeral {
-            drain_backlog(&master, &mut stop).await;
+        if args.ephemeral && !drain_backlog(&master, &mut stop).await {
+            shut_down(worker.stop()).await;
+        } else {
+            stop_worker(global, &args.worker, worker, &mut stop).await;
         }
-        shut_down(async {
-            warm_restart::print_kept(global, &args.worker, worker.stop().await);
-            master.shutdown().await;
-        })
-        .await;
+        if is_released {
+            stop.next().await;
+        }
+        shut_down(master.shutdown()).await;
         Ok(())
     })
 }
@@ -154,11 +155,31 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
             eprint_line!("citius worker is ready: {}, master {master}", describe_worker(&worker));
             print_tiers(&worker);
         }
-        stop.next().await;
+        wait_for_stop(&worker, &mut stop).await;
         drop(executor);
-        shut_down(async { warm_restart::print_kept(global, &args.worker, worker.stop().await) }).await;
+        stop_worker(global, &args.worker, worker, &mut stop).await;
         Ok(())
     })
+}
+
+/// Waits for a signal, or until `citius workers drain` releases the worker. Returns whether it was the latter.
+async fn wait_for_stop(worker: &Worker, stop: &mut StopSignals) -> bool {
+    tokio::select! {
+        () = stop.next() => false,
+        () = worker.released() => {
+            eprint_line!("the worker is drained and stops");
+            true
+        }
+    }
+}
+
+/// Saves the data that only the worker holds, and stops it.
+async fn stop_worker(global: &GlobalArgs, flags: &WorkerFlags, worker: Worker, stop: &mut StopSignals) {
+    let limit = async {
+        let _ = tokio::time::timeout(flags.stop_timeout, stop.next_interrupt()).await;
+    };
+    worker.drain(if flags.stop_timeout.is_zero() { None } else { Some(Box::pin(limit)) }).await;
+    shut_down(async { warm_restart::print_kept(global, flags, worker.stop().await) }).await;
 }
 
 /// Waits until something listens at the master's address, because services of one machine or cluster start in any order.
@@ -350,7 +371,8 @@ fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], 
 }
 
 /// Waits until the backlog is empty, or for another signal. An ephemeral cluster has no next start that could persist it.
-async fn drain_backlog(master: &Master, stop: &mut StopSignals) {
+/// Returns whether it is empty.
+async fn drain_backlog(master: &Master, stop: &mut StopSignals) -> bool {
     let files = master.backlog_files();
     if files > 0 {
         eprint_line!("persisting {}; stop again to exit at once and lose what is left", counted(files, "file"));
@@ -361,12 +383,12 @@ async fn drain_backlog(master: &Master, stop: &mut StopSignals) {
         }
     };
     tokio::select! {
-        () = drained => {}
-        () = stop.next() => {}
+        () = drained => true,
+        () = stop.next() => false,
     }
 }
 
-async fn shut_down(shutdown: impl Future<Output = ()>) {
+async fn shut_down(shutdown: impl Future) {
     if tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await.is_err() {
         tracing::warn!("shutdown did not finish within {SHUTDOWN_TIMEOUT:?} and was aborted");
     }

@@ -11,25 +11,25 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Small blocks, so that a file is spread over all shards and workers.
-const BLOCK_BYTES: u32 = 2 << 20;
-const LENGTH: usize = 7 * (BLOCK_BYTES as usize) + 12_345;
+pub(crate) const BLOCK_BYTES: u32 = 2 << 20;
+pub(crate) const LENGTH: usize = 7 * (BLOCK_BYTES as usize) + 12_345;
 
 /// A folder to mount at /data, which can refuse new files while it still answers everything else.
-struct Store(tempfile::TempDir);
+pub(crate) struct Store(tempfile::TempDir);
 
 impl Store {
-    fn accepting() -> Self {
+    pub(crate) fn accepting() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
     /// A file takes the name of the folder for temporary files.
-    fn refusing() -> Self {
+    pub(crate) fn refusing() -> Self {
         let store = Self::accepting();
         put(store.path(citius_understore::STAGING), b"");
         store
     }
 
-    fn accept(&self) {
+    pub(crate) fn accept(&self) {
         std::fs::remove_file(self.path(citius_understore::STAGING)).unwrap();
     }
 
@@ -37,16 +37,16 @@ impl Store {
         self.0.path().join(name)
     }
 
-    fn mount(&self) -> String {
+    pub(crate) fn mount(&self) -> String {
         format!("--mount=/data={}", self.0.path().display())
     }
 
-    fn master(&self) -> Process {
+    pub(crate) fn master(&self) -> Process {
         Process::start(&["master", "--listen", "127.0.0.1:0", &self.mount()])
     }
 
     /// Checks that the folder has exactly these files, once temporary ones are gone.
-    fn assert_holds(&self, expected: &[(&str, &[u8])]) {
+    pub(crate) fn assert_holds(&self, expected: &[(&str, &[u8])]) {
         for (name, bytes) in expected {
             assert!(std::fs::read(self.path(name)).is_ok_and(|stored| stored == *bytes), "{name} in the under-store");
         }
@@ -57,11 +57,11 @@ impl Store {
     }
 }
 
-fn options(write_type: WriteType) -> CreateOptions {
+pub(crate) fn options(write_type: WriteType) -> CreateOptions {
     CreateOptions { write_type, block_bytes: BLOCK_BYTES, overwrite: true, parents: true }
 }
 
-fn write_as(write_type: WriteType, client: &Client, path: &str, bytes: &[u8]) -> Result<(), Error> {
+pub(crate) fn write_as(write_type: WriteType, client: &Client, path: &str, bytes: &[u8]) -> Result<(), Error> {
     let mut writer = client.create(path, options(write_type))?;
     writer.append(bytes)?;
     writer.close().map(drop)
@@ -72,14 +72,14 @@ pub(crate) fn write(client: &Client, path: &str, bytes: &[u8]) {
 }
 
 /// Reads a file through mapped memory and over TCP.
-fn assert_reads(cluster: &Process, path: &str, bytes: &[u8]) {
+pub(crate) fn assert_reads(cluster: &Process, path: &str, bytes: &[u8]) {
     for local in [Local::Auto, Local::Never] {
         let read = cluster.client_with(Config { local, ..Config::default() }).read_files(&[path]).remove(0);
         assert!(read.unwrap() == bytes, "{path} read as {local:?}");
     }
 }
 
-fn journal(worker: &Process) -> Vec<PathBuf> {
+pub(crate) fn journal(worker: &Process) -> Vec<PathBuf> {
     files_below(&worker.home.join("journal"))
 }
 

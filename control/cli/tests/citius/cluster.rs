@@ -55,10 +55,15 @@ impl Cluster {
 
 /// Starts a worker that joins `master`.
 pub(crate) fn worker(master: &Process) -> Process {
+    worker_with(master, None, &[])
+}
+
+/// The same with further flags, and optionally with another program.
+pub(crate) fn worker_with(master: &Process, program: Option<&str>, more_flags: &[&str]) -> Process {
     let (endpoint, token) = (master.endpoint(), master.home.join("token").display().to_string());
     let reach = ["--master", &endpoint, "--token-file", &token];
     let flags = ["--data-listen", "127.0.0.1:0", "--memory", "256MiB", "--shards", "1"];
-    Process::start(&[&["worker"], &reach[..], &flags].concat())
+    Process::start_program(program, &[&["worker"], &reach[..], &flags, more_flags].concat())
 }
 
 fn client(master: &Process, local: Local) -> Client {
@@ -515,7 +520,9 @@ fn suspended_worker_rejoins_with_its_files() {
 /// Asking where such a file is cached once waited for the dead worker, until the timeout.
 #[test]
 fn a_file_in_memory_is_located_after_another_worker_has_left() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start(0);
+    cluster.workers.push(worker_with(&cluster.master, None, &["--stop-timeout=0"]));
+    cluster.add_worker();
     let (client, paths) = (cluster.client(Local::Never), (0..32).map(|i| format!("/data/{i}")));
     paths.clone().for_each(|path| write(&client, &path, b"x", WriteType::MustCache));
     cluster.workers[0].terminate();

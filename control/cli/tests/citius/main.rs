@@ -15,6 +15,7 @@ mod crash;
 mod disaster;
 mod docs;
 mod doctor;
+mod drain;
 mod faults;
 mod full_disk;
 mod http_api;

@@ -36,6 +36,8 @@ worker:
   overheadMiB: 1024
   # Further options of `citius worker`, such as --tier=ssd=/var/lib/citius/ssd:100GiB.
   args: []
+  # A stopping worker saves its files for --stop-timeout (30 s), and then waits for its journal. A kill may lose data.
+  terminationGracePeriodSeconds: 300
   # The volume at /var/lib/citius, with the worker's id and its journal.
   storage: { size: 20Gi, className: "" }
   # Workers need io_uring, which the default profiles of container runtimes block.

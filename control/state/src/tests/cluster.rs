@@ -245,7 +245,7 @@ fn a_full_worker_table_replaces_the_longest_gone_worker() {
     let all = (0..count).map(|id| worker(id, id)).collect::<Vec<_>>();
     let members = all.iter().map(|worker| worker.member.clone()).collect();
     let ring = citius_wire::Ring { epoch: Epoch(9), members };
-    let mut workers = Workers::restore(all, vec![ring]).unwrap();
+    let mut workers = Workers::restore(all, Vec::new(), vec![ring]).unwrap();
     workers.validate();
     assert_eq!(workers.register(worker(count, 1)).unwrap_err().status, Status::NoSpace);
     workers.leave(publisher(7, 1), 5_000);

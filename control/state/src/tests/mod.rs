@@ -7,6 +7,7 @@ mod backlog;
 mod cache_rules;
 mod cluster;
 mod conditions;
+mod copies;
 mod edge;
 mod jobs;
 mod lineage;

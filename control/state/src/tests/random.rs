@@ -498,6 +498,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::Job(_) => "Job",
         Change::Register { .. } => "Register",
         Change::WorkerGone { .. } => "WorkerGone",
+        Change::Workers(_) => "Workers",
         Change::Create(_) => "Create",
         Change::CreateMany(_) => "CreateMany",
         Change::Renew { .. } => "Renew",

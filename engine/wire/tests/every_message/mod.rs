@@ -7,6 +7,7 @@
 
 mod jobs;
 mod lineage;
+mod workers;
 
 use citius_wire::*;
 
@@ -160,6 +161,8 @@ fn master_samples(s: &mut Samples) {
         Operation::WaitReason { path: "/a".into() },
     ];
     s.ask("batch.waits", &Batch { first: Serial(1), operations }, &[]);
+    s.ask("batch.workers", &workers::batch(), &[]);
+    s.answer::<Batch>("batch.workers", Ok(workers::reply()), &[]);
     s.ask("batch.lineage", &lineage::batch(), &[]);
     s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
     s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10 }, &[]);

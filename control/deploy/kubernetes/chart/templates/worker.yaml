@@ -24,6 +24,7 @@ spec:
       labels: {{- include "citius.labels" $worker | nindent 8 }}
     spec:
       {{- include "citius.pod" $worker | nindent 6 }}
+      terminationGracePeriodSeconds: {{ int .Values.worker.terminationGracePeriodSeconds }}
       containers:
         - name: worker
           {{- include "citius.container" $worker | nindent 10 }}

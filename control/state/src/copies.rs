@@ -1,0 +1,288 @@
+//! The copies of unpersisted files: which workers hold them, and how they are replaced when a worker dies or drains.
+//!
+//! The ring of a file's epoch names the holders of each block. A file gets other holders by getting another epoch:
+//!
+//! ```text
+//!  a holder dies, restarts or drains --> the holders by the current ring copy their blocks --> Copied: the file has the
+//!  or a second host joins                into their journals, or verify those they have        current epoch, and is pending
+//! ```
+//!
+//! A restarted holder counts only after that, because its crash may have taken blocks that no journal had yet. A file is
+//! copied only if that spreads it better: otherwise the state would forget a stopped holder, and gain nothing.
+//!
+//! Every `must-cache` file with a block on a draining worker is in the backlog. So it is saved by the copy or by its
+//! under-store, whichever comes first.
+
+use super::State;
+use super::command::{Effect, Reply};
+use super::files::{WorkerIncarnation, WrittenFile};
+use super::workers::Worker;
+use citius_wire::{Epoch, Failure, FileKey, Member, Ring, Status, WorkerId, WorkerState, WriteType};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A change of workers, or of the files that they hold. Each returns [`Reply::Done`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum WorkerChange {
+    /// Takes a live worker out of the ring until its next incarnation, and adds its `must-cache` files to the backlog.
+    Drain(WorkerIncarnation),
+    /// Forgets a worker that does not run.
+    Remove(WorkerId),
+    /// Records that all workers of a [`CopyTarget`] have their blocks of a file in their journals.
+    Copied {
+        /// The file.
+        file: FileKey,
+        /// The epoch of the target.
+        epoch: Epoch,
+    },
+}
+
+/// The workers that must copy a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyTarget {
+    /// The epoch of the ring that places the copies.
+    pub epoch: Epoch,
+    /// The workers that get blocks by that ring.
+    pub workers: Vec<WorkerIncarnation>,
+}
+
+/// The dependence of a file of the backlog on its workers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exposure {
+    /// The workers with a block that no other worker of the ring has; also draining ones while there is a `target`.
+    pub needed: BTreeSet<WorkerId>,
+    /// The least number of running holders among the blocks of a pending file that is not lost.
+    pub running_copies: Option<usize>,
+    /// The copies that it should get.
+    pub target: Option<CopyTarget>,
+}
+
+/// The distribution of the copies of a block, from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Spread {
+    Nowhere,
+    OneWorker,
+    OneHost,
+    TwoHosts,
+}
+
+impl Spread {
+    fn of<'a>(members: impl IntoIterator<Item = &'a Member>) -> Self {
+        let mut members = members.into_iter().peekable();
+        let Some(first) = members.next() else { return Self::Nowhere };
+        if members.peek().is_none() {
+            return Self::OneWorker;
+        }
+        if members.any(|other| other.host != first.host) { Self::TwoHosts } else { Self::OneHost }
+    }
+}
+
+/// A member of a file's ring, and its present state.
+#[derive(Clone, Copy)]
+struct Holder<'a> {
+    member: &'a Member,
+    /// `None` if the worker was removed.
+    now: Option<&'a Worker>,
+    is_draining: bool,
+}
+
+impl Holder<'_> {
+    fn is_running(self) -> bool {
+        self.now.is_some_and(|now| now.live)
+    }
+
+    fn is_same_incarnation(self) -> bool {
+        self.now.is_some_and(|now| now.member.incarnation == self.member.incarnation)
+    }
+
+    /// Whether its copy counts as long as it runs. A worker that was taken for dead may return as the same incarnation.
+    fn can_serve(self) -> bool {
+        self.is_same_incarnation() && !self.is_draining
+    }
+
+    fn is_serving(self) -> bool {
+        self.can_serve() && self.is_running()
+    }
+}
+
+impl State {
+    /// The state of a worker; `None` if it is unknown.
+    pub fn worker_state(&self, id: WorkerId) -> Option<WorkerState> {
+        Some(match self.workers.get(id)?.live {
+            true if self.workers.is_draining(id) => WorkerState::Draining,
+            true => WorkerState::Live,
+            false => WorkerState::Down,
+        })
+    }
+
+    /// The workers that persist files: those of the ring, or the draining ones if the ring is empty. Allocates then.
+    pub fn persisting_ring(&self) -> Arc<Ring> {
+        if !self.ring().members.is_empty() {
+            return Arc::clone(self.ring());
+        }
+        let members = self.workers().filter(|worker| worker.live).map(|worker| worker.member.clone()).collect();
+        Arc::new(Ring { epoch: self.ring().epoch, members })
+    }
+
+    /// The workers that have a block of a complete file, or may return with it.
+    pub fn holders_of(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = &Worker> {
+        let survives = move |it: &Holder<'_>| is_pending(file) || it.is_running() && it.is_same_incarnation();
+        self.holders(file, index).filter(survives).filter_map(|holder| holder.now)
+    }
+
+    /// Whether files on the ring of an epoch may lack a copy that this cluster could give them.
+    pub fn is_ring_degraded(&self, epoch: Epoch) -> bool {
+        let Some(ring) = self.ring_of(epoch) else { return false };
+        let spread = Spread::of(&ring.members);
+        !ring.members.iter().all(|member| self.holder(member).is_serving())
+            || spread < Spread::of(&self.ring().members)
+            || spread == Spread::OneWorker && self.workers().nth(1).is_some()
+    }
+
+    /// Whether any file is on such a ring.
+    pub fn has_degraded_ring(&self) -> bool {
+        self.workers.rings().any(|(ring, files)| files > 0 && self.is_ring_degraded(ring.epoch))
+    }
+
+    /// The dependence of a complete file on its workers. Places each of its blocks, and allocates.
+    pub fn exposure(&self, file: WrittenFile) -> Exposure {
+        let all_holders = || (0..block_count(file)).flat_map(|index| self.holders(file, index));
+        if self.is_lost(file) {
+            let took_it = |it: &Holder<'_>| !is_pending(file) && it.is_same_incarnation() && !it.is_running();
+            let needed = all_holders().filter(took_it).map(|holder| holder.member.worker).collect();
+            return Exposure { needed, ..Exposure::default() };
+        }
+        let (mut needed, mut draining) = (BTreeSet::new(), BTreeSet::new());
+        let (mut spread, mut running) = (Spread::TwoHosts, usize::MAX);
+        for index in 0..block_count(file) {
+            let holders: Vec<Holder<'_>> = self.holders(file, index).collect();
+            let serving = || holders.iter().filter(|holder| holder.is_serving()).map(|holder| holder.member);
+            spread = spread.min(Spread::of(serving()));
+            running = running.min(holders.iter().filter(|holder| holder.is_running()).count());
+            for holder in &holders {
+                let id = holder.member.worker;
+                needed.extend(serving().all(|other| other.worker == id).then_some(id));
+                draining.extend((holder.is_draining && holder.is_running()).then_some(id));
+            }
+        }
+        let is_due = if is_pending(file) {
+            running > 0 && spread < Spread::of(&self.ring().members)
+        } else {
+            !draining.is_empty()
+        };
+        let target = is_due.then(|| self.copy_target(file)).flatten();
+        if target.is_some() {
+            needed.append(&mut draining);
+        }
+        Exposure { needed, running_copies: is_pending(file).then_some(running), target }
+    }
+
+    /// If all workers drain, they write the blocks of a `must-cache` file to their own journals.
+    fn copy_target(&self, file: WrittenFile) -> Option<CopyTarget> {
+        let is_in_place = self.ring().members.is_empty();
+        let epoch = if is_in_place { file.epoch } else { self.ring().epoch };
+        let copied = WrittenFile { epoch, write_type: WriteType::AsyncThrough, ..file };
+        let mut workers = Vec::new();
+        for holder in (0..block_count(file)).flat_map(|index| self.holders(copied, index)) {
+            if is_in_place && holder.can_serve() {
+                // It is down, and would count as a copy if it returned.
+                return None;
+            }
+            let worker = WorkerIncarnation { worker: holder.member.worker, incarnation: holder.member.incarnation };
+            if self.is_live(worker) && !workers.contains(&worker) {
+                workers.push(worker);
+            }
+        }
+        Some(CopyTarget { epoch, workers })
+    }
+
+    /// Whether all holders of a block of a complete file were removed.
+    pub(super) fn has_removed_block(&self, file: WrittenFile) -> bool {
+        let is_removed = |index| self.holders(file, index).all(|holder| holder.now.is_none());
+        self.workers.has_removed_member(file.epoch) && (0..block_count(file)).any(is_removed)
+    }
+
+    /// Whether a complete file has a block on a draining worker, and is not lost.
+    pub(super) fn is_on_draining_worker(&self, file: WrittenFile) -> bool {
+        let is_there = |index| self.holders(file, index).any(|holder| holder.is_draining);
+        self.workers.is_any_draining() && (0..block_count(file)).any(is_there) && !self.is_lost(file)
+    }
+
+    fn holders(&self, file: WrittenFile, index: u32) -> impl Iterator<Item = Holder<'_>> {
+        let ring = self.ring_of(file.epoch).expect("the ring is kept as long as its files");
+        let replica = is_pending(file).then(|| ring.replica(file.place, index)).flatten();
+        ring.owner(file.place, index).into_iter().chain(replica).map(|owner| self.holder(&ring.members[owner.member]))
+    }
+
+    fn holder<'a>(&'a self, member: &'a Member) -> Holder<'a> {
+        Holder { member, now: self.workers.get(member.worker), is_draining: self.workers.is_draining(member.worker) }
+    }
+
+    pub(super) fn change_workers(
+        &mut self,
+        change: &WorkerChange,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        match *change {
+            WorkerChange::Drain(worker) => self.drain(worker, now_ms, effects),
+            WorkerChange::Remove(worker) => {
+                if self.workers.get(worker).is_some_and(|worker| worker.live) {
+                    let text = format!(
+                        "worker {worker} is running: retire it with `citius workers drain {worker}`. If it has just \
+                         died, try again when `citius workers ls` shows it as down"
+                    );
+                    return Err(Failure::new(Status::Conflict, text));
+                }
+                self.workers.remove(worker);
+            }
+            WorkerChange::Copied { file, epoch } => self.copied(file, epoch),
+        }
+        Ok(Reply::Done)
+    }
+
+    fn drain(&mut self, worker: WorkerIncarnation, now_ms: u64, effects: &mut Vec<Effect>) {
+        if !self.workers.drain(worker) {
+            return;
+        }
+        self.bump_view_version(effects);
+        let held = self.files.iter().filter(|file| file.is_complete() && self.backlog.get(file.key).is_none());
+        for file in held.filter(|file| self.is_on_draining_worker(*file)).collect::<Vec<_>>() {
+            self.add_to_backlog(file, now_ms);
+        }
+    }
+
+    /// Adds a file to the backlog. A `must-cache` success marker takes the files of its directory along, whichever workers
+    /// hold them: it must not reach the under-store without them.
+    pub(super) fn add_to_backlog(&mut self, file: WrittenFile, since_ms: u64) {
+        let directory = (!is_pending(file) && self.is_marker(file)).then(|| self.path_of(file).parent()).flatten();
+        let marked = directory.iter().flat_map(|directory| self.files_below(directory));
+        for other in marked.filter(|other| other.mount == file.mount).collect::<Vec<_>>() {
+            self.backlog.add(other, since_ms);
+        }
+        self.backlog.add(file, since_ms);
+    }
+
+    /// Ignores a copy that is no longer of use.
+    fn copied(&mut self, key: FileKey, epoch: Epoch) {
+        let Some(slot) = self.files.find(key).filter(|_| self.backlog.get(key).is_some()) else { return };
+        let file = self.files.get(slot);
+        if epoch != self.ring().epoch && epoch != file.epoch {
+            return;
+        }
+        self.workers.pin_ring(epoch, 1);
+        self.workers.unpin_ring(file.epoch);
+        let slot = self.files.complete(slot, WrittenFile { epoch, write_type: WriteType::AsyncThrough, ..file });
+        self.namespace.relink(file.inode, |links| links.file = Some(slot));
+        self.backlog.entry_mut(key).is_lost = false;
+    }
+}
+
+fn is_pending(file: WrittenFile) -> bool {
+    file.write_type == WriteType::AsyncThrough
+}
+
+fn block_count(file: WrittenFile) -> u32 {
+    file.block_count(file.length).expect("the length was checked when the file was completed")
+}

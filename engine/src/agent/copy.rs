@@ -1,0 +1,94 @@
+//! Copies blocks of unpersisted files into the journal, as the master orders, to replace dead and draining copies.
+//!
+//! ```text
+//!  heartbeat: "there is a backlog" --+--> CopyReport --> orders --> one batch of jobs at a time
+//!  the batch has ended --------------+
+//! ```
+//! A report that is lost does no harm: the master orders the same files again, and their blocks are only verified.
+
+use super::Node;
+use super::master::unexpected_workers_outcome;
+use citius_wire::units::{block_count, block_length};
+use citius_wire::{
+    BlockId, CopyJob, CopyOrders, CopyReport, Epoch, Failure, FileKey, Status, WorkersOperation, WorkersOutcome,
+};
+use futures::{StreamExt, stream};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Files that are copied at the same time.
+const COPIES_MAX: usize = 8;
+/// Time limit for a report. The next heartbeat brings another one.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a batch with a failure, so that a full journal is not tried without end.
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+
+type Ended = (FileKey, Epoch, Result<(), Failure>);
+
+/// Reports to the master and follows its orders, until the worker stops.
+pub(crate) async fn run_copier(node: Arc<Node>) {
+    let mut batch: JoinSet<Vec<Ended>> = JoinSet::new();
+    loop {
+        let ended = tokio::select! {
+            () = node.should_report_copies.notified() => Vec::new(),
+            Some(ended) = batch.join_next() => ended.unwrap_or_default(),
+        };
+        match node.report_copies(ended, batch.is_empty()).await {
+            Ok(orders) if orders.is_released => node.released.notify_one(),
+            Ok(orders) if orders.jobs.is_empty() => {}
+            Ok(orders) => drop(batch.spawn(copy_all(Arc::clone(&node), orders))),
+            Err(failure) => tracing::debug!(%failure, "cannot ask the master for files to copy; will retry"),
+        }
+    }
+}
+
+async fn copy_all(node: Arc<Node>, CopyOrders { epoch, jobs, .. }: CopyOrders) -> Vec<Ended> {
+    let copy = |job: CopyJob| {
+        let node = Arc::clone(&node);
+        async move { (job.source.file, job.epoch, node.copy_file(&job, epoch).await) }
+    };
+    let mut ended: Vec<Ended> = stream::iter(jobs).map(copy).buffer_unordered(COPIES_MAX).collect().await;
+    // A new ring brings new orders, so failures under the old one say nothing.
+    ended.retain(|(.., result)| result.is_ok() || !node.is_past(epoch));
+    if ended.iter().any(|(.., result)| result.is_err()) {
+        tokio::time::sleep(FAILURE_PAUSE).await;
+    }
+    ended
+}
+
+impl Node {
+    async fn report_copies(&self, ended: Vec<Ended>, is_idle: bool) -> Result<CopyOrders, Failure> {
+        let (worker, incarnation) = (self.worker, self.incarnation);
+        let report = CopyReport { worker, incarnation, journal: self.journal.usage(), ended, is_idle };
+        match self.master.operate_workers(WorkersOperation::Report(report), REPORT_TIMEOUT).await? {
+            WorkersOutcome::Orders(orders) => Ok(orders),
+            _ => Err(unexpected_workers_outcome()),
+        }
+    }
+
+    async fn copy_file(&self, CopyJob { source, epoch }: &CopyJob, ordered_in: Epoch) -> Result<(), Failure> {
+        let ring = self.ring_of(*epoch).await?;
+        for index in 0..block_count(source.length, source.block_bytes) as u32 {
+            let holders = [ring.owner(source.place, index), ring.replica(source.place, index)];
+            if !holders.iter().flatten().any(|holder| ring.members[holder.member].worker == self.worker) {
+                continue;
+            }
+            if self.is_past(ordered_in) {
+                return Err(Failure::new(Status::Aborted, "the ring has changed"));
+            }
+            let start = u64::from(index) * u64::from(source.block_bytes);
+            let read =
+                |at: Range<u32>| self.read_unpersisted(source, start + u64::from(at.start)..start + u64::from(at.end));
+            let length = block_length(source.length, source.block_bytes, index);
+            self.journal.copy(BlockId { file: source.file, index }, length, read).await?;
+        }
+        Ok(())
+    }
+
+    fn is_past(&self, epoch: Epoch) -> bool {
+        self.epoch.load(Ordering::Relaxed) > epoch.0
+    }
+}

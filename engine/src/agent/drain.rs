@@ -1,0 +1,202 @@
+//! Saves the data that only this worker holds, before it stops.
+//!
+//! ```text
+//!  leave the ring --> wait while files are copied or persisted --> sync the journal --> leave --> name what is left
+//!                     until the time limit                         no time limit
+//! ```
+//! The worker serves its blocks, persists files and sends heartbeats until it leaves.
+
+use super::Node;
+use super::master::unexpected_workers_outcome;
+use crate::driver::ShardMessage;
+use citius_wire::{
+    Failure, HOLDINGS_PATHS_MAX, Holdings, Status, WorkerState, WorkerStatus, WorkersOperation, WorkersOutcome,
+};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How often the master is asked for the files that are left.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a worker with unpersisted files waits for a leader. The masters may have been stopped first.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long open files are waited for. Nothing of them is acknowledged.
+const OPEN_WRITES_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long files that are safe in the journal are waited for while all attempts fail.
+const FAILING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a worker that cannot stop yet says why.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// Drains this worker and leaves the cluster. Without a `limit`, it only syncs the journal.
+    pub(crate) async fn drain(&self, limit: Option<impl Future<Output = ()>>) {
+        let mut last = None;
+        if let Some(limit) = limit {
+            tokio::select! {
+                () = self.hand_over(&mut last) => {}
+                () = limit => {}
+            }
+        }
+        self.sync_journal().await;
+        self.leave().await;
+        let Some(last) = last else { return self.name_memory_only_files().await };
+        // A file may have been closed or saved since. From now on no file can come to depend on this worker.
+        name_unsaved(&self.drain_status(Duration::ZERO).await.unwrap_or(last).holdings);
+    }
+
+    /// Waits until no file depends on this worker, or waiting is of no use. `last` is `None` if no master answers.
+    async fn hand_over(&self, last: &mut Option<WorkerStatus>) {
+        let holds_files = !self.journal.files().is_empty() || !self.memory_only_files().await.is_empty();
+        let (started, mut changed, mut notice) = (Instant::now(), Instant::now(), Instant::now() + OPEN_WRITES_TIMEOUT);
+        loop {
+            let status = self.drain_status(if holds_files { LEADER_TIMEOUT } else { Duration::ZERO }).await;
+            let before = std::mem::replace(last, status.ok());
+            let Some(status) = last.as_ref() else { return };
+            if before.is_none_or(|before| before.holdings.files != status.holdings.files) {
+                changed = Instant::now();
+            }
+            if is_over(status, Waited { in_total: started.elapsed(), without_progress: changed.elapsed() }) {
+                return;
+            }
+            if status.holdings.files > 0 && is_due(&mut notice) {
+                let (files, bytes) = (status.holdings.files, status.holdings.bytes);
+                tracing::warn!(files, bytes, "saving the files that only this worker holds, until --stop-timeout");
+            }
+            self.wake_backlog_tasks();
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until all acknowledged blocks are in the journal. If it fails, their files may also be saved elsewhere.
+    async fn sync_journal(&self) {
+        self.journal.close();
+        let mut notice = Instant::now() + OPEN_WRITES_TIMEOUT;
+        loop {
+            let usage = self.journal.usage();
+            let is_needless = |status: WorkerStatus| status.holdings.files + status.writes == 0;
+            if usage.unsynced_bytes == 0
+                || usage.failure.is_some() && self.drain_status(Duration::ZERO).await.is_ok_and(is_needless)
+            {
+                return;
+            }
+            if is_due(&mut notice) {
+                let reason = usage.failure.map_or("its disk is slow".to_owned(), |failure| failure.message);
+                tracing::warn!(
+                    "not stopping yet: {} acknowledged bytes are not in the journal, and a kill may lose them: {reason}",
+                    usage.unsynced_bytes
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Has the master drain this worker. Looks for a leader until `retry_time` has passed.
+    async fn drain_status(&self, retry_time: Duration) -> Result<WorkerStatus, Failure> {
+        let drain = WorkersOperation::Drain { worker: self.worker, incarnation: self.incarnation };
+        match timeout(LEADER_TIMEOUT, self.master.operate_workers(drain, retry_time)).await {
+            Ok(Ok(WorkersOutcome::Status(status))) => Ok(status),
+            Ok(Ok(_)) => Err(unexpected_workers_outcome()),
+            Ok(Err(failure)) => Err(failure),
+            Err(_) => Err(Failure::new(Status::TimedOut, "no master answers")),
+        }
+    }
+
+    /// The `must-cache` files with blocks here, by the names under which they were written.
+    async fn memory_only_files(&self) -> BTreeSet<String> {
+        self.query_shards(|reply| ShardMessage::MemoryOnly { reply }).await.into_iter().flatten().collect()
+    }
+
+    async fn name_memory_only_files(&self) {
+        let files = Vec::from_iter(self.memory_only_files().await);
+        if !files.is_empty() {
+            tracing::error!(
+                "must-cache files end with this worker, because no master answers or --stop-timeout is 0: {}; \
+                 `citius ls -lR` marks those that are lost",
+                list(&files[..files.len().min(HOLDINGS_PATHS_MAX)], files.len() as u64)
+            );
+        }
+    }
+}
+
+/// The time that a stopping worker has waited.
+#[derive(Clone, Copy)]
+struct Waited {
+    in_total: Duration,
+    without_progress: Duration,
+}
+
+/// Whether a stopping worker has no more reason to wait.
+fn is_over(WorkerStatus { state, holdings, writes, .. }: &WorkerStatus, waited: Waited) -> bool {
+    let is_stuck = holdings.memory_only_files + holdings.copying_files == 0
+        && holdings.failure.is_some()
+        && waited.without_progress >= FAILING_TIMEOUT;
+    // A worker that was taken for dead registers again with its next heartbeat.
+    *state == WorkerState::Draining
+        && (holdings.files == 0 || is_stuck)
+        && (*writes == 0 || waited.in_total >= OPEN_WRITES_TIMEOUT)
+}
+
+fn is_due(notice: &mut Instant) -> bool {
+    let is_due = Instant::now() >= *notice;
+    if is_due {
+        *notice = Instant::now() + NOTICE_INTERVAL;
+    }
+    is_due
+}
+
+fn name_unsaved(Holdings { files, memory_only_files, paths, failure, .. }: &Holdings) {
+    let (lost, journaled) = paths.split_at(paths.len().min(*memory_only_files as usize));
+    let reason = failure.as_ref().map_or("there was no more time (--stop-timeout)", |failure| &failure.message);
+    if *memory_only_files > 0 {
+        let lost = list(lost, *memory_only_files);
+        tracing::error!("must-cache files could not be saved and are lost: {lost}. Reason: {reason}");
+    }
+    if files > memory_only_files {
+        tracing::warn!(
+            "pending files need the journal of this worker, so keep it and start the worker again: {}. Reason: {reason}",
+            list(journaled, files - memory_only_files)
+        );
+    }
+}
+
+/// Names the first paths of `count` files.
+fn list(paths: &[String], count: u64) -> String {
+    format!("{paths:?} ({count} in all)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_wire::{Incarnation, JournalUsage, Member, WorkerId};
+
+    #[test]
+    fn waits_as_long_as_that_may_save_a_file() {
+        let member = Member {
+            worker: WorkerId(1),
+            incarnation: Incarnation(1),
+            data_address: String::new(),
+            socket_path: String::new(),
+            host: String::new(),
+            shards: 1,
+            weight: 1,
+        };
+        let is_over = |state, holdings: &Holdings, writes, seconds| {
+            let (member, journal, time) = (member.clone(), JournalUsage::default(), Duration::from_secs(seconds));
+            let status = WorkerStatus { member, state, journal, holdings: holdings.clone(), writes };
+            is_over(&status, Waited { in_total: time, without_progress: time })
+        };
+        let (draining, nothing) = (WorkerState::Draining, Holdings::default());
+        assert!(is_over(draining, &nothing, 0, 0) && !is_over(WorkerState::Down, &nothing, 0, 60));
+        assert!(!is_over(draining, &nothing, 1, 0) && is_over(draining, &nothing, 1, 60));
+
+        let failing = Holdings { files: 1, failure: Some(Failure::new(Status::UnderStore, "")), ..nothing };
+        assert!(!is_over(draining, &failing, 0, 0) && is_over(draining, &failing, 0, 60));
+        for holdings in [
+            Holdings { failure: None, ..failing.clone() },
+            Holdings { copying_files: 1, ..failing.clone() },
+            Holdings { memory_only_files: 1, ..failing },
+        ] {
+            assert!(!is_over(draining, &holdings, 0, 60), "{holdings:?}");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! The blocks of a journal, and the decision when a writer may be told that its file is safe. Pure.
+//!
+//! A commit without a sync leaves acknowledged blocks that only memory holds. There are never more of them than the
+//! limits below, and no new ones while one of them cannot be written. Other commits wait for their own blocks.
+
+use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
+use std::collections::{HashMap, HashSet};
+
+/// Limit for the acknowledged bytes that are not synced: a second of a common disk.
+const UNSYNCED_BYTES_MAX: u64 = 256 << 20;
+/// Limit for their blocks, each of which takes a sync.
+const UNSYNCED_BLOCKS_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct Table {
+    files: HashMap<FileKey, JournaledFile>,
+    /// The acknowledged blocks that are not on the disk yet.
+    unsynced: HashMap<BlockId, Unsynced>,
+    /// Whether the worker stops, and promises nothing more.
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct JournaledFile {
+    /// Indexes of the blocks that are on the disk.
+    synced: HashSet<u32>,
+    /// Lengths of the blocks that are on their way there, by index.
+    appending: HashMap<u32, u64>,
+    /// Whether the writer may have been told that the file is safe.
+    is_committed: bool,
+    /// The first failure of an append before that. It ends the write.
+    failure: Option<Failure>,
+}
+
+struct Unsynced {
+    bytes: u64,
+    /// The last failure to write it.
+    failure: Option<Failure>,
+}
+
+/// The next step after an attempt to append a block.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum AppendEnd {
+    /// The block may leave memory: it is synced, or its write fails.
+    Release,
+    /// Its file was persisted or deleted meanwhile.
+    Unlink,
+    /// It is acknowledged, so it stays in memory and is written again.
+    Retry,
+}
+
+impl Table {
+    pub(super) fn files(&self) -> Vec<FileKey> {
+        self.files.keys().copied().collect()
+    }
+
+    pub(super) fn is_synced(&self, block: BlockId) -> bool {
+        self.files.get(&block.file).is_some_and(|file| file.synced.contains(&block.index))
+    }
+
+    pub(super) fn is_appending(&self, block: BlockId) -> bool {
+        self.files.get(&block.file).is_some_and(|file| file.appending.contains_key(&block.index))
+    }
+
+    /// The reason why an acknowledged block is being retried.
+    pub(super) fn failure_of(&self, block: BlockId) -> Option<&Failure> {
+        self.unsynced.get(&block)?.failure.as_ref()
+    }
+
+    pub(super) fn add_synced(&mut self, block: BlockId) {
+        self.files.entry(block.file).or_default().synced.insert(block.index);
+    }
+
+    /// Returns whether the block is new, or the failure of an earlier block of its file.
+    pub(super) fn begin_append(&mut self, block: BlockId, bytes: u64) -> Result<bool, Failure> {
+        let file = self.files.entry(block.file).or_default();
+        if let Some(failure) = &file.failure {
+            return Err(failure.clone());
+        }
+        Ok(!file.synced.contains(&block.index) && file.appending.insert(block.index, bytes).is_none())
+    }
+
+    pub(super) fn end_append(&mut self, block: BlockId, written: Result<(), Failure>) -> AppendEnd {
+        let Some(file) = self.files.get_mut(&block.file).filter(|file| file.appending.contains_key(&block.index))
+        else {
+            return AppendEnd::Unlink;
+        };
+        match (written, self.unsynced.get_mut(&block)) {
+            (Ok(()), _) => drop(file.synced.insert(block.index)),
+            (Err(failure), Some(unsynced)) => {
+                unsynced.failure = Some(failure);
+                return AppendEnd::Retry;
+            }
+            // The write will fail, and its writer must not wait for the memory of this block before it learns that.
+            (Err(failure), None) => drop(file.failure.get_or_insert(failure)),
+        }
+        file.appending.remove(&block.index);
+        self.unsynced.remove(&block);
+        AppendEnd::Release
+    }
+
+    /// Promises to keep the blocks of a file. `None` if the caller has to wait for appends.
+    pub(super) fn commit(&mut self, key: FileKey, must_sync: bool) -> Option<Result<(), Failure>> {
+        let Some(file) = self.files.get_mut(&key) else {
+            let text = "the write was aborted: the file was deleted or renamed, or its writer lease expired";
+            return Some(Err(Failure::new(Status::Aborted, text)));
+        };
+        if let Some(failure) = &file.failure {
+            return Some(Err(failure.clone()));
+        }
+        if file.appending.is_empty() || file.is_committed && !must_sync {
+            file.is_committed = true;
+            return Some(Ok(()));
+        }
+        let bytes = self.unsynced.values().map(|block| block.bytes).chain(file.appending.values().copied());
+        let has_room = self.unsynced.len() + file.appending.len() <= UNSYNCED_BLOCKS_MAX
+            && bytes.sum::<u64>() <= UNSYNCED_BYTES_MAX
+            && self.unsynced.values().all(|block| block.failure.is_none());
+        if must_sync || self.is_closed || !has_room {
+            return None;
+        }
+        file.is_committed = true;
+        let unsynced = |(&index, &bytes)| (BlockId { file: key, index }, Unsynced { bytes, failure: None });
+        self.unsynced.extend(file.appending.iter().map(unsynced));
+        Some(Ok(()))
+    }
+
+    /// Forgets a file. Returns the indexes of its blocks on the disk.
+    pub(super) fn remove(&mut self, key: FileKey) -> HashSet<u32> {
+        let file = self.files.remove(&key).unwrap_or_default();
+        for index in file.appending.into_keys() {
+            self.unsynced.remove(&BlockId { file: key, index });
+        }
+        file.synced
+    }
+
+    /// Makes all further commits wait for their sync.
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(super) fn usage(&self) -> JournalUsage {
+        JournalUsage {
+            unsynced_bytes: self.unsynced.values().map(|block| block.bytes).sum(),
+            failure: self.unsynced.values().find_map(|block| block.failure.clone()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn block(file: u8, index: u32) -> BlockId {
+        BlockId { file: FileKey([file; 16]), index }
+    }
+
+    /// Begins to append the blocks of a file, and commits it without a sync.
+    fn write(table: &mut Table, file: u8, blocks: usize, bytes: u64) -> Option<Result<(), Failure>> {
+        (0..blocks as u32).for_each(|index| assert_eq!(table.begin_append(block(file, index), bytes), Ok(true)));
+        table.commit(block(file, 0).file, false)
+    }
+
+    #[test]
+    fn commit_with_sync_or_after_the_close_waits_for_the_disk() {
+        for must_sync in [true, false] {
+            let (mut table, block) = (Table::default(), block(1, 0));
+            table.begin_append(block, 5).unwrap();
+            table.is_closed = !must_sync;
+            assert_eq!(table.commit(block.file, must_sync), None);
+            assert_eq!(table.end_append(block, Ok(())), AppendEnd::Release);
+            assert_eq!(table.commit(block.file, must_sync), Some(Ok(())));
+        }
+    }
+
+    #[test]
+    fn acknowledged_bytes_and_blocks_outside_the_journal_are_bounded() {
+        for (blocks, bytes) in [(1, UNSYNCED_BYTES_MAX), (UNSYNCED_BLOCKS_MAX, 1)] {
+            let mut table = Table::default();
+            assert_eq!(write(&mut table, 1, blocks, bytes), Some(Ok(())));
+            assert_eq!(table.commit(block(1, 0).file, false), Some(Ok(())), "a repeated commit needs no room");
+            assert_eq!(write(&mut table, 2, 1, 1), None);
+            assert_eq!(table.usage().unsynced_bytes, blocks as u64 * bytes);
+            table.end_append(block(1, 0), Ok(()));
+            assert_eq!(table.commit(block(2, 0).file, false), Some(Ok(())));
+        }
+    }
+
+    #[test]
+    fn failed_append_is_retried_if_it_is_acknowledged_and_else_fails_the_write() {
+        let (mut table, full) = (Table::default(), Failure::new(Status::NoSpace, "full"));
+        assert_eq!(write(&mut table, 1, 1, 5), Some(Ok(())));
+        assert_eq!(table.end_append(block(1, 0), Err(full.clone())), AppendEnd::Retry);
+        assert_eq!(table.usage(), JournalUsage { unsynced_bytes: 5, failure: Some(full.clone()) });
+
+        assert_eq!(write(&mut table, 2, 1, 5), None, "a failing journal promises nothing");
+        assert_eq!(table.end_append(block(2, 0), Err(full.clone())), AppendEnd::Release);
+        assert_eq!(table.commit(block(2, 0).file, false), Some(Err(full)));
+
+        table.remove(block(1, 0).file);
+        assert_eq!(table.usage(), JournalUsage::default());
+        assert_eq!(table.end_append(block(1, 0), Ok(())), AppendEnd::Unlink);
+    }
+}

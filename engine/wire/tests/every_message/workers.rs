@@ -1,0 +1,50 @@
+//! A sample of every operation on workers, and of every outcome.
+
+use super::{member, right};
+use citius_wire::*;
+
+const FILE: FileKey = FileKey([3; 16]);
+
+fn full() -> Failure {
+    Failure::new(Status::NoSpace, "full")
+}
+
+fn journal() -> JournalUsage {
+    JournalUsage { unsynced_bytes: 6, failure: Some(full()) }
+}
+
+pub(super) fn batch() -> Batch {
+    use WorkersOperation::*;
+    let (worker, incarnation) = (WorkerId(1), Incarnation(5));
+    let ended = vec![(FILE, Epoch(9), Ok(())), (FileKey([4; 16]), Epoch(9), Err(full()))];
+    let operations = [
+        List,
+        Drain { worker, incarnation },
+        Remove { worker },
+        Locate { file: FILE, index: 2 },
+        Report(CopyReport { worker, incarnation, journal: journal(), ended, is_idle: true }),
+    ];
+    Batch { first: Serial(1), operations: operations.map(|it| Operation::Workers(Box::new(it))).into() }
+}
+
+pub(super) fn reply() -> BatchReply {
+    let holdings = Holdings {
+        files: 4,
+        bytes: 5,
+        memory_only_files: 1,
+        copying_files: 2,
+        paths: vec!["/a".into()],
+        failure: Some(full()),
+    };
+    let status =
+        |state| WorkerStatus { member: member(1), state, journal: journal(), holdings: holdings.clone(), writes: 3 };
+    let origin = Origin::Backlog { epoch: Epoch(8) };
+    let jobs = vec![CopyJob { source: right(origin.clone()), epoch: Epoch(9) }];
+    let outcomes = [
+        WorkersOutcome::List(vec![status(WorkerState::Live), status(WorkerState::Down)]),
+        WorkersOutcome::Status(status(WorkerState::Draining)),
+        WorkersOutcome::Holders(Holders { origin, running: vec![member(2)], down: vec![WorkerId(1)] }),
+        WorkersOutcome::Orders(CopyOrders { epoch: Epoch(9), jobs, is_released: true }),
+    ];
+    BatchReply { results: outcomes.map(|it| Ok(Outcome::Workers(Box::new(it)))).into() }
+}
