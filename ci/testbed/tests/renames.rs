@@ -174,3 +174,17 @@ async fn deletions_spare_what_is_written_after_they_have_looked() {
         assert_eq!(bucket.object(written).unwrap(), "new");
     }
 }
+
+/// Its name sorts before those of the data, so it was once copied first.
+#[tokio::test]
+async fn the_success_marker_of_a_directory_is_copied_after_its_data() {
+    let bucket = Bucket::with_faults(|request, key| match (request, key) {
+        (Request::Copy, "d/part-0") => RequestFault::Throttled,
+        _ => RequestFault::None,
+    });
+    for name in ["d/_SUCCESS", "d/part-0"] {
+        bucket.put_object(name, "");
+    }
+    bucket.mount("").rename(&path("d"), &path("e"), &Condition::MustNotExist).await.unwrap_err();
+    assert_eq!(bucket.all_keys(), ["d/_SUCCESS", "d/part-0"]);
+}

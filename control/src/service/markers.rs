@@ -3,12 +3,12 @@
 
 use std::num::NonZeroUsize;
 
-use citius_wire::{Failure, NamespacePath, Status};
+use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status};
 use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::Service;
-use crate::state::{Action, Caller, Change, SUCCESS_MARKER};
+use crate::state::{Action, Caller, Change};
 
 /// Operations whose first attempt is remembered. One that is forgotten also waits for the files that were closed since.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");

@@ -7,10 +7,7 @@
 
 use super::State;
 use super::files::WrittenFile;
-use citius_wire::NamespacePath;
-
-/// The name of a success marker, as Hadoop, Spark and Flink write it.
-pub const SUCCESS_MARKER: &str = "_SUCCESS";
+use citius_wire::{NamespacePath, SUCCESS_MARKER};
 
 impl State {
     /// Whether a file has the name of a success marker.

@@ -46,7 +46,7 @@ mod store;
 mod traffic;
 
 pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
-pub use citius_wire::Secret;
+pub use citius_wire::{SUCCESS_MARKER, Secret};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time};

@@ -100,7 +100,7 @@ pub use meta::{
     Batch, BatchReply, ClusterInfo, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo,
     OPERATIONS_MAX, Opened, Operation, Outcome, PUT_BYTES_MAX, Persistence, WRITERS_LISTED_MAX, WorkerInfo, WriterInfo,
 };
-pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX};
+pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use secret::Secret;
 pub use stat::SingleStat;

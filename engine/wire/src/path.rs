@@ -10,6 +10,8 @@ use core::fmt;
 pub const PATH_BYTES_MAX: usize = 4096;
 /// The longest name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
+/// The name of a success marker, as Hadoop, Spark and Flink write it.
+pub const SUCCESS_MARKER: &str = "_SUCCESS";
 /// The most characters of an invalid path or name that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 80;
 

@@ -15,7 +15,7 @@ use super::{
     to_stat, version_text,
 };
 use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
-use citius_understore::{Condition, Depth, Error, Result, Stat, StorePath};
+use citius_understore::{Condition, Depth, Error, Result, SUCCESS_MARKER, Stat, StorePath};
 
 /// Copies or deletions of one directory in flight at once.
 const REQUESTS_IN_FLIGHT_MAX: usize = 8;
@@ -135,6 +135,8 @@ impl Inner {
         let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
         let mut next = ListStart::First;
         let mut deletions = Vec::new();
+        // Readers take these for the sign that the directory is complete.
+        let mut copied_last = Vec::new();
         let mut is_emptied = true;
         loop {
             let (mut keys, more) = self.keys(&from_key, false, KEYS_MAX, &next).await?;
@@ -153,22 +155,29 @@ impl Inner {
             let is_marker = |it: &MovedKey| it.key.ends_with('/') && it.object.len == 0;
             let (markers, objects): (Vec<_>, Vec<_>) = found.into_iter().partition(is_marker);
             self.put_markers(&markers).await?;
-            let left = objects.iter().filter(|it| begun.copied.get(&it.target) != Some(&it.object.version));
-            let copies: Vec<_> = left.map(|it| self.copy_into_dir(it, create_only)).collect();
-            run_all(copies).await?;
             deletions.extend(markers.into_iter().map(|it| (it.key, None)));
-            deletions.extend(objects.into_iter().map(|it| (it.key, Some(it.object.version))));
+            deletions.extend(objects.iter().map(|it| (it.key.clone(), Some(it.object.version.clone()))));
+            let mut left = objects;
+            left.retain(|it| begun.copied.get(&it.target) != Some(&it.object.version));
+            copied_last.extend(left.extract_if(.., |it| it.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
+            self.copy_all(&left, create_only).await?;
             match more {
                 Some(token) => next = ListStart::Token(token),
                 None => break,
             }
         }
+        self.copy_all(&copied_last, create_only).await?;
         self.delete_copied(deletions).await?;
         if is_emptied {
             self.delete_marker_without_slash(&from_key).await?;
         }
         self.copies.forget(&to_key);
         Ok(Stat::dir(0))
+    }
+
+    async fn copy_all(&self, objects: &[MovedKey], create_only: bool) -> Result<()> {
+        let copies: Vec<_> = objects.iter().map(|it| self.copy_into_dir(it, create_only)).collect();
+        run_all(copies).await
     }
 
     /// Copies one object of a directory. An object at the target with the same content counts as the copy.
