@@ -18,7 +18,7 @@ struct Arguments {
     /// Add the run to ci/record/nemesis.jsonl and generate docs/faults.md, both below the current directory
     #[arg(long)]
     record: bool,
-    /// This process is the first of its own namespaces
+    /// This process already has namespaces of its own
     #[arg(long, hide = true)]
     isolated: bool,
 }
@@ -29,6 +29,8 @@ fn main() -> Result<ExitCode> {
         // The kernel removes all processes, mounts and networks of a run when it ends, in whatever way.
         let error = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
+            // The first process of a namespace would ignore Ctrl-C, so a shell takes that place.
+            .args(["sh", "-c", "\"$@\"; exit $?", "sh"])
             .arg(env::current_exe()?)
             .args(env::args_os().skip(1))
             .arg("--isolated")
