@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
-use citius_wire::{Epoch, Failure, NAME_BYTES_MAX, NamespacePath, Operation, Outcome, Place, WriteType};
+use citius_wire::{
+    Epoch, Failure, NAME_BYTES_MAX, NamespacePath, Operation, Outcome, Place, SUCCESS_MARKER, WriteType,
+};
 
 use super::batch_cache::BatchCache;
 use super::mounts::Mounted;
@@ -15,7 +17,7 @@ use super::reading::INLINE_OPERATIONS_MAX;
 use super::resolve::relative_to_mount;
 use super::writing::{CreateOptions, StartedWrite};
 use super::{Service, failure};
-use crate::state::{Applied, Caller, Change, Command, CreateMany, NewFile, Reply, SUCCESS_MARKER};
+use crate::state::{Applied, Caller, Change, Command, CreateMany, NewFile, Reply};
 use crate::sync::Found;
 
 const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize, "the command holds the length of a name in a byte");
