@@ -166,7 +166,7 @@ impl Client {
         self.stream.write_all(&out).unwrap();
         let mut buffer = FrameBuffer::new(64 << 10);
         loop {
-            if let Some(head) = buffer.next_head().unwrap() {
+            if let Some((head, _)) = buffer.next_frame().unwrap() {
                 return head.read_reply::<R>().unwrap();
             }
             let count = self.stream.read(buffer.spare()).unwrap();

@@ -224,7 +224,7 @@ fn ask<R: Request>(stream: &mut TcpStream, request: &R) -> R::Reply {
     stream.write_all(&out).unwrap();
     let mut buffer = FrameBuffer::new(64 << 10);
     loop {
-        if let Some(head) = buffer.next_head().unwrap() {
+        if let Some((head, _)) = buffer.next_frame().unwrap() {
             return head.read_reply::<R>().unwrap();
         }
         let count = stream.read(buffer.spare()).unwrap();

@@ -67,6 +67,9 @@ pub enum Error {
         /// The cause.
         reason: String,
     },
+    /// Another worker with the same id is running.
+    #[error("{0}")]
+    Twin(String),
     /// The configuration is invalid.
     #[error("{0}")]
     Config(String),

@@ -4,7 +4,7 @@
 //! bound next, so that a port in use is found before the worker registers. Then the node registers. Connections are
 //! accepted only after that, so every client finds a worker that knows its cluster.
 
-use crate::agent::{Node, NodeConfig, report_wall_clock, run_copier, run_persister};
+use crate::agent::{Node, NodeConfig, report_wall_clock, run_access_checks, run_copier, run_persister};
 use crate::cache::policy::Eviction;
 use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::error::{Error, Result};
@@ -16,7 +16,7 @@ use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{CacheUsage, Counters, Incarnation, Member, Token, WorkerId};
+use citius_wire::{CacheUsage, ClusterId, Counters, Incarnation, Member, Token, WorkerId};
 use futures::future::BoxFuture;
 use std::fmt;
 use std::net::SocketAddr;
@@ -53,6 +53,8 @@ pub struct WorkerConfig {
     pub incarnation: u64,
     /// `HOST:PORT` of the master's metadata RPC.
     pub master: String,
+    /// The cluster that the worker belongs to; it refuses all others. `None` for the first one that answers.
+    pub cluster: Option<ClusterId>,
     /// The cluster's token.
     pub token: Token,
     /// `HOST:PORT` to listen on for reads and writes. Port 0 picks a free port.
@@ -166,6 +168,7 @@ impl Worker {
         let node = Node::new(NodeConfig {
             member,
             master: config.master,
+            cluster: config.cluster,
             journal,
             token: config.token.clone(),
             shards: shards.clone(),
@@ -208,6 +211,7 @@ impl Worker {
         if let Some(unix) = unix {
             tasks.push(tokio::spawn(acceptor.serve_unix(unix)));
         }
+        tasks.push(run_access_checks(Arc::clone(&node)).await);
         tasks.extend([tokio::spawn(run_persister(Arc::clone(&node))), tokio::spawn(run_copier(Arc::clone(&node)))]);
         Ok(Self { node, shards, threads, tasks, data_address, socket_path, memory, keeper })
     }
@@ -215,6 +219,11 @@ impl Worker {
     /// The address that it listens on for reads and writes.
     pub fn data_address(&self) -> SocketAddr {
         self.data_address
+    }
+
+    /// The cluster that it has joined; `None` if its master runs an earlier release.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        *self.node.master.named_cluster.borrow()
     }
 
     /// Number of shards.

@@ -7,6 +7,8 @@
 //!   token      0600  the cluster's token, for workers and administration
 //!   client-token  0600  the token for machines that only read and write files; derived from the first
 //!   worker           id of the worker that uses the home
+//!   cluster          id of the cluster that this worker belongs to
+//!   twin             id of this worker, if it was refused because another one had that id
 //!   endpoint         HOST:PORT of the master; written when it is ready, removed at a clean exit
 //!   settings         the settings of the running process as JSON, without secrets
 //!   given-options    digests of the options that the command line gave to mounts
@@ -21,6 +23,7 @@
 
 use crate::error::CliError;
 use citius_api::Setting;
+use citius_client::raw::wire::ClusterId;
 use citius_client::{Location, Token};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -184,6 +187,52 @@ impl Home {
             }
             Err(error) => Err(CliError::failure(format!("cannot read {}: {error}", path.display()))),
         }
+    }
+
+    /// The cluster that the worker belongs to, if it has joined one.
+    pub(crate) fn cluster(&self) -> Result<Option<ClusterId>, CliError> {
+        let path = self.dir.join("cluster");
+        let unusable = |why: &dyn std::fmt::Display| {
+            CliError::failure(format!("cannot read {}: {why}; name the cluster with --cluster ID", path.display()))
+        };
+        match fs::read_to_string(&path) {
+            Ok(text) => ClusterId::from_hex(text.trim()).map(Some).ok_or_else(|| unusable(&"it contains no id")),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(unusable(&error)),
+        }
+    }
+
+    /// Records the cluster that the worker has joined.
+    pub(crate) fn write_cluster(&self, cluster: ClusterId) -> Result<(), CliError> {
+        if self.cluster().is_ok_and(|known| known == Some(cluster)) {
+            return Ok(());
+        }
+        write_atomically(&self.dir.join("cluster"), &format!("{cluster}\n"), 0o600)
+    }
+
+    /// Records that another worker has this one's id, and returns the error for that. A service manager would otherwise start
+    /// the twin again and again, until it gets the id while the other worker restarts.
+    pub(crate) fn mark_twin(&self, reason: &str) -> CliError {
+        let mark = |id| write_atomically(&self.dir.join("twin"), &format!("{id:016x}\n"), 0o600);
+        self.worker_id().and_then(mark).err().unwrap_or_else(|| self.twin_error(reason))
+    }
+
+    /// Refuses a worker that was a twin, until it has another id or the mark is removed.
+    pub(crate) fn check_not_twin(&self) -> Result<(), CliError> {
+        let id = format!("{:016x}", self.worker_id()?);
+        if fs::read_to_string(self.dir.join("twin")).is_ok_and(|marked| marked.trim() == id) {
+            return Err(self
+                .twin_error("at an earlier start another worker had the same id, so one of the two homes is a copy"));
+        }
+        Ok(())
+    }
+
+    fn twin_error(&self, reason: &str) -> CliError {
+        let dir = self.dir.display();
+        CliError::usage(format!(
+            "cannot start the worker: {reason}. If this one is the copy, delete {dir}/worker to give it an id of its own; \
+             if not, stop the other worker and delete {dir}/twin"
+        ))
     }
 
     /// Writes the address of the master for clients, once it is ready.

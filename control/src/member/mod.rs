@@ -113,9 +113,9 @@ impl Member {
     /// The reply to a hello, and its payload.
     pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
         // A follower's state may be locked for seconds, while it restores a snapshot.
-        let epoch = is_leader.then(|| self.raft.with_state(|machine| machine.state.ring().epoch));
-        let epoch = epoch.unwrap_or(citius_wire::Epoch(0));
-        let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters: self.master_addresses() };
+        let known = is_leader.then(|| self.raft.with_state(|it| (it.state.ring().epoch, it.state.cluster())));
+        let (epoch, cluster) = known.unwrap_or_default();
+        let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters: self.master_addresses(), cluster };
         (Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }, hint.encode())
     }
 

@@ -82,6 +82,7 @@ async fn run_expiry(service: Arc<Service>) {
         if service.check_read_lease().is_ok() {
             leases::expire(&service).await;
             service.expire_dead_workers().await;
+            service.prune_access();
             service.tend_jobs().await;
             service.drop_idle_backups();
         }

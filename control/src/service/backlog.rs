@@ -188,8 +188,8 @@ impl Service {
     async fn begin_attempts(&self, publisher: WorkerIncarnation) -> Result<Vec<PersistJob>, Failure> {
         let now_ms = self.now_ms();
         let files = {
-            let mut plan = self.persisting.plan.lock();
-            self.state(|state| plan.next_files(state, publisher.worker, now_ms))
+            let (excluded, mut plan) = (self.excluded_from_persisting(), self.persisting.plan.lock());
+            self.state(|state| plan.next_files(state, publisher.worker, &excluded, now_ms))
         };
         let keys = BatchCache::new(files.len(), self.key_prefix());
         let ids = files.iter().map(|_| keys.new_file_key()).collect::<Result<Vec<_>, _>>()?;

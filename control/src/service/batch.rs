@@ -109,6 +109,7 @@ impl Service {
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.check_read_lease()?;
         }
+        self.wait_for_first_comparisons(&batch.operations).await;
         let first = batch.first.0;
         let count = batch.operations.len();
         let serials = first.checked_add(count as u64).map(|end| first..end);

@@ -35,7 +35,13 @@ impl Service {
             // Finds out why it does not open.
             None => diagnose(&self.config.under_stores, mounted.spec(), probe(may_write)).await,
         };
-        Ok(to_checkup(diagnosis))
+        let mut checkup = to_checkup(diagnosis);
+        let fault = if mounted.is_disputed() { mounted.open_error() } else { self.describe_faults(&mounted) };
+        if let Some(words) = fault.filter(|_| checkup.failure().is_none()) {
+            let (name, status) = ("workers".to_owned(), Some(Status::UnderStore));
+            checkup.steps.push(CheckedStep { name, result: StepResult::Failed, words, status, took_us: 0 });
+        }
+        Ok(checkup)
     }
 }
 

@@ -100,6 +100,9 @@ impl Service {
         let Siblings { first_path, directory, names, .. } = siblings;
         let CreateOptions { overwrite, write_type, block_bytes, parents: _ } = siblings.options;
         mounted.check_writable(first_path).ok()?;
+        if !self.access.faulty_workers(mounted.id).is_empty() {
+            return None;
+        }
         if write_type == WriteType::AsyncThrough {
             self.check_backlog_room(first_path).ok()?;
         }

@@ -28,6 +28,8 @@
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
 //! | `pending_intents` | intents that wait for their under-store, and why |
 //! | `workers`, `registry` | registration and heartbeats; the worker registry with its task queues |
+//! | `twins` | refuses a second worker with the same id |
+//! | `access` | which workers can use each under-store; whether they have the same folders as this master |
 //! | `report` | cluster and mount information for clients, HTTP and metrics |
 //! | `masters`, `backups`, `recovery` | operations on the masters; backups; the time after a restore or a recovery |
 //! | `suspects` | the under-stores and workers from which this leader may be cut off |
@@ -38,6 +40,7 @@
 //! docs/guarantees.md defines how a path is resolved: names in the state take precedence over the under-store, and for
 //! persisted files the under-store is the source of truth.
 
+mod access;
 mod attributes;
 mod backlog;
 mod backups;
@@ -76,6 +79,7 @@ mod state_machine;
 mod suspects;
 mod task_board;
 mod ttls;
+mod twins;
 mod waits;
 mod workers;
 mod writers;
@@ -106,6 +110,7 @@ use tokio::sync::Notify;
 use crate::raft::Raft;
 use crate::state::{Applied, Caller, Change, Command, Effect, IntentId, Reply, State};
 use crate::sync::MetadataCache;
+use access::StoreAccess;
 use backlog::Persisting;
 use batch_cache::KeyPrefix;
 use copies::Copying;
@@ -164,6 +169,7 @@ pub(crate) struct Service {
     pub(crate) started: Instant,
     runtime: Handle,
     mounts: Arc<MountTable>,
+    access: StoreAccess,
     cache: MetadataCache,
     locks: PathLocks,
     lock_waits: waits::LockWaits,
@@ -203,6 +209,7 @@ impl Service {
             started: Instant::now(),
             runtime,
             mounts: Arc::new(MountTable::new(config.under_stores, config.home_root.clone())),
+            access: raft.with_state(|machine| StoreAccess::new(machine.state.ring())),
             cache: MetadataCache::new(config.cache_entries_max),
             locks: PathLocks::default(),
             lock_waits: waits::LockWaits::default(),

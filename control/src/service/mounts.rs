@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use citius_understore::{MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
+use citius_understore::{Folder, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
 use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
@@ -64,6 +64,8 @@ pub(crate) struct Mounted {
     open_error: Mutex<Option<String>>,
     /// Whether a request has needed the store since this was last cleared.
     pub(super) was_used: AtomicBool,
+    /// Whether the workers have another folder than this master. The store then counts as not open.
+    is_disputed: AtomicBool,
 }
 
 /// All mounts, by id.
@@ -168,6 +170,7 @@ impl Mounted {
             store: OnceLock::new(),
             open_error: Mutex::new(None),
             was_used: AtomicBool::new(false),
+            is_disputed: AtomicBool::new(previous.is_some_and(Self::is_disputed)),
         })
     }
 
@@ -178,12 +181,25 @@ impl Mounted {
 
     /// The store, if it is open.
     pub(crate) fn open(&self) -> Option<&Arc<dyn UnderStore>> {
-        self.store.get()
+        self.store.get().filter(|_| !self.is_disputed())
+    }
+
+    /// The folder, if the store is one. A disputed one too.
+    pub(super) fn folder(&self) -> Option<Folder> {
+        self.store.get()?.folder()
+    }
+
+    pub(crate) fn is_disputed(&self) -> bool {
+        self.is_disputed.load(Relaxed)
+    }
+
+    pub(super) fn set_disputed(&self, is_disputed: bool) {
+        self.is_disputed.store(is_disputed, Relaxed);
     }
 
     /// The traffic with the under-store so far; `None` if it was never open.
     pub(crate) fn traffic(&self) -> Option<&Traffic> {
-        self.open().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
+        self.store.get().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
     }
 
     /// Refuses changes if the mount is read-only or its under-store supports no writes, before anything is logged or sent.
@@ -211,7 +227,7 @@ impl Mounted {
         if !self.was_used.load(Relaxed) {
             self.was_used.store(true, Relaxed);
         }
-        self.store.get().ok_or_else(|| {
+        self.open().ok_or_else(|| {
             let reason = self.open_error().unwrap_or_else(|| "it is being opened".to_owned());
             let message = format!("the mount at {} ({}) is not open: {reason}", self.path, self.uri_shown);
             Failure::new(Status::Unavailable, message)
@@ -220,13 +236,18 @@ impl Mounted {
 
     /// Why the store is not open: the error of the store.
     pub(crate) fn open_error(&self) -> Option<String> {
+        if self.is_disputed() {
+            let reason = "the leading master has another folder at this path than its workers: mount the same file system on \
+                          its host, or restart the workers if theirs is the old one";
+            return Some(reason.to_owned());
+        }
         self.open_error.lock().clone()
     }
 
     /// Tries to open the store. Returns whether it is open now.
     pub(crate) async fn try_open(&self) -> bool {
         if self.store.get().is_some() {
-            return true;
+            return !self.is_disputed();
         }
         match self.open_and_check().await {
             Ok(store) => {
@@ -322,7 +343,7 @@ impl MountTable {
                 drop(mounted.store.set(Arc::clone(store)));
             }
             let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &mounted));
-            if is_new && mounted.open().is_none() {
+            if is_new && mounted.store.get().is_none() {
                 unopened.push(Arc::clone(&mounted));
                 updated.insert(mount.id, previous.unwrap_or(mounted));
             } else {

@@ -18,6 +18,9 @@ const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
 
+/// Workers, by mount.
+pub(super) type Excluded = HashMap<MountId, Vec<WorkerId>>;
+
 /// The failed attempts for one file.
 pub(super) struct Failures {
     count: u32,
@@ -47,8 +50,14 @@ impl PersistPlan {
         self.failures.get(&file).map_or(0, |failures| failures.count)
     }
 
-    /// The files that `worker` should begin to persist.
-    pub(super) fn next_files(&mut self, state: &State, worker: WorkerId, now_ms: u64) -> Vec<FileKey> {
+    /// The files that `worker` should begin to persist. `excluded` has the workers that must not write to each mount.
+    pub(super) fn next_files(
+        &mut self,
+        state: &State,
+        worker: WorkerId,
+        excluded: &Excluded,
+        now_ms: u64,
+    ) -> Vec<FileKey> {
         let (backlog, ring) = (state.backlog(), state.persisting_ring());
         self.failures.retain(|file, _| backlog.get(*file).is_some());
         let mut used: HashMap<MountId, u64> = HashMap::new();
@@ -57,9 +66,11 @@ impl PersistPlan {
             *used.entry(file.mount).or_default() += slots(file);
         }
         let is_ready = |file: &WrittenFile| {
-            let first = ring.owner(file.place, 0).map(|owner| owner.member);
-            let turn = first.map(|first| (first + self.failure_count(file.key) as usize) % ring.members.len());
-            turn.is_some_and(|member| ring.members[member].worker == worker)
+            let Some(owner) = ring.owner(file.place, 0) else { return false };
+            let first = (owner.member + self.failure_count(file.key) as usize) % ring.members.len();
+            let mut turns = ring.members[first..].iter().chain(&ring.members[..first]).map(|member| member.worker);
+            let is_able = |it: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(it));
+            turns.find(is_able) == Some(worker)
                 && state.can_persist(*file)
                 && state.files_awaited_by(*file).next().is_none()
         };

@@ -127,6 +127,8 @@ impl Service {
                 let path = NamespacePath::parse(path)?;
                 Ok(Outcome::Info(self.resolved_info(&self.resolve(&path, now_ms).await?, &path)?))
             }
+            Operation::CompareFolder(comparison) => Box::pin(self.compare_folder(comparison)).await,
+            Operation::ReportAccess(report) => Ok(self.record_access(report)),
             Operation::Open { path, stale } => {
                 let path = NamespacePath::parse(path)?;
                 let mut resolved = self.resolve(&path, now_ms).await?;

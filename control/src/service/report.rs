@@ -117,8 +117,15 @@ impl Service {
                 ));
             }
         }
-        for MountInfo { path, uri, traffic, .. } in mounts {
-            if traffic.breaker != BreakerState::Closed {
+        for MountInfo { mount, path, uri, traffic, .. } in mounts {
+            // While the master reaches the store, it is some workers that do not.
+            let reached = self.mounts.get(*mount).filter(|mounted| {
+                mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
+                    && !self.is_in_home(mounted)
+            });
+            if let Some(faults) = reached.and_then(|mounted| self.describe_faults(&mounted)) {
+                warnings.push(faults);
+            } else if traffic.breaker != BreakerState::Closed {
                 warnings.push(format!(
                     "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: \
                      {}; check that it runs and can be reached",

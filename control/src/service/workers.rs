@@ -22,6 +22,7 @@ impl Service {
             let message = "worker id 0 is reserved for masters: use another id";
             return Err(Failure::new(Status::InvalidArgument, message));
         }
+        self.check_no_twin(&member).await?;
         // Entered before it is logged, so that the time for logging does not count as silence.
         self.registry.register(worker, incarnation, Instant::now());
         self.propose(None, Change::Register { member, backing, memory_bytes }).await?;
@@ -50,9 +51,9 @@ impl Service {
             self.remove_worker(publisher).await?;
             return Ok(HeartbeatReply { view: None, tasks: Vec::new(), has_backlog: false, now_ms: self.now_ms() });
         }
-        // A worker that has joined the wrong cluster by mistake keeps the journal of its own.
+        // The files of another cluster are not this one's to drop. Workers of earlier releases join any cluster.
         let mut work: Vec<Work> = self.state(|state| {
-            let held = heartbeat.dirty.iter().chain(heartbeat.journaled.iter().filter(|key| state.is_own_key(**key)));
+            let held = heartbeat.dirty.iter().chain(&heartbeat.journaled).filter(|key| state.is_own_key(**key));
             held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
         });
         self.spare_unknown_files(heartbeat.worker, &mut work);

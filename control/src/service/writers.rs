@@ -11,7 +11,7 @@ use super::Service;
 
 const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
 
-/// The addresses of the clients that have connected most recently. They are only shown, so they are not logged.
+/// The addresses of the clients that have connected most recently. They are not logged.
 pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);
 
 impl ClientAddresses {
@@ -21,6 +21,10 @@ impl ClientAddresses {
 
     pub(crate) fn record(&self, client: ClientId, address: IpAddr) {
         self.0.lock().put(client, address);
+    }
+
+    pub(super) fn get(&self, client: ClientId) -> Option<IpAddr> {
+        self.0.lock().get(&client).copied()
     }
 }
 
@@ -35,7 +39,7 @@ impl Service {
             let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file, client)| WriterInfo {
                 path: path.to_string(),
                 client,
-                address: self.client_addresses.0.lock().get(&client).map(IpAddr::to_string),
+                address: self.client_addresses.get(client).as_ref().map(IpAddr::to_string),
                 write_type: file.write_type,
                 started_ms: file.modified_ms,
                 is_publishing: file.is_unsettled(),

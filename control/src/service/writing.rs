@@ -73,7 +73,7 @@ impl Service {
         let create = Create {
             path: path.as_str().to_owned(),
             mount: resolved.mounted.id,
-            place: Place::of_path(resolved.mounted.id, resolved.store_path(path)),
+            place: self.place_of_new_file(resolved.mounted.id, resolved.store_path(path), options.write_type),
             file: batch_cache.new_file_key()?,
             write_type: options.write_type,
             block_bytes,

@@ -122,7 +122,10 @@ fn restarted_master_queues_tasks_for_dirty_files_again() {
     rig.start(|_| {});
     let mut client = rig.client();
     let stranger = FileKey([3; 16]);
-    let dirty = vec![living, gone, created.file, stranger];
+    let mut unknown = stranger;
+    unknown.0[..4].copy_from_slice(&gone.0[..4]);
+    // A file of another cluster stays. Regression: a master with an empty home had workers delete their pending files.
+    let dirty = vec![living, gone, created.file, stranger, unknown];
     let answer = client.ask(&Heartbeat { dirty, task_done: 40, ..heartbeat(1, 1) }).unwrap();
     let works: Vec<_> = answer.tasks.iter().map(|task| (task.number, task.work.clone())).collect();
     assert_eq!(
@@ -130,7 +133,7 @@ fn restarted_master_queues_tasks_for_dirty_files_again() {
         [
             (41, Work::Drop { file: gone }),
             (42, Work::Rekey { from: created.file, to: key }),
-            (43, Work::Drop { file: stranger })
+            (43, Work::Drop { file: unknown })
         ]
     );
     let many = Heartbeat { dirty: vec![stranger; DIRTY_FILES_MAX + 1], ..heartbeat(1, 1) };

@@ -1,14 +1,14 @@
 //! The agent's client for the metadata RPC of the masters. It follows the leader.
 
-use crate::agent::rpc::RpcConnection;
+use crate::agent::rpc::{RpcConnection, unreachable_if_stranger};
 use citius_wire::{
-    Batch, ClientId, Failure, FileKey, Hello, Incarnation, KnownMasters, LEADER_PROBE_INTERVAL, Operation, Outcome,
-    Request, Serial, Status, Token, WorkerId, WorkersOperation, WorkersOutcome,
+    Batch, ClientId, ClusterId, Failure, FileKey, Hello, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, Operation,
+    Outcome, Request, Serial, Status, Token, WorkersOperation, WorkersOutcome,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Time limit for one request. After that the connection counts as broken.
@@ -23,6 +23,8 @@ pub(crate) struct MasterClient {
     hello: Hello,
     serial: AtomicU64,
     masters: Mutex<Masters>,
+    /// The cluster that the leader has named, sent anew for each connection. `None` with a leader of an earlier release.
+    pub(crate) named_cluster: watch::Sender<Option<ClusterId>>,
 }
 
 struct Masters {
@@ -39,15 +41,11 @@ struct Leader {
 }
 
 impl MasterClient {
-    /// Creates a client. It connects with the first request.
-    pub(crate) fn new(address: String, token: Token, worker: WorkerId, incarnation: Incarnation) -> Self {
-        // Each run of a worker is a client of its own, with its own serial numbers.
-        let mut client = [0; 16];
-        client[..8].copy_from_slice(&worker.0.to_le_bytes());
-        client[8..].copy_from_slice(&incarnation.0.to_le_bytes());
-        let hello = Hello { token, client: ClientId(client), shard: 0 };
-        let masters = Mutex::new(Masters { known: KnownMasters::new(&address), leader: None });
-        Self { address, hello, serial: AtomicU64::new(1), masters }
+    /// Creates a client. It connects with the first request, and only to `cluster` if there is one.
+    pub(crate) fn new(address: String, cluster: Option<ClusterId>, token: Token, client: ClientId) -> Self {
+        let hello = Hello { token, client, shard: 0 };
+        let masters = Mutex::new(Masters { known: KnownMasters::new(&address).of_cluster(cluster), leader: None });
+        Self { address, hello, serial: AtomicU64::new(1), masters, named_cluster: watch::Sender::new(None) }
     }
 
     /// The configured addresses of masters.
@@ -63,6 +61,7 @@ impl MasterClient {
                 Some(leader) => leader,
                 None => {
                     let found = self.find_leader(&mut masters.known, Vec::new()).await?;
+                    self.named_cluster.send_replace(LeaderHint::decode(&found.hint).cluster);
                     Arc::clone(masters.leader.insert(found))
                 }
             }
@@ -83,6 +82,10 @@ impl MasterClient {
             known.demote(&address);
             let allowed = if known.addresses().len() > 1 { LEADER_PROBE_INTERVAL } else { CALL_TIMEOUT };
             let Ok(connected) = timeout(allowed, RpcConnection::connect(&address, &self.hello)).await else { continue };
+            let connected = match connected {
+                Err(failure) if known.is_admitted() => Err(unreachable_if_stranger(&address, failure)),
+                connected => connected,
+            };
             match connected.and_then(|(connection, hint)| known.learn(&address, &hint).map(|()| (connection, hint))) {
                 Ok((connection, hint)) => return Ok(Arc::new(Leader { address, hint, connection })),
                 Err(latest) if failure.status == Status::Unavailable || latest.status == Status::NotLeader => {
@@ -104,6 +107,7 @@ impl MasterClient {
             if let Ok(other) = self.find_leader(&mut known, vec![silent.address.clone()]).await
                 && other.hint != silent.hint
             {
+                self.named_cluster.send_replace(LeaderHint::decode(&other.hint).cluster);
                 *self.masters.lock().await = Masters { known, leader: Some(other) };
                 return;
             }

@@ -3,6 +3,7 @@
 //!
 //! It runs on tokio. It reads the memory of a shard only through blocks that the shard shares.
 
+mod access;
 mod clock;
 mod copy;
 mod drain;
@@ -15,6 +16,7 @@ mod round_robin;
 mod rpc;
 mod view;
 
+pub(crate) use access::run_access_checks;
 pub(crate) use clock::report_wall_clock;
 pub(crate) use copy::run_copier;
 pub(crate) use persist::run_persister;
@@ -28,8 +30,9 @@ use crate::journal::Journal;
 use bytes::Bytes;
 use citius_understore::{Registry, UnderStore};
 use citius_wire::{
-    BlockId, Counters, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey, Member, MountId,
-    MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Right, Ring, Status, Task, Token, Work, WorkerId,
+    BlockId, ClientId, ClusterId, Counters, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey,
+    Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Right, Ring, Status, Task, Token,
+    Work, WorkerId,
 };
 use clock::MasterClock;
 use master::{MasterClient, unexpected_outcome};
@@ -80,6 +83,8 @@ pub(crate) struct Node {
     should_report_copies: Notify,
     /// Notified when this worker is drained, and should stop.
     pub(crate) released: Notify,
+    /// Notified when there may be a mount to check, or a fault to report.
+    access_changed: Notify,
     pub(crate) epoch: Arc<AtomicU64>,
     shards: Vec<Arc<ShardInbox>>,
     member: Member,
@@ -106,6 +111,7 @@ pub(crate) struct Node {
 pub(crate) struct NodeConfig {
     pub(crate) member: Member,
     pub(crate) master: String,
+    pub(crate) cluster: Option<ClusterId>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) token: Token,
     pub(crate) shards: Vec<Arc<ShardInbox>>,
@@ -119,17 +125,19 @@ pub(crate) struct NodeConfig {
 impl Node {
     pub(crate) fn new(config: NodeConfig) -> Arc<Self> {
         let (worker, incarnation) = (config.member.worker, config.member.incarnation);
+        let client = ClientId::of_worker(worker, incarnation);
         Arc::new(Self {
             worker,
             incarnation,
             runtime: config.runtime,
-            master: MasterClient::new(config.master, config.token.clone(), worker, incarnation),
+            master: MasterClient::new(config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
             cache: config.cache,
             journal: config.journal,
             has_backlog: Notify::new(),
             should_report_copies: Notify::new(),
             released: Notify::new(),
+            access_changed: Notify::new(),
             epoch: Arc::new(AtomicU64::new(0)),
             shards: config.shards,
             member: config.member,
@@ -166,16 +174,22 @@ impl Node {
     /// Registers with the master and installs the first view.
     ///
     /// # Errors
-    /// [`Error::Master`] if the master refuses, or cannot be reached within [`REGISTER_TIMEOUT`].
+    /// [`Error::Master`] if the master refuses, or cannot be reached within [`REGISTER_TIMEOUT`]; [`Error::Twin`].
     pub(crate) async fn join(&self) -> Result<Duration> {
-        let deadline = Instant::now() + REGISTER_TIMEOUT;
+        let (deadline, mut logged) = (Instant::now() + REGISTER_TIMEOUT, None);
         loop {
             let failure = match self.register().await {
                 Ok(heartbeat) => return Ok(heartbeat),
                 Err(failure) => failure,
             };
+            if failure.status == Status::AlreadyExists {
+                return Err(Error::Twin(failure.message));
+            }
             if !failure.status.is_retryable() || Instant::now() >= deadline {
                 return Err(Error::Master { address: self.master.address().to_owned(), reason: failure.to_string() });
+            }
+            if logged.replace(failure.message.clone()).as_ref() != Some(&failure.message) {
+                tracing::warn!(%failure, "cannot register with the master yet; will retry");
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -325,6 +339,7 @@ impl Node {
         self.epoch.store(epoch, Ordering::Relaxed);
         drop(view_update);
         self.broadcast(|| ShardMessage::ViewChanged);
+        self.access_changed.notify_one();
     }
 
     /// The counters of all shards, summed.

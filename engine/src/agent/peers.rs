@@ -3,12 +3,12 @@
 //! There is one connection to each shard that was asked; it stays open as long as possible. This worker signs the
 //! capability that it shows to a peer itself, because workers have the master's keys.
 
-use super::rpc::RpcConnection;
+use super::rpc::{RpcConnection, stranger, unreachable_if_stranger};
 use crate::store::verify_sectors;
 use bytes::Bytes;
 use citius_wire::{
-    Attach, ClientId, Detach, Failure, Handle, Hello, MacKey, Owner, Read, ReadMode, Right, Ring, Staged, Status,
-    TRANSFER_BYTES_MAX, Token, WorkerId,
+    Attach, ClientId, Detach, Failure, Handle, Hello, MacKey, Member, Owner, Read, ReadMode, Right, Ring, Staged,
+    Status, TRANSFER_BYTES_MAX, Token, WorkerId,
 };
 use std::collections::HashMap;
 use std::ops::Range;
@@ -18,6 +18,7 @@ use std::time::Duration;
 /// A shard of another worker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Peer {
+    pub(crate) worker: WorkerId,
     pub(crate) address: String,
     pub(crate) shard: u16,
 }
@@ -25,7 +26,12 @@ pub(crate) struct Peer {
 impl Peer {
     /// The owner of a block, according to `ring`.
     pub(super) fn of(ring: &Ring, owner: Owner) -> Self {
-        Self { address: ring.members[owner.member].data_address.clone(), shard: owner.shard }
+        Self::at(&ring.members[owner.member], owner.shard)
+    }
+
+    /// A shard of a member.
+    pub(super) fn at(member: &Member, shard: u16) -> Self {
+        Self { worker: member.worker, address: member.data_address.clone(), shard }
     }
 }
 
@@ -101,7 +107,12 @@ impl Peers {
         let hello = Hello { token: self.token.clone(), client: ClientId(client), shard: peer.shard };
         // No lock is held here, so a peer that does not answer blocks no other request. If two connections are opened
         // at once, one of them ends after its first use.
-        let (connection, _) = RpcConnection::connect(&peer.address, &hello).await?;
+        let connected = RpcConnection::connect(&peer.address, &hello).await;
+        let (connection, _) = connected.map_err(|failure| unreachable_if_stranger(&peer.address, failure))?;
+        // Another worker would answer that it has no copy, and a file would be taken for lost.
+        if connection.worker != peer.worker {
+            return Err(stranger(&peer.address, &format!("it is not worker {}", peer.worker)));
+        }
         let connection = Arc::new(connection);
         self.connections.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.clone(), Arc::clone(&connection));
         Ok(connection)
@@ -134,4 +145,40 @@ async fn read_range(
         offset += u64::from(length);
     }
     Ok(Bytes::from(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use citius_wire::{Encoder, Epoch, Welcome};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// Connects to worker 1 at an address where the hello gets this reply.
+    async fn connect(reply: Result<u64, Status>) -> Result<(), Status> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = Peer { worker: WorkerId(1), address: listener.local_addr().unwrap().to_string(), shard: 0 };
+        let welcome = |id| Welcome { worker: WorkerId(id), epoch: Epoch(1), shards: 1, release: String::new() };
+        let mut frame = Vec::new();
+        Encoder::default().reply::<Hello>(
+            &mut frame,
+            1,
+            &reply.map(welcome).map_err(|status| Failure::new(status, "")),
+        );
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(&frame).await.unwrap();
+            stream
+        };
+        let peers = Peers::new(Token([0; 32]), WorkerId(9));
+        tokio::join!(peers.connection(&peer), serve).0.map(drop).map_err(|failure| failure.status)
+    }
+
+    #[tokio::test]
+    async fn another_worker_at_the_address_of_a_peer_is_unavailable() {
+        assert_eq!(connect(Ok(1)).await, Ok(()));
+        assert_eq!(connect(Ok(2)).await, Err(Status::Unavailable));
+        assert_eq!(connect(Err(Status::Unauthenticated)).await, Err(Status::Unavailable));
+    }
 }

@@ -78,7 +78,7 @@ impl Attempt {
     async fn persist(&self) -> Result<(), Failure> {
         let PersistJob { attempt, source } = &self.job;
         let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
-        let store = self.node.store(source.mount).await?;
+        let store = self.node.store_to_write(source.mount).await?;
         let path = StorePath::parse(&source.path).map_err(|error| self.failed(&error))?;
         let condition = self.condition().await?;
         let staged = store.stage(&path, FileId(attempt.0), Some(source.length)).await;
@@ -140,6 +140,7 @@ impl Attempt {
             written.map_err(|error| self.failed(&error))?;
         }
         let record = staged.seal().await.map_err(|error| self.failed(&error))?;
+        self.node.store_to_write(source.mount).await?;
         self.log_intent(record).await
     }
 

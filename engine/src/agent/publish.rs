@@ -324,7 +324,7 @@ impl Publication<'_> {
 
     async fn staged_write(&mut self) -> Result<&mut Box<dyn Staged>, Failure> {
         if self.staged.is_none() {
-            let store = self.node.store(self.right.mount).await?;
+            let store = self.node.store_to_write(self.right.mount).await?;
             let staged = store
                 .stage(&self.path()?, FileId(self.right.file.0), None)
                 .await
@@ -360,6 +360,7 @@ impl Publication<'_> {
         let file = self.right.file;
         let record = self.staged_write().await?.seal().await.map_err(|error| self.failed(WRITING, &error))?;
         self.log_upload().await?;
+        self.node.store_to_write(self.right.mount).await?;
         let intent = Operation::PublishIntent {
             file,
             length,

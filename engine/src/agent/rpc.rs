@@ -3,7 +3,7 @@
 //! One task writes and one reads; replies find their callers by request id. When either task ends, the connection is
 //! closed and every caller gets a failure. Reads of clients do not use it.
 
-use citius_wire::{Encoder, Failure, Head, Hello, PRELUDE_BYTES, Prelude, Request, Status};
+use citius_wire::{Encoder, Failure, Head, Hello, PRELUDE_BYTES, Prelude, Request, Status, WorkerId};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -36,6 +36,8 @@ pub(crate) struct RpcConnection {
     /// The callers that wait for replies, by request id. `None` once the connection is closed.
     pending: Pending,
     next_request: AtomicU64,
+    /// The worker at the other end; 0 for a master.
+    pub(crate) worker: WorkerId,
 }
 
 impl RpcConnection {
@@ -71,9 +73,11 @@ impl RpcConnection {
             // Dropping the senders wakes every caller.
             drop(lock(&callers).take());
         });
-        let connection = Self { address: address.to_owned(), outgoing, pending, next_request: AtomicU64::new(1) };
-        let welcome = connection.call_with_payload(hello, CONNECT_TIMEOUT).await?;
-        welcome.head().read_reply::<Hello>()?;
+        let (next_request, worker) = (AtomicU64::new(1), WorkerId(0));
+        let mut connection = Self { address: address.to_owned(), outgoing, pending, next_request, worker };
+        let welcome = connection.call_with_payload(hello, CONNECT_TIMEOUT).await;
+        let welcome = welcome.map_err(|failure| Failure { status: Status::Unavailable, ..failure })?;
+        connection.worker = welcome.head().read_reply::<Hello>()?.worker;
         Ok((connection, welcome.payload))
     }
 
@@ -119,6 +123,20 @@ impl ReplyFrame {
     pub(crate) fn head(&self) -> Head<'_> {
         Head { prelude: self.prelude, header: &self.header }
     }
+}
+
+/// Makes the failure of a handshake that of an unreachable peer, if the server that answered is a stranger.
+pub(super) fn unreachable_if_stranger(address: &str, failure: Failure) -> Failure {
+    if matches!(failure.status, Status::Protocol | Status::Unauthenticated) {
+        stranger(address, &failure.message)
+    } else {
+        failure
+    }
+}
+
+/// The failure for an address that now belongs to another server.
+pub(super) fn stranger(address: &str, why: &str) -> Failure {
+    Failure::new(Status::Unavailable, format!("cannot connect to {address}: another server answers there ({why})"))
 }
 
 fn lock(pending: &Pending) -> std::sync::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<ReplyFrame>>>> {

@@ -3,6 +3,7 @@
 //! When the master has a newer view, the agent builds a new value and notifies every shard. Each shard keeps the view
 //! that it got last, so serving requests needs no lock.
 
+use super::access::Access;
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
 use citius_wire::{
     CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, Status, WorkerId,
@@ -17,6 +18,7 @@ pub(crate) struct Mounted {
     store: Result<Arc<dyn UnderStore>, String>,
     /// Traffic so far, summed over all under-stores that this mount had. `None` if none was ever open.
     traffic: Option<Traffic>,
+    access: Arc<Access>,
 }
 
 /// One version of the cluster.
@@ -49,7 +51,7 @@ impl View {
             .map(|secret| {
                 let mounted = match self.mounts.get(&secret.mount) {
                     Some(old) if old.secret == secret && old.store.is_ok() => old.clone(),
-                    old => Mounted::open(self.under_stores, secret, old.and_then(|old| old.traffic.as_ref())),
+                    old => Mounted::open(self.under_stores, secret, old),
                 };
                 (mounted.secret.mount, mounted)
             })
@@ -62,6 +64,31 @@ impl View {
             mounts,
             under_stores: self.under_stores,
         }
+    }
+
+    /// This view with another attempt to open the under-store of a mount, if that has failed so far.
+    pub(super) fn reopened(&self, mount: MountId) -> Self {
+        let mut view = self.clone();
+        if let Some(old) = self.mounts.get(&mount).filter(|old| old.store.is_err()) {
+            view.mounts.insert(mount, Mounted::open(self.under_stores, old.secret.clone(), Some(old)));
+        }
+        view
+    }
+
+    /// The state of the checks of each mount.
+    pub(super) fn accesses(&self) -> impl Iterator<Item = (MountId, &Arc<Access>)> {
+        self.mounts.iter().map(|(&mount, mounted)| (mount, &mounted.access))
+    }
+
+    /// The same for one mount.
+    pub(super) fn access(&self, mount: MountId) -> Option<&Arc<Access>> {
+        self.mounts.get(&mount).map(|mounted| &mounted.access)
+    }
+
+    /// Why this worker cannot use the under-store of a mount, if that is known.
+    pub(crate) fn fault(&self, mount: MountId) -> Option<String> {
+        let mounted = self.mounts.get(&mount)?;
+        mounted.store.as_ref().err().cloned().or_else(|| mounted.access.fault())
     }
 
     /// Identifies the log of the cluster, within which mount ids and file keys have their meaning: a hash of its first key.
@@ -95,19 +122,22 @@ impl View {
 }
 
 impl Mounted {
-    /// Opens a mount, and continues its traffic totals from `before`.
-    fn open(under_stores: Registry, secret: MountSecret, before: Option<&Traffic>) -> Self {
+    /// Opens a mount, and continues the traffic totals and the checks of `old`.
+    fn open(under_stores: Registry, secret: MountSecret, old: Option<&Self>) -> Self {
+        let before = old.and_then(|old| old.traffic.as_ref());
         let spec = MountSpec {
             uri: secret.uri.clone(),
             options: secret.options.iter().cloned().collect(),
             read_only: secret.read_only,
         };
         let store = under_stores.reopen(&spec, before).map_err(|error| {
-            tracing::error!(mount = %secret.mount, %error, "cannot open an under-store");
+            if old.is_none_or(|old| old.store.is_ok()) {
+                tracing::error!(mount = %secret.mount, %error, "cannot open an under-store");
+            }
             error.to_string()
         });
         let traffic = store.as_ref().ok().map(|store| store.traffic()).or(before).cloned();
-        Self { secret, store, traffic }
+        Self { secret, store, traffic, access: old.map(|old| Arc::clone(&old.access)).unwrap_or_default() }
     }
 }
 

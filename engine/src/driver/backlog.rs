@@ -8,9 +8,11 @@ use crate::agent::{Node, subject_of};
 use crate::shard::{AttachedFile, BlockRange};
 use crate::store::SectorCrcs;
 use crate::uring::{Span, SpanMut};
+use bytes::Bytes;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, Origin, ReadReply, Status, WriteType};
+use std::ops::Range;
 use std::sync::Arc;
 
 impl Shard {
@@ -44,13 +46,28 @@ impl Shard {
         offset: u64,
         into: SpanMut,
     ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        let right = Arc::clone(&file.right);
+        let read = move |node: Arc<Node>, range| {
+            let right = Arc::clone(&right);
+            async move { node.read_unpersisted(&right, range).await }
+        };
+        self.fetch_on_agent(offset, into, read).await
+    }
+
+    /// Fills memory with what `read` returns on the agent's threads for each page of it, and returns it with its checksums.
+    pub(super) async fn fetch_on_agent<Read: Future<Output = Result<Bytes, Failure>> + Send>(
+        &self,
+        offset: u64,
+        into: SpanMut,
+        read: impl Fn(Arc<Node>, Range<u64>) -> Read + Send + 'static,
+    ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
         let busy = |_| Failure::new(Status::Busy, "too many fetches at once: try again");
         let (mut loaned, loan) = self.loans.lend(into).map_err(busy)?;
-        let right = Arc::clone(&file.right);
         let fill = move |node: Arc<Node>| async move {
             let mut crcs = SectorCrcs::with_capacity(loaned.len());
             for (piece, start) in loaned.bytes_mut().chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
-                let bytes = node.read_unpersisted(&right, start..start + piece.len() as u64).await?;
+                let reading = read(Arc::clone(&node), start..start + piece.len() as u64);
+                let bytes = reading.await?;
                 crcs.push(&bytes);
                 piece.copy_from_slice(&bytes);
             }
@@ -73,7 +90,10 @@ impl Shard {
     }
 
     /// Runs work on the agent's threads, and waits for its result.
-    async fn on_agent<T: Send + 'static, Work>(&self, work: impl FnOnce(Arc<Node>) -> Work) -> Result<T, Failure>
+    pub(super) async fn on_agent<T: Send + 'static, Work>(
+        &self,
+        work: impl FnOnce(Arc<Node>) -> Work,
+    ) -> Result<T, Failure>
     where
         Work: Future<Output = Result<T, Failure>> + Send + 'static,
     {

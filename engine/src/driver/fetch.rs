@@ -17,6 +17,7 @@ use super::cached_block::{CachedBlock, Hold};
 use super::disk::DiskFile;
 use super::evict::key_of;
 use super::files::{self, OpenFile};
+use super::relay::explain;
 use super::write::stopping;
 use super::{Shard, add};
 use crate::agent::{Node, Peer, subject_of};
@@ -88,13 +89,17 @@ impl Shard {
             }
             let (hold, memory) = self.hold_block(file, wanted, fill).await?;
             if !self.is_cached(wanted) {
-                let store = self.store(file.right.mount).await?;
-                self.check_cacheable(file, &store, wanted).await?;
+                let store = self.usable_store(file.right.mount).await?;
+                if let Some(store) = &store {
+                    self.check_cacheable(file, store, wanted).await?;
+                }
                 let range = self.take_pages(&hold, &memory, wanted, fill).await?;
-                if self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
+                if let Some(store) = &store
+                    && self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone())
+                {
                     store.traffic().count_saved(1);
                 }
-                self.start_fetches(file, &store, wanted, range);
+                self.start_fetches(file, store.is_some_and(|store| store.local().is_some()), wanted, range);
                 self.wait_for_fetches(wanted).await?;
             }
             if self.is_cached(wanted) && self.indexed(hold.id).is_some() {
@@ -114,10 +119,14 @@ impl Shard {
     ) -> Result<(), Failure> {
         let is_read_locally =
             store.capabilities().descriptors && !file.is_pending() && self.disk_file(wanted).is_none();
-        if is_read_locally && let Some(open) = self.open(file, store).await? {
-            self.check_open(file, &open, Use::Cache)?;
+        if !is_read_locally {
+            return Ok(());
         }
-        Ok(())
+        match self.open(file, store).await {
+            Ok(Some(open)) => self.check_open(file, &open, Use::Cache),
+            Err(failure) if self.diagnose(file.right.mount, &failure).await.is_none() => Err(failure),
+            Ok(None) | Err(_) => Ok(()),
+        }
     }
 
     /// Holds a block. If it is not in the index, it is added with nothing valid yet.
@@ -212,7 +221,7 @@ impl Shard {
     fn start_fetches(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
-        store: &Arc<dyn UnderStore>,
+        is_store_local: bool,
         wanted: &BlockRange,
         range: Range<u32>,
     ) {
@@ -223,7 +232,7 @@ impl Shard {
             missing = missing.into_iter().flat_map(|run| disk.stored.file.cut(run)).collect();
         }
         let pieces_of = |run: Range<u32>| {
-            let is_local = store.local().is_some() || on_disk(&run).is_some();
+            let is_local = is_store_local || on_disk(&run).is_some();
             pieces(run, if is_local { LOCAL_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX })
         };
         for piece in missing.into_iter().flat_map(pieces_of) {
@@ -234,7 +243,6 @@ impl Shard {
             self.in_flight.start(wanted.block);
             let task = FetchTask {
                 file: Rc::clone(file),
-                store: Arc::clone(store),
                 block: wanted.block,
                 block_start: wanted.block_start,
                 memory,
@@ -282,26 +290,51 @@ impl Shard {
             return Ok(crcs);
         }
         let offset = task.block_start + u64::from(range.start);
-        let (mut pieces, crcs) = self.fetch_into(&task.file, &task.store, offset, into()?, Use::Cache).await?;
+        let (mut pieces, crcs) = self.fetch_into(&task.file, offset, into, Use::Cache).await?;
         self.cache.send([Event::Filled(task.hold.id)]);
         fault::inject(&mut pieces);
         Ok(crcs)
     }
 
-    /// Fetches into any memory, and returns its pieces with the checksums.
+    /// Fetches into any memory, and returns its pieces with the checksums. `into` gives that memory to each attempt.
     pub(super) async fn fetch_into(
         self: &Rc<Self>,
         file: &AttachedFile,
-        store: &Arc<dyn UnderStore>,
+        offset: u64,
+        into: impl Fn() -> Result<SpanMut, Failure>,
+        purpose: Use,
+    ) -> Result<Fetched, Failure> {
+        let span = into()?;
+        let (length, mount) = (span.len(), file.right.mount);
+        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.right)));
+        if file.is_pending() {
+            return self.fetch_unpersisted(file, offset, span).await;
+        }
+        if let Some(fault) = self.view().fault(mount) {
+            if let Some(relayed) = self.fetch_relayed(file, offset, span, purpose).await {
+                return relayed;
+            }
+            // No worker can do better, and the store may be back.
+            let fetched = self.fetch_from_store(file, offset, into()?, purpose).await;
+            return fetched.map_err(|failure| explain(failure, fault));
+        }
+        let failure = match self.fetch_from_store(file, offset, span, purpose).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(failure) => failure,
+        };
+        let Some(fault) = self.diagnose(mount, &failure).await else { return Err(failure) };
+        self.fetch_relayed(file, offset, into()?, purpose).await.unwrap_or_else(|| Err(explain(failure, fault)))
+    }
+
+    /// Fetches from the under-store, through no other worker.
+    pub(super) async fn fetch_from_store(
+        self: &Rc<Self>,
+        file: &AttachedFile,
         offset: u64,
         into: SpanMut,
         purpose: Use,
-    ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
-        let length = into.len();
-        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.right)));
-        if file.is_pending() {
-            return self.fetch_unpersisted(file, offset, into).await;
-        }
+    ) -> Result<Fetched, Failure> {
+        let store = &self.store(file.right.mount).await?;
         if store.capabilities().descriptors
             && let Some(open) = self.open(file, store).await?
         {
@@ -502,6 +535,9 @@ fn finish_job(job: FetchJob, result: citius_understore::Result<()>) {
     done(result);
 }
 
+/// The pieces of the memory that a fetch has filled, and the checksums of their sectors.
+pub(super) type Fetched = (Vec<SpanMut>, Vec<u32>);
+
 /// The use of fetched bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Use {
@@ -514,7 +550,6 @@ pub(super) enum Use {
 /// A fetch into a block.
 struct FetchTask {
     file: Rc<AttachedFile>,
-    store: Arc<dyn UnderStore>,
     block: BlockId,
     block_start: u64,
     memory: Memory,

@@ -7,6 +7,7 @@
 //! | `message` | messages from other threads to a shard |
 //! | `read` | serves warm and cold reads |
 //! | `fetch` | fetches missing grains into pages |
+//! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
 //! | `shared_cache` | the cache of the worker, and the delivery of its commands |
 //! | `cached_block` | tells the cache what happens to a block |
 //! | `memory` | gets pages from the cache, and gives them back |
@@ -34,6 +35,7 @@ mod map;
 mod memory;
 mod message;
 mod read;
+mod relay;
 mod shared_block;
 mod shared_cache;
 mod write;

@@ -8,7 +8,7 @@
 
 use super::cached_block::CachedBlock;
 use super::disk::DiskFile;
-use super::fetch::{Fill, Use, no_source_failure, pieces};
+use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
 use super::{Shard, add};
 use crate::net::outbox::Outbox;
 use crate::shard::{AttachedFile, BlockRange};
@@ -35,6 +35,14 @@ pub(crate) struct ColdReply {
     /// Header of the reply.
     pub(crate) reply: ReadReply,
     pub(crate) payload: Vec<Span>,
+}
+
+impl ColdReply {
+    /// The reply with bytes that were fetched for it.
+    pub(super) fn of(wanted: &BlockRange, (pieces, crcs): Fetched) -> Self {
+        let reply = ReadReply { offset: wanted.offset(), crcs: crcs.into() };
+        Self { reply, payload: pieces.into_iter().map(Span::from).collect() }
+    }
 }
 
 impl Shard {
@@ -109,6 +117,9 @@ impl Shard {
         }
         if read.mode == ReadMode::Resident {
             return Err(Failure::new(Status::NotFound, format!("block {} is not completely cached", wanted.block)));
+        }
+        if matches!(read.mode, ReadMode::Relay | ReadMode::RelayToCache) {
+            return Box::pin(self.relay(file, &wanted, read.mode)).await;
         }
         // Boxed, so that the task of a read from a disk tier is small.
         Box::pin(self.read_missing(file, &wanted, read.mode)).await
@@ -190,15 +201,10 @@ impl Shard {
         if !file.has_source() {
             return Err(no_source_failure(file, wanted.block));
         }
-        let store = self.store(file.right.mount).await?;
-        let length = (wanted.range.end - wanted.range.start) as usize;
-        let into = SpanMut::from(vec![0; length]);
-        let (pieces, crcs) = self.fetch_into(file, &store, wanted.offset(), into, Use::Reply).await?;
-        add(&self.counters.read_bytes, length as u64);
-        Ok(ColdReply {
-            reply: ReadReply { offset: wanted.offset(), crcs: crcs.into() },
-            payload: pieces.into_iter().map(Span::from).collect(),
-        })
+        let into = || Ok(SpanMut::from(vec![0; wanted.range.len()]));
+        let fetched = self.fetch_into(file, wanted.offset(), into, Use::Reply).await?;
+        add(&self.counters.read_bytes, wanted.range.len() as u64);
+        Ok(ColdReply::of(wanted, fetched))
     }
 
     /// Checks cached bytes after a reader reported a checksum mismatch, and drops the block if the cached copy is

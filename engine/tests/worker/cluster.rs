@@ -94,6 +94,7 @@ impl Cluster {
             worker: WORKER.0,
             incarnation: 1,
             master,
+            cluster: None,
             token: TOKEN,
             data_listen: "127.0.0.1:0".into(),
             advertise: None,

@@ -128,6 +128,10 @@ pub enum ReadMode {
     Resident = 4,
     /// Like `Cache`, but also moves a block that is on disk to memory at once.
     Promote = 5,
+    /// Like `NoCache`, whoever owns the block. A worker that cannot use the under-store reads through another one this way.
+    Relay = 6,
+    /// Like `Relay`, for a worker that caches the bytes: those of a file that is being changed are refused with `NoSpace`.
+    RelayToCache = 7,
 }
 
 /// Answers [`Read`]. The payload contains the bytes from `offset` on.

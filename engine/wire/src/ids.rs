@@ -79,6 +79,13 @@ id128! {
     ClusterId
 }
 
+impl ClientId {
+    /// The id of a worker as a client of the master. Each run has its own, and so its own serial numbers.
+    pub fn of_worker(worker: WorkerId, incarnation: Incarnation) -> Self {
+        Self((u128::from(incarnation.0) << 64 | u128::from(worker.0)).to_le_bytes())
+    }
+}
+
 id_number! {
     /// Identifies a mount. It is never reused within a cluster.
     MountId(u32)

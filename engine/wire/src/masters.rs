@@ -1,8 +1,11 @@
 //! Several masters: their membership, and how clients and workers find the leader.
 //!
-//! A master that is not alone sends a [`LeaderHint`] as the payload of its [`Welcome`](crate::Welcome), and closes all
-//! connections when leader or members change. So a connection is either to the leader or about to break, and no request
-//! needs to know about leaders. Earlier releases skip the payload.
+//! A master sends a [`LeaderHint`] as the payload of its [`Welcome`](crate::Welcome), and closes all connections when
+//! leader or members change. So a connection is either to the leader or about to break, and no request needs to know about
+//! leaders. Earlier releases skip the payload.
+//!
+//! The hint also names the cluster. A process stays with the first one that it meets: an address at which anything else
+//! answers later is unreachable.
 
 use crate::ids::{ClusterId, MountId};
 use crate::status::{Failure, Status};
@@ -125,7 +128,7 @@ pub struct StateDigest {
     pub hash: [u8; 32],
 }
 
-/// A master's knowledge of its cluster. As a payload it is three lines: role, leader, and all masters with commas.
+/// A master's knowledge of its cluster. As a payload it is four lines: role, leader, all masters with commas, and cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
     /// Whether the sender serves requests.
@@ -134,16 +137,20 @@ pub struct LeaderHint {
     pub leader: Option<String>,
     /// The addresses of all masters.
     pub masters: Vec<String>,
+    /// The cluster. Followers and earlier releases do not name it.
+    pub cluster: Option<ClusterId>,
 }
 
 impl LeaderHint {
-    /// The payload. It is empty for a leader that is alone.
+    /// The payload. A leader that is alone names no address, because the one that reached it is the best.
     pub fn encode(&self) -> Vec<u8> {
+        let cluster = self.cluster.map(|cluster| format!("\n{cluster}")).unwrap_or_default();
         if self.is_leader && self.masters.len() <= 1 {
-            return Vec::new();
+            return format!("leader\n\n{cluster}").into_bytes();
         }
         let role = if self.is_leader { "leader" } else { "follower" };
-        format!("{role}\n{}\n{}", self.leader.as_deref().unwrap_or_default(), self.masters.join(",")).into_bytes()
+        let (leader, masters) = (self.leader.as_deref().unwrap_or_default(), self.masters.join(","));
+        format!("{role}\n{leader}\n{masters}{cluster}").into_bytes()
     }
 
     /// Reads a payload, and ignores all that it does not understand.
@@ -152,7 +159,8 @@ impl LeaderHint {
         let is_leader = lines.next() != Some("follower");
         let mut addresses =
             || lines.next().unwrap_or_default().split(',').filter(|text| is_address(text)).map(str::to_owned);
-        Self { is_leader, leader: addresses().next(), masters: addresses().take(MASTERS_MAX).collect() }
+        let (leader, masters) = (addresses().next(), addresses().take(MASTERS_MAX).collect());
+        Self { is_leader, leader, masters, cluster: lines.next().and_then(ClusterId::from_hex) }
     }
 }
 
@@ -171,13 +179,34 @@ pub struct KnownMasters {
     /// The configured addresses. They are never forgotten: they may be names that outlive every member.
     seeds: Vec<String>,
     order: Vec<String>,
+    /// The only cluster whose leader is followed, once it is known.
+    cluster: Option<ClusterId>,
+    /// Whether a master has accepted the token.
+    is_admitted: bool,
 }
 
 impl KnownMasters {
     /// Takes `HOST:PORT`, or several with commas between them.
     pub fn new(list: &str) -> Self {
         let seeds: Vec<String> = list.split(',').map(str::to_owned).collect();
-        Self { order: seeds.clone(), seeds }
+        Self { order: seeds.clone(), seeds, cluster: None, is_admitted: false }
+    }
+
+    /// Follows only this cluster, instead of the first one that answers.
+    #[must_use]
+    pub fn of_cluster(self, cluster: Option<ClusterId>) -> Self {
+        Self { cluster, ..self }
+    }
+
+    /// The cluster that is followed, if it is known.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
+    }
+
+    /// Whether a master has accepted the token. From then on, a server that refuses it or speaks another protocol is a
+    /// stranger at the address of a dead master, and no mistake of the user.
+    pub fn is_admitted(&self) -> bool {
+        self.is_admitted
     }
 
     /// All addresses, in the order in which to try them.
@@ -198,9 +227,19 @@ impl KnownMasters {
     /// Records the payload of a master's welcome.
     ///
     /// # Errors
-    /// `NotLeader` if that master does not lead. The message is for the case that no other does.
+    /// `NotLeader` if that master does not lead. The message is for the case that no other does. `Unavailable` if it leads
+    /// another cluster.
     pub fn learn(&mut self, from: &str, payload: &[u8]) -> Result<(), Failure> {
-        let LeaderHint { is_leader, leader, masters } = LeaderHint::decode(payload);
+        let LeaderHint { is_leader, leader, masters, cluster } = LeaderHint::decode(payload);
+        if let Some((own, other)) = self.cluster.zip(cluster).filter(|(own, other)| own != other) {
+            self.demote(from);
+            let message = format!(
+                "the master at {from} leads cluster {other}, but this process belongs to cluster {own}: start that master \
+                 with its old home. To change clusters, connect a client again, or start a worker with --cluster {other}"
+            );
+            return Err(Failure::new(Status::Unavailable, message));
+        }
+        (self.cluster, self.is_admitted) = (self.cluster.or(cluster), true);
         // A follower may have missed changes, so only the leader makes a member forgotten.
         if is_leader {
             self.order.retain(|known| known == from || self.seeds.contains(known));
@@ -229,10 +268,26 @@ mod tests {
 
     #[test]
     fn hints_have_a_stable_form() {
-        let hint = LeaderHint { is_leader: false, leader: None, masters: vec!["a:1".into(), "[::1]:2".into()] };
+        let masters = vec!["a:1".into(), "[::1]:2".into()];
+        let hint = LeaderHint { is_leader: false, leader: None, masters, cluster: None };
         assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2");
         assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\nlater additions"), hint);
         assert!(LeaderHint::decode(b"").is_leader, "as the master of an earlier release");
+    }
+
+    #[test]
+    fn leader_of_another_cluster_is_unavailable_and_teaches_nothing() {
+        let leader = |cluster, masters: &[&str]| {
+            let masters = masters.iter().map(|&address| address.to_owned()).collect();
+            LeaderHint { is_leader: true, leader: None, masters, cluster: Some(ClusterId([cluster; 16])) }.encode()
+        };
+        assert_eq!(leader(0x11, &["b:1"]), [&b"leader\n\n\n"[..], &[b'1'; 32]].concat());
+        let mut known = KnownMasters::new("a:1");
+        known.learn("a:1", &leader(1, &["a:1", "b:1"])).unwrap();
+        assert_eq!(known.learn("a:1", &leader(2, &["a:1", "x:1"])).unwrap_err().status, Status::Unavailable);
+        assert_eq!(known.addresses(), ["b:1", "a:1"]);
+        known.learn("b:1", b"").unwrap();
+        assert_eq!(known.cluster(), Some(ClusterId([1; 16])), "an earlier release does not make it forgotten");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! one, and one log entry can contain the batches of many clients. Operations that change something are deduplicated by
 //! client and serial, so a retry after a lost reply returns the result of the first attempt.
 
+use crate::access::{AccessReport, FolderComparison, FolderId};
 use crate::attributes::Attributes;
 use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, DeviceUsage, ReadType};
@@ -291,6 +292,10 @@ pub enum Operation {
     },
     /// Lists, drains or removes workers, or copies their files. Returns [`Outcome::Workers`].
     Workers(Box<WorkersOperation>),
+    /// Compares a worker's folder with the master's. Returns [`Outcome::SameFolder`].
+    CompareFolder(Box<FolderComparison>),
+    /// Reports the under-stores that a worker cannot use. Returns [`Outcome::Done`].
+    ReportAccess(Box<AccessReport>),
 }
 
 impl Operation {
@@ -309,6 +314,8 @@ impl Operation {
                 | Self::MountList
                 | Self::CacheRules
                 | Self::MountCheck { .. }
+                | Self::CompareFolder(_)
+                | Self::ReportAccess(_)
                 | Self::Masters(_)
                 | Self::Workers(_)
                 | Self::Cluster
@@ -343,6 +350,8 @@ impl Operation {
                 | Self::MountSet { .. }
                 | Self::SetQuota { .. }
                 | Self::WallClock { .. }
+                | Self::CompareFolder(_)
+                | Self::ReportAccess(_)
                 | Self::StageStarted { .. }
                 | Self::PublishIntent { .. }
                 | Self::PublishDone { .. }
@@ -375,6 +384,8 @@ impl fmt::Debug for Operation {
             Self::SetAttributes { path, .. } => ("SetAttributes", path),
             Self::SetPinned { path, .. } => ("SetPinned", path),
             Self::SetQuota { path, .. } => ("SetQuota", path),
+            Self::CompareFolder(comparison) => ("CompareFolder", &comparison.mount),
+            Self::ReportAccess(report) => ("ReportAccess", &report.worker),
             Self::CacheRules => return f.write_str("CacheRules"),
             Self::Lineage(_) => return f.write_str("Lineage"),
             Self::Workers(_) => return f.write_str("Workers"),
@@ -448,6 +459,8 @@ pub enum Outcome {
     Lineage(Vec<LineageInfo>),
     /// The result of an operation on workers.
     Workers(Box<WorkersOutcome>),
+    /// The master's folder, if it is proven to be the worker's.
+    SameFolder(Option<Box<FolderId>>),
 }
 
 /// The type of a directory entry.

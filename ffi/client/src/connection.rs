@@ -82,6 +82,19 @@ impl Fault {
         if matches!(self, Self::TimedOut(_)) { Self::TimedOut(call.allowed()) } else { self }
     }
 
+    /// Makes the failure of a handshake that of an unreachable peer, if the server that answered is a stranger.
+    pub(crate) fn unreachable_if_stranger(self) -> Self {
+        match self.status() {
+            Status::Protocol | Status::Unauthenticated => Self::stranger(&self),
+            _ => self,
+        }
+    }
+
+    /// The fault for an address that now belongs to another server.
+    pub(crate) fn stranger(why: &dyn core::fmt::Display) -> Self {
+        Self::Refused(io::Error::other(format!("another server answers there ({why})")))
+    }
+
     /// Whether the connection can be used for further requests.
     pub fn leaves_connection_whole(&self) -> bool {
         match self {

@@ -6,7 +6,6 @@ use crate::deadline::Deadline;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::peer::{Checkout, Peer, Peers, Usage};
-use crate::stream::Address;
 use crate::wait::LockWait;
 use citius_wire::{
     Batch, KnownMasters, LEADER_PROBE_INTERVAL, MasterHealth, MasterInfo, MastersOperation, MastersOutcome, Operation,
@@ -25,7 +24,7 @@ pub(crate) struct Masters {
 impl Masters {
     pub(crate) fn new(list: &str, peers: &Peers) -> Self {
         let known = KnownMasters::new(list);
-        Self { leader: Mutex::new(peers.get(Address::Tcp(known.addresses()[0].clone()), 0)), known: Mutex::new(known) }
+        Self { leader: Mutex::new(peers.master(&known.addresses()[0])), known: Mutex::new(known) }
     }
 
     pub(crate) fn leader(&self) -> Arc<Peer> {
@@ -57,7 +56,7 @@ impl ClientInner {
         let mut tried = vec![last.name().to_owned()];
         loop {
             let Some(address) = self.masters.known.lock().next(&tried) else { return Err(fault) };
-            let peer = self.peers.get(Address::Tcp(address.clone()), 0);
+            let peer = self.peers.master(&address);
             tried.push(address);
             peer.close_idle();
             match self.checkout_if_leader(&peer, usage, deadline) {
@@ -76,7 +75,11 @@ impl ClientInner {
 
     fn checkout_if_leader(&self, peer: &Arc<Peer>, usage: Usage, deadline: Deadline) -> Result<Checkout, Fault> {
         let checkout = self.checkout(peer, usage, self.masters.attempt(deadline));
-        let checkout = checkout.inspect_err(|_| self.masters.known.lock().demote(peer.name()))?;
+        let checkout = checkout.map_err(|fault| {
+            let mut known = self.masters.known.lock();
+            known.demote(peer.name());
+            if known.is_admitted() { fault.unreachable_if_stranger() } else { fault }
+        })?;
         if !checkout.was_idle() {
             self.masters.known.lock().learn(peer.name(), checkout.welcome_payload())?;
         }
@@ -131,7 +134,7 @@ impl ClientInner {
             let result = connection.call(&batch, self.deadline())?.results.pop();
             Ok(result.ok_or(Fault::Unexpected("its reply to one operation holds no result"))??)
         };
-        let peer = self.peers.get(Address::Tcp(address.to_owned()), 0);
+        let peer = self.peers.master(address);
         peer.connect(&self.dialer, self.deadline()).and_then(call).map_err(|fault| Error::from_fault(fault, address))
     }
 }

@@ -3,7 +3,7 @@
 use crate::connection::{Connection, Fault};
 use crate::deadline::Deadline;
 use crate::stream::Address;
-use citius_wire::{ClientId, Hello, Token};
+use citius_wire::{ClientId, Hello, Token, WorkerId};
 use core::fmt;
 use core::ops::{Deref, DerefMut};
 use core::time::Duration;
@@ -14,6 +14,8 @@ use std::sync::Arc;
 /// A shard or the master, with the pool of connections to it.
 pub(crate) struct Peer {
     address: Address,
+    /// The worker that must answer; `None` for a master.
+    worker: Option<WorkerId>,
     shard: u16,
     name: String,
     state: Mutex<State>,
@@ -95,7 +97,14 @@ impl Peer {
     pub(crate) fn connect(&self, dialer: &Dialer, deadline: Deadline) -> Result<Connection, Fault> {
         let hello = Hello { token: dialer.token.clone(), client: dialer.client, shard: self.shard };
         let left = deadline.remaining().ok_or(Fault::TimedOut(deadline.allowed()))?;
-        Connection::connect(&self.address, &hello, Deadline::after(left.min(dialer.connect_timeout)))
+        let connected = Connection::connect(&self.address, &hello, Deadline::after(left.min(dialer.connect_timeout)));
+        let Some(worker) = self.worker else { return connected };
+        // The master has accepted the token and named this address, which may have been given away since.
+        let connection = connected.map_err(Fault::unreachable_if_stranger)?;
+        if connection.welcome().worker != worker {
+            return Err(Fault::stranger(&format_args!("it is not worker {worker}")));
+        }
+        Ok(connection)
     }
 
     /// Closes all idle connections. Called when one of them was found broken, since the others are likely to be broken
@@ -162,20 +171,33 @@ impl DerefMut for Checkout {
     }
 }
 
-/// The peers of a client, by address and shard.
+/// Address, worker and shard.
+type PeerKey = (Address, Option<WorkerId>, u16);
+
+/// The peers of a client.
 #[derive(Default)]
 pub(crate) struct Peers {
-    by_address: Mutex<HashMap<(Address, u16), Arc<Peer>>>,
+    by_address: Mutex<HashMap<PeerKey, Arc<Peer>>>,
 }
 
 impl Peers {
-    /// The peer with this address and shard.
-    pub(crate) fn get(&self, address: Address, shard: u16) -> Arc<Peer> {
+    /// The master at an address.
+    pub(crate) fn master(&self, address: &str) -> Arc<Peer> {
+        self.get((Address::Tcp(address.to_owned()), None, 0))
+    }
+
+    /// A shard of the worker at an address.
+    pub(crate) fn shard(&self, address: Address, worker: WorkerId, shard: u16) -> Arc<Peer> {
+        self.get((address, Some(worker), shard))
+    }
+
+    fn get(&self, key: PeerKey) -> Arc<Peer> {
         let mut peers = self.by_address.lock();
-        let peer = peers.entry((address, shard)).or_insert_with_key(|(address, shard)| {
+        let peer = peers.entry(key).or_insert_with_key(|(address, worker, shard)| {
             Arc::new(Peer {
                 name: address.to_string(),
                 address: address.clone(),
+                worker: *worker,
                 shard: *shard,
                 state: Mutex::default(),
                 connection_returned: Condvar::new(),

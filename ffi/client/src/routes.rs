@@ -94,10 +94,10 @@ impl Routes {
         let (member, routes) = (&self.ring.members[owner.member], &self.members[owner.member]);
         let shard = usize::from(owner.shard);
         if self.is_local(owner) {
-            let address = || peers.get(Address::Unix(member.socket_path.clone()), owner.shard);
+            let address = || peers.shard(Address::Unix(member.socket_path.clone()), member.worker, owner.shard);
             routes.unix[shard].get_or_init(address).clone()
         } else {
-            let address = || peers.get(Address::Tcp(member.data_address.clone()), owner.shard);
+            let address = || peers.shard(Address::Tcp(member.data_address.clone()), member.worker, owner.shard);
             routes.tcp[shard].get_or_init(address).clone()
         }
     }

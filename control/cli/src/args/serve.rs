@@ -2,6 +2,7 @@
 
 use super::{LogFlags, parse_duration, parse_size};
 use crate::serve::tiers::{EvictionArg, parse_eviction, parse_tier};
+use citius_client::raw::wire::ClusterId;
 use citius_engine::tier::disk::TierConfig;
 use clap::Args;
 use std::path::PathBuf;
@@ -148,9 +149,18 @@ pub(crate) struct WorkerArgs {
     config: ConfigFlag,
     #[command(flatten)]
     pub(crate) worker: WorkerFlags,
+    /// Id of the cluster that this worker belongs to, from `citius cluster` [default: the one that it joined last].
+    ///
+    /// A worker refuses every other cluster. With another id it changes clusters, and its cache is emptied.
+    #[arg(long, env = "CITIUS_CLUSTER", value_name = "ID", value_parser = parse_cluster)]
+    pub(crate) cluster: Option<ClusterId>,
     /// Address at which clients reach --data-listen, if it differs [default: for 0.0.0.0, the address that reaches the master].
     #[arg(long, env = "CITIUS_ADVERTISE", value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     #[command(flatten)]
     pub(crate) log: LogFlags,
+}
+
+fn parse_cluster(text: &str) -> Result<ClusterId, &'static str> {
+    ClusterId::from_hex(text).ok_or("expected the 32 hexadecimal digits that `citius cluster` shows")
 }

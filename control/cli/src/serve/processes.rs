@@ -10,6 +10,7 @@ use crate::settings::show_default;
 use crate::signals::StopSignals;
 use crate::under_stores::UNDER_STORES;
 use citius_api::Setting;
+use citius_client::raw::wire::ClusterId;
 use citius_client::{Client, Config, Endpoint, Token};
 use citius_control::{Master, MasterConfig, RootSpec};
 use citius_engine::{Worker, WorkerConfig};
@@ -59,6 +60,7 @@ pub(crate) fn run_local(
             shards,
             master.rpc_address().to_string(),
             &args.listen.listen,
+            None,
             None,
         )
         .await?;
@@ -141,14 +143,26 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
     })?;
     let token = Endpoint::token_from_file(file)?;
     let home = Home::lock(&home_dir(global)?, false)?;
+    home.check_not_twin()?;
+    let cluster = if args.cluster.is_some() { args.cluster } else { home.cluster()? };
     let (cores, shards) = Cores::divide(args.worker.shards);
     run_on(&cores, async {
         wait_for_master(&master).await;
         show_worker_defaults(&mut settings, &home, &master, shards);
         home.write_settings(&settings)?;
-        let worker =
-            start_worker(&home, &token, &args.worker, &cores, shards, master.clone(), &master, args.advertise.clone())
-                .await?;
+        let worker = start_worker(
+            &home,
+            &token,
+            &args.worker,
+            &cores,
+            shards,
+            master.clone(),
+            &master,
+            args.advertise.clone(),
+            cluster,
+        )
+        .await?;
+        worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
         let executor = executor::start(&home, &args.worker, &master, &token)?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
@@ -275,6 +289,7 @@ async fn start_worker(
     master: String,
     listen: &str,
     advertise: Option<String>,
+    cluster: Option<ClusterId>,
 ) -> Result<Worker, CliError> {
     let memory_installed = installed_memory();
     let memory_bytes = match flags.memory {
@@ -301,6 +316,7 @@ async fn start_worker(
         worker: home.worker_id()?,
         incarnation: incarnation(),
         master,
+        cluster,
         token: token.clone(),
         data_listen,
         advertise,
@@ -316,7 +332,10 @@ async fn start_worker(
         under_stores: UNDER_STORES,
     })
     .await
-    .map_err(|error| CliError::failure(format!("cannot start the worker: {error}")))
+    .map_err(|error| match error {
+        citius_engine::Error::Twin(reason) => home.mark_twin(&reason),
+        error => CliError::failure(format!("cannot start the worker: {error}")),
+    })
 }
 
 /// Default address of another listener; a free port if the main listener uses port 0.

@@ -20,6 +20,7 @@ mod faults;
 mod full_disk;
 mod http_api;
 mod hung_file_system;
+mod identity;
 mod jobs;
 mod kept_memory;
 mod kill_loop;

@@ -144,6 +144,34 @@ pub(crate) fn forward(mut from: TcpStream, mut to: TcpStream, may_forward: impl 
     let _ = to.shutdown(Shutdown::Both);
 }
 
+/// Regression: a worker that could not reach the store failed all reads and writes of its blocks, and nothing named it.
+#[test]
+fn worker_without_its_store_is_bypassed_and_named_until_it_is_back() {
+    use crate::identity::{
+        FILES, address_of, assert_contains_its_path, client, strs, wait_for_warning, worker_arguments, write,
+    };
+    let prefix = Prefix::new("bypassed");
+    let mut proxy = Proxy::start(prefix.endpoint());
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    prefix.mount_at(&master, "/data", "30s");
+    let arguments = worker_arguments(&master, "127.0.0.1:0");
+    let url: &str = format!("http://{}", proxy.address()).leak();
+    let environment = [("HTTP_PROXY", url), ("http_proxy", url), ("NO_PROXY", ""), ("no_proxy", "")];
+    let workers = [Process::start(&strs(&arguments)), Process::start_in(&environment, &strs(&arguments))];
+    (0..FILES).for_each(|i| prefix.put(&i.to_string(), format!("/data/{i}").into_bytes()));
+    let client = client(&master);
+
+    proxy.close();
+    (0..FILES).for_each(|i| assert_contains_its_path(&client, &format!("/data/{i}")));
+    wait_for_warning(&client, &format!("the worker at {} cannot", address_of(&workers[1], &client)), true);
+    for path in (0..FILES).map(|i| format!("/data/new-{i}")) {
+        write(&client, &path, citius_client::WriteType::CacheThrough).unwrap();
+        assert_contains_its_path(&client, &path);
+    }
+    proxy.open();
+    wait_for_warning(&client, "/data", false);
+}
+
 fn start_cp(local: &Process, from: &str, to: &str) -> Child {
     local.command(&["cp", from, to]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
 }

@@ -175,6 +175,11 @@ impl Process {
         value.clone_into(&mut self.arguments[at + 1]);
     }
 
+    /// Adds a flag for the next start.
+    pub(crate) fn add_flag(&mut self, flag: &str) {
+        self.arguments.push(flag.to_owned());
+    }
+
     /// Standard error of all runs of this process.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()

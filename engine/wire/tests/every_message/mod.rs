@@ -5,6 +5,7 @@
 
 #![allow(dead_code, reason = "each file that includes this module uses only a part of it")]
 
+mod access;
 mod jobs;
 mod lineage;
 mod workers;
@@ -151,6 +152,8 @@ fn master_samples(s: &mut Samples) {
         }),
         &[],
     );
+    s.ask("batch.access", &access::batch(), &[]);
+    s.answer::<Batch>("batch.access", Ok(access::reply()), &[]);
     s.ask("batch.jobs", &jobs::batch(), &[]);
     let operations = vec![Operation::PersistCondition { attempt: FileKey([2; 16]) }];
     s.ask("batch.condition", &Batch { first: Serial(1), operations }, &[]);
@@ -220,6 +223,8 @@ fn shard_samples(s: &mut Samples) {
         ("read.refetch", ReadMode::Refetch),
         ("read.resident", ReadMode::Resident),
         ("read.promote", ReadMode::Promote),
+        ("read.relay", ReadMode::Relay),
+        ("read.relay_to_cache", ReadMode::RelayToCache),
     ] {
         s.ask(name, &Read { mode, ..read() }, &[]);
     }

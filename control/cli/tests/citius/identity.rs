@@ -1,0 +1,273 @@
+//! Processes in the wrong place: another cluster's master, a copy of a worker, a folder that is not shared, and strangers at
+//! the addresses of the dead.
+
+use crate::cluster::worker;
+use crate::support::{Process, citius, files_below, poll, put};
+use citius_client::{Client, Config, CreateOptions, Error, Local, Status, WriteType};
+use citius_testbed::servers::Ports;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// Enough files for each of a few workers to own some.
+pub(crate) const FILES: usize = 24;
+const SIZES: [&str; 2] = ["--memory=64MiB", "--shards=1"];
+/// A folder that depends on the working directory, so that each process can have another one at the same path.
+const FOLDER: &str = "file:///proc/self/cwd/data";
+
+pub(crate) fn client(master: &Process) -> Client {
+    master.client_with(Config { local: Local::Never, timeout: Duration::from_secs(90), ..Config::default() })
+}
+
+/// Writes a file that contains its path.
+pub(crate) fn write(client: &Client, path: &str, write_type: WriteType) -> Result<(), Error> {
+    let mut writer = client.create(path, CreateOptions { write_type, ..CreateOptions::default() })?;
+    writer.append(path.as_bytes())?;
+    writer.close().map(drop)
+}
+
+pub(crate) fn assert_contains_its_path(client: &Client, path: &str) {
+    let mut bytes = vec![0; path.len()];
+    client.open(path).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+    assert_eq!(bytes, path.as_bytes());
+}
+
+pub(crate) fn wait_for_warning(client: &Client, words: &str, is_expected: bool) {
+    poll(&format!("the warning {words:?} is shown: {is_expected}"), || {
+        let warnings = client.cluster().unwrap().warnings.join("\n");
+        (warnings.contains(words) == is_expected).then_some(()).ok_or(warnings)
+    });
+}
+
+pub(crate) fn address_of(worker: &Process, client: &Client) -> String {
+    let id = std::fs::read_to_string(worker.home.join("worker")).unwrap();
+    client.cluster().unwrap().workers.into_iter().find(|it| it.worker.to_string() == id.trim()).unwrap().data_address
+}
+
+/// The arguments of a small worker.
+pub(crate) fn worker_arguments(master: &Process, listen: &str) -> Vec<String> {
+    let token = master.home.join("token");
+    let own = [format!("--master={}", master.endpoint()), format!("--token-file={}", token.display())];
+    [&["worker".to_owned(), format!("--data-listen={listen}")][..], &own, &SIZES.map(str::to_owned)].concat()
+}
+
+pub(crate) fn strs(arguments: &[String]) -> Vec<&str> {
+    arguments.iter().map(String::as_str).collect()
+}
+
+fn worker_command(master: &Process, home: &Path) -> Command {
+    let mut command = citius();
+    command.args(worker_arguments(master, "127.0.0.1:0")).arg("--home").arg(home);
+    command
+}
+
+/// Regression: workers joined a master that had started with an empty home, and deleted their unpersisted files on its word.
+#[test]
+fn worker_and_client_refuse_another_cluster_until_the_worker_is_given_to_it() {
+    let ports = Ports::<1>::take().unwrap();
+    let listen = format!("--listen=127.0.0.1:{}", ports[0]);
+    let mut master = Process::start(&["master", &listen]);
+    let mut worker = worker(&master);
+    let (patient, hasty) =
+        (client(&master), master.client_with(Config { timeout: Duration::from_secs(2), ..Config::default() }));
+    write(&patient, "/kept", WriteType::MustCache).unwrap();
+    master.kill();
+
+    let token = format!("--token-file={}", master.home.join("token").display());
+    let mut stranger = Process::start(&["master", &listen, &token]);
+    let refusal = format!("--cluster {}", stranger.client().cluster().unwrap().cluster);
+    poll("the worker refuses", || worker.log().contains(&refusal).then_some(()).ok_or_else(|| worker.log()));
+    poll("the client refuses", || {
+        let error = hasty.stat("/kept").unwrap_err().to_string();
+        error.contains(&refusal).then_some(()).ok_or(error)
+    });
+    assert_eq!(stranger.client().cluster().unwrap().workers, []);
+    stranger.kill();
+    master.restart();
+    assert_contains_its_path(&patient, "/kept");
+
+    worker.kill();
+    master.kill();
+    stranger.restart();
+    let mut refusing = worker_command(&stranger, &worker.home).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(refusing.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let said = lines.find(|line| line.contains(&refusal) || line.contains("is ready"));
+    refusing.kill().unwrap();
+    refusing.wait().unwrap();
+    assert!(said.as_ref().is_some_and(|said| said.contains(&refusal)), "{said:?}");
+    assert_eq!(stranger.client().cluster().unwrap().workers, []);
+
+    // The flag is needed only once.
+    worker.add_flag(&refusal.replace(' ', "="));
+    worker.restart();
+    write(&client(&stranger), "/new", WriteType::MustCache).unwrap();
+    assert!(refusal.ends_with(std::fs::read_to_string(worker.home.join("cluster")).unwrap().trim()));
+}
+
+/// Regression: two workers with one id replaced each other every second, which aborted all writes.
+#[test]
+fn twin_is_refused_for_good_and_a_restart_is_not() {
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let (mut original, client, copy) = (worker(&master), client(&master), tempfile::tempdir().unwrap());
+    assert!(Command::new("cp").arg("-a").args([&original.home, copy.path()]).status().unwrap().success());
+    let home = copy.path().join("home");
+    let assert_refused = || {
+        let mut twin = worker_command(&master, &home).stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(twin.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let said = lines.find(|line| line.contains("is a copy") || line.contains("is ready")).unwrap();
+        if said.contains("is ready") {
+            twin.kill().unwrap();
+        }
+        assert_eq!(twin.wait().unwrap().code(), Some(2), "{said}");
+    };
+    write(&client, "/kept", WriteType::MustCache).unwrap();
+    let epoch = client.cluster().unwrap().epoch;
+    assert_refused();
+    assert_eq!(client.cluster().unwrap().epoch, epoch);
+    assert_contains_its_path(&client, "/kept");
+
+    original.kill();
+    original.restart();
+    assert_eq!(client.cluster().unwrap().epoch.0, epoch.0 + 1, "it did not wait until it had left the ring");
+    assert_eq!(original.terminate(), Some(0));
+    assert_refused();
+}
+
+/// The working directory of a process, which decides what it finds at [`FOLDER`].
+struct Host(tempfile::TempDir);
+
+impl Host {
+    fn with(folder: &Path) -> Self {
+        let host = Self(tempfile::tempdir().unwrap());
+        host.mount(folder);
+        host
+    }
+
+    fn mount(&self, folder: &Path) {
+        symlink(folder, self.0.path().join("next")).unwrap();
+        std::fs::rename(self.0.path().join("next"), self.0.path().join("data")).unwrap();
+    }
+
+    /// Root can also give the process the boot id of another machine, so that only a sample proves its folder.
+    fn start(&self, arguments: &[&str]) -> Process {
+        let (dir, script) = (self.0.path(), self.0.path().join("run"));
+        let own_boot = "unshare --mount sh -c 'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec \"$@\"' sh";
+        let wrapper = if rustix::process::geteuid().is_root() { own_boot } else { "" };
+        put(dir.join("boot_id"), std::fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap().as_bytes());
+        let program = citius().get_program().display().to_string();
+        put(
+            dir.join("text"),
+            format!("#!/bin/sh\ncd {} && exec {wrapper} {program} \"$@\"\n", dir.display()).as_bytes(),
+        );
+        // A file that this process has had open for writing may still be open in a child of another test.
+        assert!(Command::new("cp").arg(dir.join("text")).arg(&script).status().unwrap().success());
+        std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
+        Process::start_program(script.to_str(), arguments)
+    }
+}
+
+/// Regression: a worker on whose host a shared folder was not mounted wrote files to its own disk, and acknowledged them.
+#[test]
+fn only_the_folder_that_master_and_workers_share_is_read_and_written() {
+    let [shared, wrong] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let hosts = [(); 3].map(|()| Host::with(shared.path()));
+    let master = hosts[0].start(&["master", "--listen", "127.0.0.1:0"]);
+    master.run(&["mount", "add", "/data", FOLDER]);
+    master.run(&["mount", "add", "/read-only", FOLDER, "--read-only"]);
+    let workers = [1, 2].map(|at| hosts[at].start(&strs(&worker_arguments(&master, "127.0.0.1:0"))));
+    let client = client(&master);
+    let mut paths = Vec::new();
+    let mut write_all = |name: &str, write_type| {
+        let all = (0..FILES).map(|i| format!("/data/{name}-{i}"));
+        let written: Vec<_> = all.filter(|path| write(&client, path, write_type).is_ok()).collect();
+        paths.extend_from_slice(&written);
+        written.len()
+    };
+    assert_eq!(write_all("before", WriteType::Through), FILES);
+
+    // Writes may fail until the master has learnt of it.
+    hosts[2].mount(wrong.path());
+    write_all("meanwhile", WriteType::Through);
+    let named =
+        format!("the worker at {} cannot read or write the under-store of /data", address_of(&workers[1], &client));
+    wait_for_warning(&client, &named, true);
+    assert_eq!(write_all("through", WriteType::Through), FILES);
+    assert_eq!(write_all("async", WriteType::AsyncThrough), FILES);
+    master.run(&["persist", "/data"]);
+    master.fails(1, &["mount", "check", "/data"]);
+    for path in &paths {
+        assert_eq!(std::fs::read(shared.path().join(&path["/data/".len()..])).unwrap(), path.as_bytes());
+        assert_contains_its_path(&client, path);
+        let mut bytes = vec![0; path.len()];
+        client.open(&path.replace("/data", "/read-only")).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+        assert_eq!(bytes, path.as_bytes());
+    }
+    hosts[2].mount(shared.path());
+    wait_for_warning(&client, "cannot read or write", false);
+
+    hosts[0].mount(wrong.path());
+    wait_for_warning(&client, "/data is degraded, retrying: the leading master has another folder", true);
+    master.fails(5, &["--timeout", "1s", "mkdir", "/data/lost"]);
+    hosts[0].mount(shared.path());
+    wait_for_warning(&client, "/data", false);
+    write(&client, "/data/after", WriteType::Through).unwrap();
+    poll("nothing else is left in the folders", || {
+        let files = [files_below(shared.path()), files_below(wrong.path())].concat();
+        (files.len() == paths.len() + 1).then_some(()).ok_or(format!("{files:?}"))
+    });
+}
+
+/// Answers every connection as a web server does. Its thread ends with the process.
+fn start_web_server(address: &str) {
+    let listener = poll("the address is free", || TcpListener::bind(address).map_err(|error| error.to_string()));
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let _ = stream.read(&mut [0; 1024]);
+            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        }
+    });
+}
+
+/// Regression: reads failed at once with a wrong token, a forged capability or a broken protocol.
+#[test]
+fn strangers_at_the_addresses_of_dead_workers_are_unreachable() {
+    let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let token = format!("--token-file={}", master.home.join("token").display());
+    let others =
+        [&[][..], &[&*token]].map(|flags| Process::start(&[&["master", "--listen", "127.0.0.1:0"], flags].concat()));
+    let mut workers = [(); 5].map(|()| Process::start(&strs(&worker_arguments(&master, "127.0.0.1:0"))));
+    let paths: Vec<_> = (0..2 * FILES).map(|i| format!("/{i}")).collect();
+    paths.iter().for_each(|path| put(master.home.join(format!("root{path}")), path.as_bytes()));
+    let addresses = workers.each_ref().map(|worker| address_of(worker, &client(&master)));
+
+    workers[1..].iter_mut().for_each(Process::kill);
+    let _strangers = [0, 1].map(|at| Process::start(&strs(&worker_arguments(&others[at], &addresses[at + 1]))));
+    start_web_server(&addresses[3]);
+    let _silent = TcpListener::bind(&addresses[4]).unwrap();
+    let client = client(&master);
+    std::thread::scope(|scope| {
+        for path in &paths {
+            scope.spawn(|| assert_contains_its_path(&client, path));
+        }
+    });
+}
+
+#[test]
+fn stranger_at_the_address_of_a_dead_master_is_unreachable() {
+    let mut master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let client = master.client_with(Config { timeout: Duration::from_secs(1), ..Config::default() });
+    let (worker, address) = (worker(&master), master.endpoint());
+    master.kill();
+    let _stranger = Process::start(&["master", "--listen", &address]);
+    poll("the client finds the stranger", || {
+        let error = client.stat("/").unwrap_err();
+        assert!(matches!(error.status(), Status::Unavailable | Status::TimedOut), "{error}");
+        error.to_string().contains("another server answers there").then_some(()).ok_or(error.to_string())
+    });
+    poll("so does the worker", || {
+        worker.log().contains("another server answers").then_some(()).ok_or_else(String::new)
+    });
+}
