@@ -252,7 +252,7 @@ impl State {
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
             Change::FinishRecovery => self.finish_recovery(),
-            Change::ForgetOutdated { file } => self.forget_outdated(*file, out)?,
+            Change::ForgetOutdated { file } => self.forget_outdated(*file)?,
             Change::Job(change) => self.change_jobs(change, command.caller, now_ms, out)?,
             Change::Lineage(change) => self.change_lineage(change, now_ms, out)?,
             Change::SetTimeOfDay { offset_ms } => {

@@ -102,8 +102,8 @@ impl State {
         for job in &jobs {
             self.cancel_job(*job, state_ms, effects).expect("the job is active");
         }
-        for member in self.ring().members.clone() {
-            self.release_tasks_of(member.worker, state_ms, effects);
+        for worker in self.workers().map(|worker| worker.member.worker).collect::<Vec<_>>() {
+            self.release_tasks_of(worker, state_ms, effects);
         }
         // The TTL of a cancelled job is gone already.
         ttls.iter().for_each(|ttl| drop(self.set_ttl(&ttl.path, None, state_ms)));
@@ -156,12 +156,13 @@ impl State {
             && self.backlog.get(file.key).is_some_and(|entry| entry.is_lost)
     }
 
-    pub(super) fn forget_outdated(&mut self, key: FileKey, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
+    pub(super) fn forget_outdated(&mut self, key: FileKey) -> Result<Reply, Failure> {
         let Some(file) = self.file(key).filter(|file| self.is_outdated(*file) && !self.is_changing(*file)) else {
             return Err(Failure::new(Status::Unavailable, format!("file {key} is not outdated, or is being changed")));
         };
         self.check_not_persisting(file.inode)?;
-        self.remove_complete_file(self.files.find(key).expect("it was just found"), effects);
+        // No worker is told to drop it: one that was not searched may have got a copy that this state does not know.
+        self.remove_complete_file(self.files.find(key).expect("it was just found"), &mut Vec::new());
         Ok(Reply::Done)
     }
 }

@@ -85,7 +85,7 @@ fn only_an_old_file_that_no_worker_has_is_forgotten() {
         fixture.done(Change::PersistFailed { attempt, is_lost: true });
     }
     assert_eq!(fixture.refused(Change::ForgetOutdated { file: new }), Status::Unavailable);
-    fixture.done(Change::ForgetOutdated { file: PENDING });
+    assert_eq!(fixture.done(Change::ForgetOutdated { file: PENDING }), [], "copies stay until the end of the recovery");
     assert_eq!((fixture.seen("/old"), fixture.seen("/new")), (Seen::None, Seen::File(new)));
 
     assert!(fixture.state.is_recovering());
