@@ -20,7 +20,7 @@ use crate::workload::{self, Directory, Workload};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// The time after the beginning of a long loss of packets by which the kernel has sent the requests that it held up.
-const RETRANSMISSION_TIME: Duration = Duration::from_secs(65);
+const RETRANSMISSION_TIME: Duration = Duration::from_secs(90);
 /// Violations of each kind that are printed. The folder of the run has all.
 const PRINTED_MAX: u64 = 5;
 

@@ -14,6 +14,10 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::execute;
 
+/// The first retransmission timeout towards the store, which doubles each time. So a lost request is sent again after 36 s and
+/// after 72 s. With the kernel's 200 ms it would come after 51 s, when a busy master may still have its path locked.
+const STORE_RTO_MIN_MS: u32 = 280;
+
 pub(crate) const MASTERS: [Host; 3] = [Host::new("m1", 11), Host::new("m2", 12), Host::new("m3", 13)];
 pub(crate) const WORKERS: [Host; 4] =
     [Host::new("w1", 21), Host::new("w2", 22), Host::new("w3", 23), Host::new("w4", 24)];
@@ -68,6 +72,7 @@ impl fmt::Display for Host {
 pub(super) fn create() -> Result<()> {
     let mut script =
         "ip netns add router; ip netns exec router sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'\n".to_owned();
+    let store = STORE.address();
     for host in HOSTS.concat() {
         let (address, gateway) = (host.address(), Ipv4Addr::new(10, 77, host.subnet, 1));
         script += &format!(
@@ -77,7 +82,8 @@ pub(super) fn create() -> Result<()> {
              ip -n {host} address add {address}/24 dev eth0
              ip -n {host} link set eth0 up
              ip -n {host} link set lo up
-             ip -n {host} route add default via {gateway}\n"
+             ip -n {host} route add default via {gateway}
+             ip -n {host} route add {store} via {gateway} rto_min {STORE_RTO_MIN_MS}ms\n"
         );
     }
     execute("sh", &["-ec", &script])

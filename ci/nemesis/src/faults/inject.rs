@@ -249,7 +249,7 @@ impl<'a> Injector<'a> {
         Ok(format!("{percent}% from {one} to {other}"))
     }
 
-    /// Lasts until Citius has given up the uploads, and ends before the kernel sends them once more, after 51 s.
+    /// Lasts until Citius has given up the uploads, and ends before the kernel sends them once more, after 72 s.
     fn hold_up_uploads(&mut self) -> Result<Option<String>> {
         // Only a request on an open connection is held up, and these uploads open some.
         self.cues.give(Cue::Supersede, 6);
@@ -262,7 +262,7 @@ impl<'a> Injector<'a> {
         self.began = self.cluster.now();
         let (worker, loss) = (request.sender, Loss::one_way(&[request.sender], &[STORE], 100)?);
         drop(request);
-        self.last(36_000..44_000);
+        self.last(38_000..44_000);
         loss.heal()?;
         Ok(Some(worker.to_string()))
     }
