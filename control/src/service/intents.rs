@@ -179,7 +179,7 @@ impl Service {
         directory.map_or(Ok(()), |directory| directory.existence.clone())
     }
 
-    /// Checks that a directory has no entries, before the logged intent hides it.
+    /// Checks that a directory has no entries, before an intent is logged.
     async fn check_empty(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<(), Failure> {
         let is_empty_in_state = self.state(|state| state.children(path, "").next().is_none());
         let mut pages = resolved.mounted.store()?.list(&super::resolve::parse_store_path(&resolved.mounted, path)?, "");

@@ -64,11 +64,6 @@ impl Claim {
     pub(super) fn is_deep(self) -> bool {
         !matches!(self.purpose, Purpose::Mkdir | Purpose::Put)
     }
-
-    /// Whether the name and everything below it is hidden from readers.
-    pub(super) fn hides(self) -> bool {
-        self.purpose == Purpose::Delete
-    }
 }
 
 /// All intents, in the order in which they were logged.

@@ -6,14 +6,14 @@
 //! | | at `IntentBegin` | at `IntentDone`, if the under-store succeeded |
 //! |---|---|---|
 //! | mkdir | the name is claimed | |
-//! | delete | the name is claimed and hidden; writes at and below it are aborted | files in memory at and below it are dropped |
+//! | delete | the name is claimed; writes at and below it are aborted | files in memory at and below it are dropped |
 //! | put | the name is claimed | a file in memory at the name is dropped |
 //! | rename | both names are claimed; writes at and below both are aborted | files at and below move |
 //!
 //! A rename becomes visible only when the under-store has made it. Otherwise a reader could find the file under neither
 //! name. Both claims cover everything below the names, so the files that move at the end are those that were there at
 //! the beginning. For the same reason files in memory stay until a delete is done: if it fails, an older version in the
-//! under-store must not take their place.
+//! under-store must not take their place. Readers see each name until it is really gone, because a delete can fail.
 
 use super::State;
 use super::command::{Action, Caller, Effect, PriorVersions, Reply};

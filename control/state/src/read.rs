@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub enum Overlay<'a> {
     /// The state has no information: the under-store's answer holds.
     None,
-    /// The path does not exist, even if the under-store has it: it is being deleted, or a file is above it.
+    /// The path does not exist, even if the under-store has it: a file is above it.
     Hidden,
     /// A file that exists only in memory. It hides what the under-store has at the path.
     File(WrittenFile),
@@ -61,11 +61,11 @@ impl State {
             if links.mount.is_some() {
                 (mount, mount_end) = (links.mount, step.end);
             }
-            is_hidden |= links.claim.is_some_and(|claim| claim.hides());
+            is_changing |= links.claim.is_some_and(|claim| claim.is_deep());
             if step.is_last {
                 overlay = self.overlay(step.inode);
                 writer = links.writer.map(|slot| self.files.get(slot));
-                is_changing = links.claim.is_some() || writer.is_some_and(|writer| writer.is_unsettled());
+                is_changing |= links.claim.is_some() || writer.is_some_and(|writer| writer.is_unsettled());
             } else {
                 is_hidden |= links.file.is_some();
             }
@@ -248,9 +248,6 @@ impl State {
         let links = self.namespace.links(inode);
         if let Some(id) = links.mount {
             return Overlay::Mount(&self.mounts.by_id[&id]);
-        }
-        if links.claim.is_some_and(|claim| claim.hides()) {
-            return Overlay::Hidden;
         }
         match links.file {
             Some(slot) => Overlay::File(self.files.get(slot)),

@@ -101,6 +101,20 @@ fn retried_change_happens_once_after_a_crash_at_each_step() {
     }
 }
 
+/// A logged delete hid its names at once. If it was then given up, files came back that readers had seen vanish.
+#[test]
+fn readers_see_a_name_until_it_is_really_deleted() {
+    for (point, is_left) in [(FaultPoint::IntentLogged, true), (FaultPoint::IntentActed, false)] {
+        let rig = Rig::with(|config| config.fault = Some(FaultHook::new(move |here| here == point)));
+        fs::create_dir(rig.root().join("d")).unwrap();
+        fs::write(rig.root().join("d/f"), "x").unwrap();
+        let mut client = rig.client();
+        assert!(client.exists("/d/f"));
+        client.batch_at(500, vec![Operation::Delete { path: "/d".into(), recursive: true }]).remove(0).unwrap_err();
+        assert_eq!([client.exists("/d"), client.exists("/d/f")], [is_left; 2], "at {point:?}");
+    }
+}
+
 /// A rename without `overwrite` is interrupted before its under-store has done anything. If another program creates the
 /// target in the meantime, the resumed rename leaves it alone.
 #[test]

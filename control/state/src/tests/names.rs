@@ -7,7 +7,7 @@ fn failed(status: Status) -> Result<(), Failure> {
 }
 
 #[test]
-fn a_delete_hides_names_and_aborts_writes_at_once_and_drops_files_when_it_is_done() {
+fn a_delete_aborts_writes_at_once_and_drops_files_when_it_is_done() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/d/f");
     fixture.file(key(2), "/d/sub/g");
@@ -16,11 +16,11 @@ fn a_delete_hides_names_and_aborts_writes_at_once_and_drops_files_when_it_is_don
     fixture.done(stage(key(4)));
     let (intent, effects) = fixture.begun(delete("/d", true));
     assert_eq!(dropped_and_aborted(&effects), (vec![key(4)], vec![(key(4), AbortReason::Deleted)]));
-    for hidden in ["/d", "/d/f", "/d/what/the/store/has"] {
-        assert_eq!(fixture.seen(hidden), Seen::Hidden, "{hidden}");
+    for (at, seen) in [("/d", Seen::Implied), ("/d/f", Seen::File(key(1))), ("/d/what/the/store/has", Seen::None)] {
+        assert_eq!(fixture.seen(at), seen, "{at}");
+        let at = citius_wire::NamespacePath::parse(at).unwrap();
+        assert!(fixture.state.resolve(&at).unwrap().is_changing, "cached metadata of {at} must not be used");
     }
-    assert_eq!(fixture.listed("/", ""), [("d", Seen::Hidden), ("data", Seen::Mount(DATA)), ("e", Seen::File(key(3)))]);
-    assert_eq!(fixture.listed("/", "data"), [("e", Seen::File(key(3)))]);
     let logged = fixture.state.intent(intent).unwrap();
     assert_eq!((logged.store_path.as_str(), logged.store_path_to.as_str(), logged.mount), ("d", "", ROOT));
 
@@ -33,22 +33,13 @@ fn a_delete_hides_names_and_aborts_writes_at_once_and_drops_files_when_it_is_don
     assert_eq!(fixture.finish(intent, Ok(())), [], "the next leader may repeat it");
 }
 
-#[test]
-fn a_failed_delete_shows_the_name_again() {
-    let mut fixture = Fixture::new();
-    let (intent, _) = fixture.begun(delete("/data/f", false));
-    assert_eq!(fixture.seen("/data/f"), Seen::Hidden);
-    fixture.finish(intent, failed(Status::UnderStore));
-    assert_eq!(fixture.seen("/data/f"), Seen::None);
-}
-
 /// An older version in the under-store appeared in place of a file in memory whose deletion had failed.
 #[test]
 fn a_failed_delete_keeps_files_in_memory() {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/data/f");
     let (intent, effects) = fixture.begun(delete("/data/f", false));
-    assert_eq!((fixture.seen("/data/f"), effects), (Seen::Hidden, vec![]));
+    assert_eq!((fixture.seen("/data/f"), effects), (Seen::File(key(1)), vec![]));
     fixture.finish(intent, failed(Status::UnderStore));
     assert_eq!(fixture.seen("/data/f"), Seen::File(key(1)));
 }

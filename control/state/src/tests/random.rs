@@ -420,18 +420,12 @@ impl Cluster {
 
     /// Compares the visible files with the model, path by path and directory by directory.
     fn compare(&self) {
-        let deleting: Vec<NamespacePath> = self
-            .one
-            .intents()
-            .filter(|intent| matches!(intent.action, Action::Delete { .. }))
-            .flat_map(|intent| intent.action.paths().map(path).collect::<Vec<_>>())
-            .collect();
         let mounts: Vec<(NamespacePath, MountId)> =
             self.one.mounts().map(|mount| (mount.path.clone(), mount.id)).collect();
         let expected = |at: &NamespacePath| {
             let is_below_file = self.seen.keys().any(|file| file != at.as_str() && at.is_under(&path(file)));
             let is_above = |other: &NamespacePath| other != at && other.is_under(at);
-            if deleting.iter().any(|gone| at.is_under(gone)) || is_below_file {
+            if is_below_file {
                 Seen::Hidden
             } else if let Some((_, id)) = mounts.iter().find(|(mount, _)| mount == at) {
                 Seen::Mount(*id)
