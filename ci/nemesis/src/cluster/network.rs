@@ -6,6 +6,7 @@ use std::fmt;
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -58,6 +59,8 @@ impl Host {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{self}")).args(["unshare", "--uts", "--mount", "sh", "-ec"]);
         command.arg(format!("hostname {self}; {setup}; exec \"$@\"")).arg("sh");
+        // The kernel hangs up on a group with a paused process when the shell that started it exits.
+        command.process_group(0);
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command
     }
@@ -98,29 +101,32 @@ pub(crate) struct Loss {
 impl Loss {
     /// Drops all packets between two groups of hosts.
     pub(crate) fn between(one: &[Host], other: &[Host]) -> Result<Self> {
-        Self::start(&[(one, other), (other, one)], 100)
+        Self::start(&[(one, other), (other, one)], "")
     }
 
     /// Drops a share of the packets in one direction.
     pub(crate) fn one_way(from: &[Host], to: &[Host], percent: usize) -> Result<Self> {
-        Self::start(&[(from, to)], percent)
+        Self::start(&[(from, to)], &format!("numgen random mod 100 <= {}", percent - 1))
+    }
+
+    /// Drops large packets in one direction, as a link with a wrong MTU does. Connections open, and uploads are stuck in them.
+    pub(crate) fn of_large_packets(from: Host, to: Host) -> Result<Self> {
+        Self::start(&[(&[from][..], &[to][..])], "meta length > 900")
     }
 
     pub(crate) fn heal(self) -> Result<()> {
         nft(&format!("delete table ip {}", self.table))
     }
 
-    fn start(directions: &[(&[Host], &[Host])], percent: usize) -> Result<Self> {
+    fn start(directions: &[(&[Host], &[Host])], condition: &str) -> Result<Self> {
         static TABLES: AtomicU64 = AtomicU64::new(0);
         let table = format!("loss{}", TABLES.fetch_add(1, Ordering::Relaxed));
         let set = |hosts: &[Host]| hosts.iter().map(|host| host.address().to_string()).collect::<Vec<_>>().join(",");
         let mut rules =
             format!("add table ip {table}; add chain ip {table} cut {{ type filter hook forward priority 0; }}");
         for (from, to) in directions {
-            let (from, to, last) = (set(from), set(to), percent - 1);
-            rules += &format!(
-                "; add rule ip {table} cut ip saddr {{ {from} }} ip daddr {{ {to} }} numgen random mod 100 <= {last} drop"
-            );
+            let (from, to) = (set(from), set(to));
+            rules += &format!("; add rule ip {table} cut ip saddr {{ {from} }} ip daddr {{ {to} }} {condition} drop");
         }
         nft(&rules)?;
         Ok(Self { table })

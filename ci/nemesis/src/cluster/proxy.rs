@@ -46,7 +46,6 @@ struct Trap {
 
 /// A request that reaches the server when this is dropped.
 pub(crate) struct Caught {
-    pub(crate) sender: Host,
     _release: Sender<()>,
 }
 
@@ -105,14 +104,12 @@ impl Proxy {
 
     fn hold_if_awaited(&self, peer: IpAddr, bytes: &[u8]) {
         let mut traps = self.traps.lock();
-        let sprung = traps.iter().enumerate().find_map(|(index, trap)| {
-            let sender = trap.senders.iter().find(|host| host.address() == peer)?;
-            trap.request.matches(bytes).then_some((index, *sender))
-        });
-        let Some((index, sender)) = sprung else { return };
+        let is_sprung =
+            |trap: &Trap| trap.senders.iter().any(|host| host.address() == peer) && trap.request.matches(bytes);
+        let Some(index) = traps.iter().position(is_sprung) else { return };
         let (release, released) = mpsc::channel();
         // If nobody waits any more, the message is dropped, which releases the request.
-        drop(traps.swap_remove(index).caught.send(Caught { sender, _release: release }));
+        drop(traps.swap_remove(index).caught.send(Caught { _release: release }));
         drop(traps);
         let _ = released.recv();
     }

@@ -125,7 +125,7 @@ impl<'a> Injector<'a> {
             }
             Kind::WorkerReplaced => return self.replace(hosts[0]),
             Kind::Partition | Kind::OneWayLoss | Kind::PacketLoss => self.lose_packets(kind)?,
-            Kind::UploadsHeldUp => return self.hold_up_uploads(),
+            Kind::UploadsHeldUp => self.hold_up_uploads()?,
             Kind::StoreSlow => {
                 let to_masters = self.random.millis(50..400);
                 let to_workers = if self.random.percent(30) { self.random.millis(50..1000) } else { Duration::ZERO };
@@ -250,21 +250,15 @@ impl<'a> Injector<'a> {
     }
 
     /// Lasts until Citius has given up the uploads, and ends before the kernel sends them once more, after 72 s.
-    fn hold_up_uploads(&mut self) -> Result<Option<String>> {
-        // Only a request on an open connection is held up, and these uploads open some.
-        self.cues.give(Cue::Supersede, 6);
-        self.last(1000..2000);
-        self.cues.give(Cue::Supersede, 6);
+    fn hold_up_uploads(&mut self) -> Result<String> {
+        let (worker, is_total) = (self.random.pick(&WORKERS), self.random.percent(25));
+        let loss =
+            if is_total { Loss::one_way(&[worker], &[STORE], 100)? } else { Loss::of_large_packets(worker, STORE)? };
+        self.cues.give(Cue::Supersede, 10);
         self.cues.give(Cue::Success, 2);
-        let Some(request) = self.cluster.stores.proxy.catch(&WORKERS, Request::Change, MOMENT_TIMEOUT) else {
-            return Ok(None);
-        };
-        self.began = self.cluster.now();
-        let (worker, loss) = (request.sender, Loss::one_way(&[request.sender], &[STORE], 100)?);
-        drop(request);
-        self.last(38_000..44_000);
+        self.last(40_000..46_000);
         loss.heal()?;
-        Ok(Some(worker.to_string()))
+        Ok(format!("{worker}, {} packets", if is_total { "all" } else { "large" }))
     }
 }
 

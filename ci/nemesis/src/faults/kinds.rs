@@ -101,7 +101,7 @@ impl Kind {
             Self::Partition => "two groups of hosts are partitioned",
             Self::OneWayLoss => "a host's packets are lost in one direction",
             Self::PacketLoss => "a part of a host's packets is lost",
-            Self::UploadsHeldUp => "a worker's packets to the S3 server are lost for 40 s",
+            Self::UploadsHeldUp => "a worker's packets to the S3 server, all or the large ones, are lost for 40 s",
             Self::StoreSlow => "the S3 server is slow",
             Self::StorePaused => "the S3 server is paused",
             Self::FolderFull => "the disk of the folder is full",
