@@ -118,11 +118,17 @@ fn a_backup_is_private_verified_and_can_lie_in_an_under_store() {
     let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
     // More than one piece.
     let (client, deep) = (master.client(), format!("/{:0240}", 0).repeat(14));
-    for number in 0..400 {
-        let path = format!("{deep}/{number}");
-        client.mkdir(&path, true).unwrap();
-        client.set_attributes(&path, citius_client::Attributes { mode: Some(0o700), ..Default::default() }).unwrap();
-    }
+    let add_path = |number: usize| {
+        std::fs::create_dir_all(master.home.join(format!("root{deep}/{number}"))).unwrap();
+        let attributes = citius_client::Attributes { mode: Some(0o700), ..Default::default() };
+        client.set_attributes(&format!("{deep}/{number}"), attributes).unwrap();
+    };
+    // Concurrent changes share the syncs of the log.
+    std::thread::scope(|scope| {
+        for first in 0..20 {
+            scope.spawn(move || (first..400).step_by(20).for_each(add_path));
+        }
+    });
     let backup = text(dir.path().join("backup"));
     master.fails(4, &["masters", "backup", &backup, "--token-file", &text(master.home.join("client-token"))]);
     assert!(master.fails(2, &["masters", "backup", &text(master.home.join("root/b"))]).contains("every client"));
