@@ -131,7 +131,14 @@ fn a_lagging_follower_is_shown_and_catches_up_over_a_slow_link() {
 
     rate.store(0, Relaxed);
     let (client, deep) = (masters[0].client(), format!("/{:0240}", 0).repeat(14));
-    (0..300).for_each(|number| client.mkdir(&format!("{deep}/{number}"), true).unwrap());
+    client.mkdir(&deep, true).unwrap();
+    let mkdir = |number: usize| client.mkdir(&format!("{deep}/{number}"), false).unwrap();
+    // Concurrent changes share the syncs of the log.
+    std::thread::scope(|scope| {
+        for first in 0..20 {
+            scope.spawn(move || (first..300).step_by(20).for_each(mkdir));
+        }
+    });
     wait_for_role(&masters[0], &slow, "lagging");
     wait_for_warning(&masters[0], &format!("{slow} lags"));
     wait_for_readiness(&masters[2], "lags behind");
