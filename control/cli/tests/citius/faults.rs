@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Number of faults to inject; `ci/test --all` has time for more.
-const FAULTS: u64 = if cfg!(feature = "all-servers") { 10_000 } else { 2_000 };
+const FAULTS: u64 = if option_env!("CITIUS_FULL_SIZE").is_some() { 10_000 } else { 2_000 };
 /// Time limit for the injection, on any machine.
 const INJECTION_TIMEOUT: Duration = Duration::from_secs(FAULTS / 5);
 /// Percentage of requests that fail.

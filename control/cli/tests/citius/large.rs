@@ -12,7 +12,7 @@ use std::time::Instant;
 
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES: usize = 1024;
-const ENTRIES: usize = if cfg!(feature = "all-servers") { 100_000 } else { 20_000 };
+const ENTRIES: usize = if option_env!("CITIUS_FULL_SIZE").is_some() { 100_000 } else { 20_000 };
 
 /// Returns the pieces of the large file: pseudo-random bytes, with the number of the piece so that no two are equal.
 fn pieces() -> impl Iterator<Item = Vec<u8>> {
