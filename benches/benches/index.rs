@@ -2,7 +2,7 @@
 
 #![allow(missing_docs, reason = "the macros of criterion make undocumented functions")]
 
-use citius_engine::store::BlockIndex;
+use citius_engine::index::BlockIndex;
 use citius_wire::{BlockId, FileKey};
 use criterion::{Criterion, criterion_group, criterion_main};
 use std::hint::black_box;

@@ -8,8 +8,8 @@
 
 use citius_control::{Master, MasterConfig};
 use citius_wire::{
-    Batch, BatchReply, ClientId, Encoder, FrameBuffer, Hello, Incarnation, Member, Operation, Register, Request,
-    Serial, Token, WorkerId, WriteType,
+    Batch, BatchReply, ClientHandshake, ClientId, Credentials, Encoder, FrameBuffer, Incarnation, Member, Operation,
+    Register, Request, Serial, Target, Token, WorkerId, WriteType,
 };
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::collections::BTreeMap;
@@ -131,7 +131,8 @@ impl Client {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
         let mut client = Self { stream, encoder: Encoder::default(), serial_next: 1 };
-        client.ask(&Hello { token: TOKEN, client: CLIENT, shard: 0 });
+        let credentials = Credentials { token: TOKEN, client: CLIENT, user: String::new(), target: Target::Master };
+        ClientHandshake::new(&credentials, [0; 32]).run(&mut client.stream).unwrap();
         client
     }
 

@@ -8,8 +8,8 @@
 
 use citius_control::{Master, MasterConfig};
 use citius_wire::{
-    Batch, BatchReply, ClientId, Encoder, FrameBuffer, Hello, Incarnation, Member, Operation, Outcome, Register,
-    Request, Serial, Token, WorkerId, WriteType,
+    Batch, BatchReply, ClientHandshake, ClientId, Credentials, Encoder, FrameBuffer, Incarnation, Member, Operation,
+    Outcome, Register, Request, Serial, Target, Token, WorkerId, WriteType,
 };
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -214,7 +214,9 @@ fn connect_plain(address: SocketAddr) -> Vec<TcpStream> {
 fn connect_one(address: SocketAddr) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_nodelay(true).unwrap();
-    ask(&mut stream, &Hello { token: TOKEN, client: ClientId([1; 16]), shard: 0 });
+    let credentials =
+        Credentials { token: TOKEN, client: ClientId([1; 16]), user: String::new(), target: Target::Master };
+    ClientHandshake::new(&credentials, [0; 32]).run(&mut stream).unwrap();
     stream
 }
 

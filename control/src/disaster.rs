@@ -90,7 +90,11 @@ impl RecoveredState {
     pub async fn check_old_masters_are_down(&self) -> Result<(), Failure> {
         let running = self.coverage.members.iter().map(|(_, address)| async move {
             // Any master refuses this token, in words that no other server uses.
-            let answer = tokio::time::timeout(ANSWER_TIMEOUT, transport::connect(address, &Token([0; 32]))).await;
+            let answer = tokio::time::timeout(
+                ANSWER_TIMEOUT,
+                transport::connect(address, &Token([0; 32]), citius_wire::Target::Master),
+            )
+            .await;
             matches!(answer, Ok(Err(failure)) if failure.status == Status::Unauthenticated).then_some(address.as_str())
         });
         let running: Vec<_> = join_all(running).await.into_iter().flatten().collect();

@@ -5,10 +5,11 @@
 //! | `master` | the master process: configuration, start, shutdown |
 //! | `member` | follows the log, creates a service for each term that it leads, connects masters, and hands over when it is cut off |
 //! | `disaster` | makes a home from a backup, or from the log of one surviving master |
+//! | `folders` | whether a copy between two paths of this machine would write into its source |
 //! | `home` | small files beside the log |
 //! | [`state`] | the replicated state: everything that cannot be fetched from an under-store again |
 //! | [`raft`] | the durable, replicated log of commands that change the state |
-//! | `sync` | the bounded cache of under-store metadata |
+//! | `metadata_cache` | the bounded cache of under-store metadata |
 //! | `service` | the metadata service: executes the requests of clients and workers |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
 //! | `rpc` | the server of the metadata RPC |
@@ -16,18 +17,19 @@
 //! | `error` | errors that stop a master from starting |
 //!
 //! Dependencies: `master` uses all modules; `rpc`, `http` and `schedule` use `service`; `service` uses `raft`, `state` and
-//! `sync`.
+//! `metadata_cache`.
 
 mod disaster;
 mod error;
+mod folders;
 mod home;
 mod http;
 mod master;
 mod member;
+mod metadata_cache;
 mod rpc;
 mod schedule;
 mod service;
-mod sync;
 
 /// The replicated log, in a crate of its own.
 pub use citius_raft as raft;
@@ -36,6 +38,7 @@ pub use citius_state as state;
 pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
 pub use disaster::{BackupObject, RecoveredState, verify_backup};
 pub use error::Error;
+pub use folders::{is_copy_into_source, mounted_folder, real_path};
 pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
 pub use master::{Master, MasterConfig, RootSpec};
 pub use service::check_under_store;

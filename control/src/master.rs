@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::home;
 use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses};
 use crate::member::{Member, Term, join, transport::TcpTransport};
+use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
 use crate::raft::{self, Raft};
 use crate::rpc::{self, RpcServer};
 use crate::service::{
@@ -29,7 +30,6 @@ use crate::service::{
     redacted_uri, resolve_home_root, store_spec,
 };
 use crate::state::{Change, MountOptions, MountSpec};
-use crate::sync::{CACHE_ENTRIES_DEFAULT, SyncInterval};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
 const LEASE_MS_DEFAULT: u32 = 60_000;

@@ -59,7 +59,7 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
-    /// The master refused the worker or cannot be reached.
+    /// The master refused the worker.
     #[error("cannot register with the master at {address}: {reason}")]
     Master {
         /// `HOST:PORT` of the master.

@@ -1,10 +1,10 @@
 //! The data plane of Citius: a worker, its pinned shards, and the memory that they serve from.
 //!
 //! ```text
-//!   clients --> net: acceptor (tokio) --socket--> net: connection --> driver (one per shard)
+//!   clients --> net: acceptor (tokio) --socket--> net: connection --> shard
 //!                                                                      |  decisions    |  I/O
-//!                                              shard, store (pure) <---+               +---> uring, tier, under-store
-//!   master <--> agent (tokio) --messages--> driver
+//!                                              cache, index (pure) <---+               +---> uring, tier, under-store
+//!   master <--> agent (tokio) --messages--> shard
 //! ```
 //! | module | purpose |
 //! |---|---|
@@ -13,9 +13,8 @@
 //! | `uring` | the io_uring of a shard |
 //! | `cache` | what is cached where, and who waits for memory (pure) |
 //! | `tier` | block storage: memory and disks |
-//! | `store` | index of a shard's blocks, checksums (pure) |
-//! | `shard` | capability handles, read-ahead, in-flight fetches (pure) |
-//! | `driver` | the event loop of a shard; reads, writes, fetches and maps blocks |
+//! | `index` | index of a shard's blocks, checksums (pure) |
+//! | `shard` | the event loop of a shard; reads, writes, fetches and maps blocks |
 //! | `net` | listeners, connections, replies |
 //! | `agent` | registration, heartbeats, publishing to under-stores, copies for other workers, draining |
 //! | `journal` | durable copies of `async-through` blocks, until they are persisted |
@@ -25,15 +24,14 @@
 
 mod agent;
 pub mod cache;
-mod driver;
 mod error;
 mod executor;
 mod fault;
 mod inbox;
+pub mod index;
 mod journal;
 mod net;
 mod shard;
-pub mod store;
 pub mod tier;
 pub mod uring;
 mod warm_restart;
@@ -42,4 +40,4 @@ mod worker;
 pub use error::{Error, Result};
 pub use journal::rescue::{RescuedFile, rescue_journals};
 pub use warm_restart::{KeeperConfig, KeptMemory, run_keeper};
-pub use worker::{MemoryGrant, Worker, WorkerConfig};
+pub use worker::{MemoryGrant, Pins, Worker, WorkerConfig};

@@ -6,17 +6,18 @@
 
 use crate::agent::{Node, NodeConfig, report_wall_clock, run_access_checks, run_copier, run_persister};
 use crate::cache::policy::Eviction;
-use crate::driver::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
+use crate::cache::{Cache, Event, PinListing, PinState};
 use crate::error::{Error, Result};
 use crate::executor::{SHARD_ADVICE, ShardThread};
 use crate::journal::Journal;
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
+use crate::shard::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
 use citius_understore::{Bridge, Registry};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{CacheUsage, ClusterId, Counters, Incarnation, Member, Token, WorkerId};
+use citius_wire::{CacheUsage, ClusterId, Counters, Incarnation, Member, Ring, Token, WorkerId};
 use futures::future::BoxFuture;
 use std::fmt;
 use std::net::SocketAddr;
@@ -63,7 +64,7 @@ pub struct WorkerConfig {
     pub advertise: Option<String>,
     /// Path of the Unix socket for local clients. `None` for no such socket.
     pub socket_path: Option<PathBuf>,
-    /// Folder for the journal of `async-through` files. Each worker uses a subfolder of its own.
+    /// Folder for the journal of `async-through` files, and for spilled blocks. Each worker uses subfolders of its own.
     pub journal_dir: PathBuf,
     /// Name of this host.
     pub host: String,
@@ -73,6 +74,8 @@ pub struct WorkerConfig {
     pub cores: Vec<usize>,
     /// Size of the memory tier, in bytes.
     pub memory_bytes: u64,
+    /// The kind of its pages.
+    pub backing: BackingChoice,
     /// The policy of the memory tier.
     pub eviction: Eviction,
     /// The tiers below memory, the fastest first.
@@ -106,6 +109,32 @@ pub struct Worker {
     socket_path: Option<PathBuf>,
     memory: MemoryGrant,
     keeper: Option<Arc<Keeper>>,
+}
+
+/// The pins of a worker, for the task that compares them with the namespace.
+pub struct Pins(Arc<Node>);
+
+impl Pins {
+    /// The version of the worker's view of the cluster, which changes with pins, mounts and the ring; `None` if nothing is pinned.
+    pub fn view_version(&self) -> Option<u64> {
+        let view = self.0.view();
+        view.rules.iter().any(|rule| rule.is_pinned).then_some(view.version)
+    }
+
+    /// The counters of changes to pinned blocks.
+    pub fn state(&self) -> PinState {
+        self.0.cache.ask(Cache::pin_state)
+    }
+
+    /// The current ring, and this worker.
+    pub fn ring(&self) -> (Ring, WorkerId) {
+        (self.0.view().ring.clone(), self.0.worker)
+    }
+
+    /// Takes the pin from the blocks that the listing lacks.
+    pub fn apply(&self, listing: PinListing) {
+        self.0.cache.send([Event::Listed(Box::new(listing))]);
+    }
 }
 
 impl fmt::Debug for Worker {
@@ -150,7 +179,7 @@ impl Worker {
         let takeover = start_keeper(&config).await;
         let keeper = takeover.as_ref().map(|takeover| Arc::clone(&takeover.keeper));
         let hugepages_kept = takeover.as_ref().map_or(0, Takeover::hugepages);
-        let grant = Grant::take_with_kept(BackingChoice::Best, config.memory_bytes, hugepages_kept)
+        let grant = Grant::take_with_kept(config.backing, config.memory_bytes, hugepages_kept)
             .map_err(|error| Error::Memory(error.to_string()))?;
         let Shards { threads, inboxes: shards, mut memory, cache } = start_shards(&config, &grant, &runtime).await?;
         let member = Member {
@@ -166,6 +195,7 @@ impl Worker {
             weight: (memory.bytes / PAGE_BYTES as u64).max(1),
         };
         let node = Node::new(NodeConfig {
+            spill_dir: clear_spill_dir(&config),
             member,
             master: config.master,
             cluster: config.cluster,
@@ -221,7 +251,7 @@ impl Worker {
         self.data_address
     }
 
-    /// The cluster that it has joined; `None` if its master runs an earlier release.
+    /// The cluster that it has joined, as its leader has named it.
     pub fn cluster(&self) -> Option<ClusterId> {
         *self.node.master.named_cluster.borrow()
     }
@@ -244,6 +274,11 @@ impl Worker {
     /// The use of its devices, pins and quotas.
     pub fn cache_usage(&self) -> CacheUsage {
         self.node.cache.usage()
+    }
+
+    /// Its pins.
+    pub fn pins(&self) -> Pins {
+        Pins(Arc::clone(&self.node))
     }
 
     /// Waits until `citius workers drain` has saved all files of this worker, which should then stop.
@@ -353,7 +388,7 @@ fn start_shard(config: &WorkerConfig, number: u16, bridge: &Bridge, grant: &Gran
         cache: Arc::clone(&shards.cache),
         bridge: bridge.clone(),
     };
-    let thread = driver::start(parts, started)?;
+    let thread = shard::start(parts, started)?;
     let Ok(started) = result.recv() else {
         // The executor failed before it ran the shard.
         let reason = thread.join().err().unwrap_or_else(|| "its thread stopped at once".to_owned());
@@ -384,6 +419,15 @@ async fn stop_shards(shards: &[Arc<ShardInbox>], threads: Vec<ShardThread>) {
 fn open_journal(config: &WorkerConfig) -> Result<Arc<Journal>> {
     let path = config.journal_dir.join(WorkerId(config.worker).to_string());
     Journal::open(&path, Handle::current()).map_err(|source| Error::Journal { path, source })
+}
+
+/// Removes the spilled blocks of the previous run, whose writes have ended with it. Returns their folder.
+fn clear_spill_dir(config: &WorkerConfig) -> PathBuf {
+    let path = config.journal_dir.join(format!("{}.spill", WorkerId(config.worker)));
+    if let Some(error) = std::fs::remove_dir_all(&path).err().filter(|it| it.kind() != std::io::ErrorKind::NotFound) {
+        tracing::warn!(path = %path.display(), %error, "cannot remove the spilled blocks of the previous run");
+    }
+    path
 }
 
 fn open_socket(path: &Path) -> Result<tokio::net::UnixListener> {

@@ -9,7 +9,7 @@ mod cluster;
 #[path = "worker/peer.rs"]
 mod peer;
 
-use citius_wire::{ClientId, CountersRequest, Hello, Status};
+use citius_wire::{CountersRequest, Status, Target};
 use cluster::{Cluster, TOKEN, wait_until};
 use peer::Peer;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -30,10 +30,10 @@ fn connections_are_limited_and_closed_ones_free_their_slot() {
     let silent: Vec<_> = (0..10).map(|_| Peer::without_hello(cluster.tcp_socket())).collect();
     let mut within: Vec<_> =
         (0..CONNECTIONS).map(|i| if i % 2 == 0 { cluster.tcp() } else { cluster.unix() }).collect();
-    let hello = Hello { token: TOKEN, client: ClientId([2; 16]), shard: 0 };
+    let greet = |peer: &Peer| peer.greet(TOKEN, Target::Shard(0));
     for socket in [cluster.tcp_socket(), cluster.unix_socket()] {
         let mut past = Peer::without_hello(socket);
-        let refused = past.ask(&hello).unwrap_err();
+        let refused = greet(&past).unwrap_err();
         assert_eq!(refused.status, Status::Busy, "{refused}");
         assert!(refused.message.contains("64 connections") && refused.message.contains("ulimit -n"), "{refused}");
         assert!(past.receive().is_none(), "and its connection ends");
@@ -43,7 +43,7 @@ fn connections_are_limited_and_closed_ones_free_their_slot() {
     within.pop();
     wait_until("a slot is free", || {
         let mut next = Peer::without_hello(cluster.tcp_socket());
-        let is_in = next.ask(&hello).is_ok();
+        let is_in = greet(&next).is_ok();
         if is_in {
             assert!(next.ask(&CountersRequest {}).is_ok());
             within.push(next);
@@ -51,7 +51,7 @@ fn connections_are_limited_and_closed_ones_free_their_slot() {
         is_in
     });
     assert_eq!(
-        Peer::without_hello(cluster.unix_socket()).ask(&hello).unwrap_err().status,
+        greet(&Peer::without_hello(cluster.unix_socket())).unwrap_err().status,
         Status::Busy,
         "at the limit again"
     );

@@ -4,7 +4,7 @@
 
 #![allow(unsafe_code)]
 
-use citius_engine::store::{BlockIndex, Fetched, sector_crcs, verify_sectors};
+use citius_engine::index::{BlockIndex, Fetched, sector_crcs, verify_sectors};
 use citius_engine::tier::mem::{Backing, BackingChoice, Memory, PagePool, Slab};
 use citius_engine::uring::Uring;
 use citius_wire::units::PAGE_BYTES;

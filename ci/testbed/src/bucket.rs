@@ -21,8 +21,8 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
 use citius_object_stores::object::{
-    Content, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, Object, ObjectStore, Protocol,
-    ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart, version_text,
+    Content, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, NewObject, Object, ObjectStore,
+    Properties, Protocol, ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart, version_text,
 };
 use citius_understore::{Call, Condition, ConditionalWrite, Error, FileId, Part, Result, Traffic, UnderStore};
 
@@ -261,6 +261,21 @@ impl Bucket {
         }
     }
 
+    async fn store_part(&self, key: &str, upload_id: &str, number: u32, content: Vec<Bytes>) -> Result<Part> {
+        let fault = self.apply_fault(Request::PutPart, key).await?;
+        let mut state = self.state.lock();
+        let id: u64 = upload_id.parse().map_err(|error| Error::store(key, error))?;
+        if self.emulated == EmulatedStore::Azure {
+            let upload = || PendingUpload { key: key.to_owned(), file_id: None, parts: BTreeMap::new() };
+            state.uploads.entry(id).or_insert_with(upload);
+        }
+        let upload = state.uploads.get_mut(&id).ok_or_else(|| Error::NotFound { path: key.to_owned() })?;
+        let content = concat_chunks(&content);
+        let part = Part { number, len: content.len() as u64, tag: number.to_string() };
+        upload.parts.insert(number, content);
+        unless_lost(fault, key, part)
+    }
+
     /// Applies the fault of a request as far as it prevents execution, and returns what remains to be applied.
     async fn apply_fault(&self, request: Request, key: &str) -> Result<RequestFault> {
         self.traffic.count_request();
@@ -417,6 +432,12 @@ impl Protocol for Bucket {
         unless_lost(fault, key, Content { range: sent, version, digest, chunks: stream::iter(chunks).boxed() })
     }
 
+    /// The objects of this bucket have none.
+    async fn properties(&self, key: &str, version: &str) -> Result<Properties> {
+        let is_current = self.head(key).await?.object.version == version;
+        is_current.then(Properties::default).ok_or_else(|| Error::VersionChanged { path: key.to_owned() })
+    }
+
     async fn keys(&self, ask: &ListQuery<'_>) -> Result<Keys> {
         let fault = self.apply_fault(Request::Keys, ask.prefix).await?;
         let mut state = self.state.lock();
@@ -464,7 +485,13 @@ impl Protocol for Bucket {
         unless_lost(fault, ask.prefix, Keys { keys, next })
     }
 
-    async fn put(&self, key: &str, content: Vec<Bytes>, file_id: FileId, condition: &Condition) -> Result<String> {
+    async fn put(
+        &self,
+        key: &str,
+        content: Vec<Bytes>,
+        &NewObject { file_id, .. }: &NewObject,
+        condition: &Condition,
+    ) -> Result<String> {
         let fault = self.apply_fault(Request::Put, key).await?;
         let mut state = self.state.lock();
         state.compare(key, condition)?;
@@ -495,16 +522,14 @@ impl Protocol for Bucket {
         unless_lost(fault, key, ())
     }
 
-    async fn copy(&self, from: &str, object: &Object, to: &str, create_only: bool) -> Result<Object> {
+    async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
         let fault = self.apply_fault(Request::Copy, from).await?;
         let mut state = self.state.lock();
         let source = state.objects.get(from).cloned().ok_or_else(|| Error::NotFound { path: from.to_owned() })?;
         if to_etag(source.version) != object.version {
             return Err(Error::VersionChanged { path: from.to_owned() });
         }
-        if create_only {
-            state.compare(to, &Condition::MustNotExist)?;
-        }
+        state.compare(to, condition)?;
         state.put(to, source.content, source.file_id);
         unless_lost(fault, from, state.objects[to].object())
     }
@@ -518,11 +543,11 @@ impl Protocol for Bucket {
         }
         let content = unless_lost(fault, from, source.content)?;
         let half = content.len() / 2;
-        let first = self.put_part(to, upload_id, 1, vec![content.slice(..half)]).await?;
-        Ok(vec![first, self.put_part(to, upload_id, 2, vec![content.slice(half..)]).await?])
+        let first = self.store_part(to, upload_id, 1, vec![content.slice(..half)]).await?;
+        Ok(vec![first, self.store_part(to, upload_id, 2, vec![content.slice(half..)]).await?])
     }
 
-    async fn begin_upload(&self, key: &str, file_id: FileId) -> Result<String> {
+    async fn begin_upload(&self, key: &str, &NewObject { file_id, .. }: &NewObject) -> Result<String> {
         let fault = self.apply_fault(Request::BeginUpload, key).await?;
         let mut state = self.state.lock();
         state.serial += 1;
@@ -531,19 +556,15 @@ impl Protocol for Bucket {
         unless_lost(fault, key, id.to_string())
     }
 
-    async fn put_part(&self, key: &str, upload_id: &str, number: u32, content: Vec<Bytes>) -> Result<Part> {
-        let fault = self.apply_fault(Request::PutPart, key).await?;
-        let mut state = self.state.lock();
-        let id: u64 = upload_id.parse().map_err(|error| Error::store(key, error))?;
-        if self.emulated == EmulatedStore::Azure {
-            let upload = || PendingUpload { key: key.to_owned(), file_id: None, parts: BTreeMap::new() };
-            state.uploads.entry(id).or_insert_with(upload);
-        }
-        let upload = state.uploads.get_mut(&id).ok_or_else(|| Error::NotFound { path: key.to_owned() })?;
-        let content = concat_chunks(&content);
-        let part = Part { number, len: content.len() as u64, tag: number.to_string() };
-        upload.parts.insert(number, content);
-        unless_lost(fault, key, part)
+    async fn put_part(
+        &self,
+        key: &str,
+        upload_id: &str,
+        number: u32,
+        content: Vec<Bytes>,
+        _: &NewObject,
+    ) -> Result<Part> {
+        self.store_part(key, upload_id, number, content).await
     }
 
     async fn complete_upload(
@@ -551,7 +572,7 @@ impl Protocol for Bucket {
         key: &str,
         upload_id: &str,
         parts: &[Part],
-        file_id: FileId,
+        &NewObject { file_id, .. }: &NewObject,
         condition: &Condition,
     ) -> Result<String> {
         let fault = self.apply_fault(Request::CompleteUpload, key).await?;

@@ -135,7 +135,7 @@ mod on_azurite {
         // The service uses the token to read the source of the copy too.
         store.rename(&path("a b%/f+1"), &path("g"), &Condition::MustNotExist).await.unwrap();
         assert_eq!(get(&store, "g").await, vec![7; 9 << 20]);
-        assert_eq!(names(&store, "").await, ["g"]);
+        assert_eq!(names(&store, "").await, ["a b%/", "g"]);
 
         let reader = open(&with_token(server, &sas("rl", -1, 1))).unwrap();
         assert_eq!(get(&reader, "g").await.len(), 9 << 20);
@@ -412,12 +412,12 @@ async fn rename_waits_for_a_pending_copy() {
         if !status.is_empty() {
             headers.push(("x-ms-copy-status", status));
         }
-        answer(200, &headers, "")
+        answer(200, &headers, "content")
     };
     let none = || answer(404, &[("x-ms-error-code", "BlobNotFound")], "");
     let start = || answer(202, &[("x-ms-copy-status", "pending")], "");
-    // The source is checked twice. The target does not exist, neither as a blob nor as a prefix.
-    let looks = || vec![blob(""), blob(""), none(), answer(200, &[], EMPTY)];
+    // The source is checked twice. The target does not exist, neither as a blob nor as a prefix. Then the properties are read.
+    let looks = || vec![blob(""), blob(""), none(), answer(200, &[], EMPTY), blob("")];
 
     let done = [start(), blob("pending"), blob("success"), answer(202, &[], "")];
     let (endpoint, requests) = scripted(looks().into_iter().chain(done).collect());

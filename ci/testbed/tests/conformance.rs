@@ -407,7 +407,8 @@ mod more {
     /// Regression: no file could be overwritten in a bucket with versioning, because this version of Ceph rejects every put
     /// that names a version.
     async fn check_contract_with_versioning(server: &CephGateway) {
-        let store = citius_testbed::open(&server.s3().mount("versions")).unwrap();
+        // With thousands of versions, this server may take more than the default of 20 s for one request on a busy machine.
+        let store = citius_testbed::open(&server.s3().mount("versions").option("request_timeout", "120s")).unwrap();
         check_patiently(&*store).await.unwrap();
         let path = StorePath::parse("f").unwrap();
         let mut condition = Condition::MustNotExist;

@@ -128,53 +128,57 @@ async fn gcs_target_is_checked_before_an_upload_completes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gcs_rename_copies_and_deletes_one_version() {
-    let head = |generation| answer(200, &[("x-goog-generation", generation), MODIFIED], "");
+    let head = |generation| answer(200, &[("x-goog-generation", generation), MODIFIED], "x");
     let nothing = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
     let (endpoint, requests) = scripted(vec![
         head("3"),
         head("3"),
         refusal(404, "NoSuchKey", "no"),
         answer(200, &[], nothing),
+        head("3"),
         answer(200, &[], "<CopyObjectResult><ETag>\"e\"</ETag></CopyObjectResult>"),
         head("4"),
         answer(204, &[], ""),
     ]);
     let moved = gcs(&endpoint).rename(&path("a b"), &path("c"), &Condition::MustNotExist).await.unwrap();
     assert_eq!(moved.token, generation(4));
-    let heads: Vec<String> = requests.iter().take(7).collect();
-    assert!(heads[4].starts_with("put /bucket/p/c "), "{}", heads[4]);
-    assert_eq!(header(&heads[4], "x-goog-copy-source"), Some("bucket/p/a%20b"));
-    assert_eq!(header(&heads[4], "x-goog-copy-source-if-generation-match"), Some("3"));
-    assert_eq!(header(&heads[4], "x-goog-if-generation-match"), Some("0"));
-    assert!(heads[6].starts_with("delete /bucket/p/a%20b "), "{}", heads[6]);
-    assert_eq!(header(&heads[6], "x-goog-if-generation-match"), Some("3"));
+    let heads: Vec<String> = requests.iter().take(8).collect();
+    assert!(heads[5].starts_with("put /bucket/p/c "), "{}", heads[5]);
+    assert_eq!(header(&heads[5], "x-goog-copy-source"), Some("bucket/p/a%20b"));
+    assert_eq!(header(&heads[5], "x-goog-copy-source-if-generation-match"), Some("3"));
+    assert_eq!(header(&heads[5], "x-goog-if-generation-match"), Some("0"));
+    assert!(heads[7].starts_with("delete /bucket/p/a%20b "), "{}", heads[7]);
+    assert_eq!(header(&heads[7], "x-goog-if-generation-match"), Some("3"));
 }
 
-async fn copy(store: &Arc<dyn UnderStore>, token: &VersionToken) -> Result<VersionToken, Error> {
-    let mut staged = store.stage(&path("f"), FileId([7; 16]), None).await?;
-    staged.copy(&path("a b"), token, 9 << 20).await?;
-    staged.seal().await?;
-    staged.publish(&Condition::MustNotExist).await
-}
-
-/// Some S3 implementations cannot copy parts. The client detects this once and then reports it before it starts an
-/// upload.
+/// Some S3 implementations cannot copy parts. The client detects this once, and reads the source instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_support_for_part_copies_is_detected_once() {
-    let begun = "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>";
-    let (endpoint, requests) =
-        scripted(vec![answer(200, &[], begun), refusal(501, "NotImplemented", "A header implies what is not there")]);
+    let (sender, part_copies) = channel();
+    let endpoint = citius_testbed::servers::scripted(32, move |head| match head.split_once(' ').unwrap().0 {
+        "HEAD" => answer(200, &[("etag", "\"A\"")], ""),
+        "POST" => {
+            answer(200, &[], "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>")
+        }
+        "PUT" => {
+            sender.send(head.to_ascii_lowercase()).unwrap();
+            refusal(501, "NotImplemented", "A header implies what is not there")
+        }
+        _ => refusal(404, "NoSuchKey", "The source was deleted meanwhile"),
+    });
+    let endpoint = endpoint.unwrap();
     let store = oss(&endpoint);
     assert!(store.capabilities().native_copy && !gcs(&endpoint).capabilities().native_copy);
     for _ in 0..2 {
-        let error = copy(&store, &etag("\"A\"")).await.unwrap_err();
-        assert!(matches!(error, Error::NotSupported { .. }), "{error:?}");
-        assert!(!store.capabilities().native_copy);
+        let mut staged = store.stage(&path("f"), FileId([7; 16]), None).await.unwrap();
+        staged.copy(&path("a b"), &etag("\"A\""), 9 << 20).await.unwrap();
+        let error = staged.seal().await.unwrap_err();
+        assert!(error.is_not_found() && !store.capabilities().native_copy, "{error:?}");
     }
-    let heads: Vec<String> = requests.iter().take(2).collect();
-    assert!(heads[1].starts_with("put /bucket/p/f?partnumber=1&uploadid=u "), "{}", heads[1]);
-    assert_eq!(header(&heads[1], "x-oss-copy-source-if-match"), Some("\"a\""));
-    assert_eq!(header(&heads[1], "x-oss-copy-source-range"), Some("bytes=0-9437183"));
+    let [head] = &part_copies.try_iter().collect::<Vec<_>>()[..] else { panic!("not exactly one part was copied") };
+    assert!(head.starts_with("put /bucket/p/f?partnumber=1&uploadid=u "), "{head}");
+    assert_eq!(header(head, "x-oss-copy-source-if-match"), Some("\"a\""));
+    assert_eq!(header(head, "x-oss-copy-source-range"), Some("bytes=0-9437183"));
 }
 
 /// Google spells the element that announces encoded keys differently from Amazon. Without decoding, `a+b` and `a b`
@@ -307,23 +311,25 @@ async fn oss_create_only_put() {
 /// OSS ignores conditions on deletions too: an object that was replaced after its copy must stay.
 #[tokio::test(flavor = "multi_thread")]
 async fn oss_version_is_checked_before_deleting_a_renamed_source() {
-    let head = |tag| answer(200, &[("etag", tag), MODIFIED], "");
-    let nothing = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
-    let copied = "<CopyObjectResult><ETag>\"A\"</ETag></CopyObjectResult>";
-    let (endpoint, requests) = scripted(vec![
-        head("\"A\""),
-        head("\"A\""),
-        refusal(404, "NoSuchKey", "no"),
-        answer(200, &[], nothing),
-        answer(200, &[], copied),
-        head("\"A\""),
-        head("\"REPLACED\""),
-    ]);
-    let refused = oss(&endpoint).rename(&path("a"), &path("b"), &Condition::Any).await.unwrap_err();
+    let (sender, requests) = channel();
+    let mut is_copied = false;
+    let endpoint = citius_testbed::servers::scripted(32, move |head| {
+        sender.send(head.to_ascii_lowercase()).unwrap();
+        let object = |tag| answer(200, &[("etag", tag), MODIFIED], "content");
+        is_copied |= head.starts_with("PUT ");
+        match (head.split(" HTTP/").next().unwrap(), is_copied) {
+            ("HEAD /bucket/p/a", false) | ("HEAD /bucket/p/b", true) => object("\"A\""),
+            ("HEAD /bucket/p/a", true) => object("\"REPLACED\""),
+            ("HEAD /bucket/p/b", false) => answer(404, &[], ""),
+            _ => answer(200, &[], "<ListBucketResult/>"),
+        }
+    });
+    let refused = oss(&endpoint.unwrap()).rename(&path("a"), &path("b"), &Condition::Any).await.unwrap_err();
     assert!(matches!(refused, Error::Conflict { .. }), "{refused:?}");
-    let heads: Vec<String> = requests.iter().take(7).collect();
-    assert_eq!(header(&heads[4], "x-oss-copy-source"), Some("/bucket/p/a"));
-    assert_eq!(header(&heads[4], "x-oss-copy-source-if-match"), Some("\"a\""));
+    let heads: Vec<String> = requests.try_iter().collect();
+    let copy = heads.iter().find(|head| head.starts_with("put ")).unwrap();
+    assert_eq!(header(copy, "x-oss-copy-source"), Some("/bucket/p/a"));
+    assert_eq!(header(copy, "x-oss-copy-source-if-match"), Some("\"a\""));
     assert!(heads.iter().all(|head| !head.starts_with("delete")));
 }
 

@@ -268,6 +268,7 @@ impl Client {
             Ok(staged) => staged,
             Err(error) => return self.failed("writing", &name, &error, false),
         };
+        let (_, undetectable) = self.bucket.damaged();
         let written = async {
             match &source {
                 Some((from, stat)) => staged.copy(from, &stat.token, stat.len).await?,
@@ -290,6 +291,10 @@ impl Client {
                 return;
             }
         };
+        // A small copy is read like any file, and not every answer has a digest.
+        if self.bucket.damaged().1 != undetectable {
+            return;
+        }
         let is_there = self.expected.contains_key(&name);
         let condition = match is_there {
             true if self.random.below(4) == 0 => Condition::MustNotExist,
@@ -473,10 +478,10 @@ impl Client {
     /// The client's directory must contain exactly its acknowledged files.
     fn check(&self) {
         let mine = format!("p/t{}/", self.number);
-        let is_file_of_mine = |key: &String| key.starts_with(&mine) && !key.ends_with('/');
+        let is_file_of_mine = |key: &String| key.strip_prefix(&mine).is_some_and(|name| !is_marker(name));
         let files: HashSet<_> = self.bucket.all_keys().into_iter().filter(is_file_of_mine).collect();
         let expected: HashSet<_> = self.expected.keys().map(|name| format!("p/{name}")).collect();
-        assert_eq!(files, expected);
+        assert_eq!(files, expected, "after {:?}", self.injected.lock().unwrap());
         for (name, content) in &self.expected {
             assert!(
                 self.bucket.object(&format!("p/{name}")).unwrap() == *content,
@@ -484,6 +489,11 @@ impl Client {
             );
         }
     }
+}
+
+/// Whether a key, below the directory of a client, is that of a directory: with a slash, or without as on Azure.
+fn is_marker(name: &str) -> bool {
+    name.is_empty() || name.ends_with('/') || NAMES.iter().any(|file| file.starts_with(&format!("{name}/")))
 }
 
 fn is_lost(error: &Error) -> bool {
@@ -495,9 +505,9 @@ fn is_reported_as(error: &Error, reported: &str, fault: RequestFault) -> bool {
     match fault {
         // An object in a stale listing does not exist when it is requested.
         RequestFault::StaleKeys if error.is_not_found() => true,
-        // A deletion names the version that it was told.
-        RequestFault::OtherVersion if matches!(error, Error::Conflict { .. }) && reported.starts_with("deleting") => {
-            true
+        // A deletion or a copy names the version that it was told.
+        RequestFault::OtherVersion if matches!(error, Error::Conflict { .. }) => {
+            reported.starts_with("deleting") || reported.starts_with("renaming")
         }
         _ => message_of(fault).is_some_and(|words| reported.contains(words)),
     }

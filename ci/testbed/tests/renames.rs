@@ -127,9 +127,14 @@ async fn directory_rename_resumes_where_it_stopped() {
 }
 
 /// A rename of a directory was interrupted. Before it is continued, another program puts new files into the source: they
-/// stay there.
+/// stay there, also if no master has counted the time in between.
 #[tokio::test]
 async fn files_that_came_after_the_rename_are_not_moved() {
+    check_later_files_stay(true).await;
+    check_later_files_stay(false).await;
+}
+
+async fn check_later_files_stay(is_time_counted: bool) {
     let is_first = AtomicU64::new(1);
     let bucket = Bucket::with_faults(move |request, _| match request {
         Request::Delete if is_first.swap(0, Relaxed) == 1 => RequestFault::Throttled,
@@ -145,10 +150,32 @@ async fn files_that_came_after_the_rename_are_not_moved() {
     for name in ["d/a", "d/new"] {
         bucket.put_object(name, &b"a week of work"[..]);
     }
-    store.finish_rename(&path("d"), &path("e"), began_ms).await.unwrap();
+    store.finish_rename(&path("d"), &path("e"), if is_time_counted { began_ms } else { NOW_MS }).await.unwrap();
     assert_eq!(bucket.all_keys(), ["d/a", "d/new", "e/a", "e/b"]);
     assert_eq!(bucket.object("e/a").unwrap(), "old");
     assert_eq!(bucket.object("d/a").unwrap(), "a week of work");
+}
+
+/// A rename that may overwrite once sent its copy without a condition, so a late one replaced whatever had come since.
+#[tokio::test]
+async fn a_rename_replaces_only_the_target_that_it_has_seen() {
+    for has_target in [true, false] {
+        let bucket = Bucket::default();
+        bucket.put_object("from", "ours");
+        if has_target {
+            bucket.put_object("to", "old");
+        }
+        let other = bucket.clone();
+        let hook = move |request, _: &str| {
+            if request == Request::Copy {
+                other.put_object("to", "newer");
+            }
+            RequestFault::None
+        };
+        let store = bucket.client_with_faults(hook).mount("");
+        store.rename(&path("from"), &path("to"), &Condition::Any).await.unwrap_err();
+        assert_eq!([bucket.object("from").unwrap(), bucket.object("to").unwrap()], ["ours", "newer"]);
+    }
 }
 
 /// A deletion that was held up once listed its directory again and again, and removed what had been written there since.
@@ -170,7 +197,7 @@ async fn deletions_spare_what_is_written_after_they_have_looked() {
             _ => store.delete_file(&path(target)).await,
         };
         assert!(matches!(deleted, Err(Error::NotEmpty { .. } | Error::Conflict { .. })), "{written}: {deleted:?}");
-        assert_eq!(bucket.all_keys(), [written]);
+        assert_eq!(bucket.all_keys().into_iter().filter(|key| key != "d/").collect::<Vec<_>>(), [written]);
         assert_eq!(bucket.object(written).unwrap(), "new");
     }
 }

@@ -54,6 +54,16 @@ async fn on_one_server() {
     check_bulk_delete(&server).await;
     check_large_rename(&server).await;
     check_longest_keys(&server).await;
+    check_emptied_prefix_gets_a_marker(&server).await;
+}
+
+/// This server takes a prefix for a directory until it cleans up, so only the key shows that the directory stays.
+async fn check_emptied_prefix_gets_a_marker(server: &SeaweedFs) {
+    let store = open(&server.s3().mount("")).unwrap();
+    put(&store, "emptied/day/f", b"content", 1).await;
+    store.delete_file(&path("emptied/day/f")).await.unwrap();
+    let marker = server.s3().send(http::Method::HEAD, "/emptied/day/", &[], Bytes::new()).await.unwrap();
+    assert_eq!(marker.headers()["content-type"], "application/x-directory");
 }
 
 /// S3 supports keys of up to 1,024 bytes. Longer ones are rejected without a request.
@@ -444,7 +454,7 @@ fn bucket_with_support(support: ConditionSupport) -> (Arc<dyn UnderStore>, std::
                 versions.insert(key, last);
                 answer(200, &[("etag", &format!("\"{last}\""))], "")
             }
-            ("head", Some(version)) => answer(200, &[("etag", version)], ""),
+            ("head", Some(version)) => answer(200, &[("etag", version)], "content"),
             _ => answer(404, &[], ""),
         }
     });

@@ -5,7 +5,8 @@
 //!             engine, control ──► wire, understore        control ──► raft, state ──► wire
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
 //!             cli, engine, control ──► slow-log
-//!             c, java, python ──► client ──► wire
+//!             c, java, python ──► client ──► wire         client, engine, control ──► rpc ──► wire
+//!             object-store ──► client, rpc, wire
 //!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed
 //! ```
 
@@ -17,22 +18,27 @@ const CHECK: &str = "arrows";
 /// Each room, and the rooms on which it may depend outside tests. Add a new room here first.
 const ARROWS: &[(&str, &[&str])] = &[
     ("citius-wire", &[]),
+    ("citius-rpc", &["citius-wire"]),
     ("citius-slow-log", &[]),
     ("citius-understore", &["citius-wire"]),
     ("citius-store-http", &["citius-understore"]),
     ("citius-object-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-network-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
-    ("citius-engine", &["citius-slow-log", "citius-wire", "citius-understore"]),
+    ("citius-engine", &["citius-rpc", "citius-slow-log", "citius-wire", "citius-understore"]),
     ("citius-state", &["citius-wire"]),
     ("citius-raft", &[]),
-    ("citius-control", &["citius-raft", "citius-slow-log", "citius-state", "citius-wire", "citius-understore"]),
-    ("citius-client", &["citius-wire"]),
+    (
+        "citius-control",
+        &["citius-raft", "citius-rpc", "citius-slow-log", "citius-state", "citius-wire", "citius-understore"],
+    ),
+    ("citius-client", &["citius-rpc", "citius-wire"]),
     ("citius-jobs", &["citius-client", "citius-wire"]),
     ("citius-api", &["citius-client", "citius-jobs", "citius-wire"]),
     ("citius-lineage", &["citius-client", "citius-jobs", "citius-wire"]),
     ("citius-c", &["citius-client"]),
     ("citius-python", &["citius-client"]),
     ("citius-java", &["citius-client"]),
+    ("citius-object-store", &["citius-client", "citius-rpc", "citius-wire"]),
     (
         "citius",
         &[
@@ -144,7 +150,7 @@ mod tests {
 
     const WIRE: (&str, &str, &[Line]) = ("citius-wire", "engine/wire", &[]);
     const UNDERSTORE: (&str, &str, &[Line]) =
-        ("citius-understore", "engine/understore", &[("citius-understore", "*", "dev")]);
+        ("citius-understore", "engine/stores/contract", &[("citius-understore", "*", "dev")]);
     const TESTBED: (&str, &str, &[Line]) = ("citius-testbed", "ci/testbed", &[("citius-understore", "*", "")]);
     const PERF: (&str, &str, &[Line]) = (
         "citius-perf",

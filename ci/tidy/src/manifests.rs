@@ -1,5 +1,5 @@
-//! Checks manifests: some dependencies must be pinned to exact versions, and every crate must use the lints of the
-//! workspace.
+//! Checks manifests: some dependencies must be pinned to exact versions, every crate must use the lints of the
+//! workspace, and what is shipped must be optimised throughout.
 
 use crate::finding::Finding;
 use crate::metadata::Metadata;
@@ -13,7 +13,7 @@ const PINS: &[(&str, &str)] = &[("glommio", "=0.9.0"), ("openraft", "=0.10.0-alp
 
 /// Checks the manifests of all workspace members.
 pub(crate) fn check(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = check_profiles(tree.text("Cargo.toml").unwrap_or_default());
     for package in metadata.members() {
         let manifest = metadata.manifest_of(package);
         for dependency in &package.dependencies {
@@ -39,6 +39,27 @@ pub(crate) fn check(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// `dist` inherits the packages that `release` leaves unoptimised, so it must name each of them again.
+fn check_profiles(manifest: &str) -> Vec<Finding> {
+    let is_optimised =
+        |name| packages_of(manifest, "dist").any(|(other, how)| other == name && how.contains("opt-level = 3"));
+    let unoptimised = packages_of(manifest, "release").filter(|(name, _)| !is_optimised(*name));
+    let advice = |(name, _)| {
+        format!("`{name}` would be shipped unoptimised: give it `opt-level = 3` in `[profile.dist.package]`")
+    };
+    unoptimised.map(|package| Finding::in_file(CHECK, "Cargo.toml", advice(package))).collect()
+}
+
+/// The packages that have settings of their own in a profile, with these settings.
+fn packages_of<'a>(manifest: &'a str, profile: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let heading = format!("[profile.{profile}.package]");
+    let table = manifest.lines().skip_while(move |line| *line != heading).skip(1);
+    table
+        .take_while(|line| !line.starts_with('['))
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split_once(" = "))
 }
 
 fn uses_workspace_lints(manifest: &str) -> bool {
@@ -72,6 +93,13 @@ mod tests {
             let found = findings_for(("glommio", loose, ""), LINTS);
             assert!(found[0].message.contains("write `=0.9.0`"), "{found:?}");
         }
+    }
+
+    #[test]
+    fn finds_package_that_would_be_shipped_unoptimised() {
+        let release = "[profile.release.package]\na = { opt-level = 0 }\nb = { opt-level = 0 }\n";
+        let found = check_profiles(&format!("{release}\n[profile.dist.package]\na = {{ opt-level = 3 }}\n"));
+        assert!(matches!(&found[..], [only] if only.message.starts_with("`b` would")), "{found:?}");
     }
 
     #[test]

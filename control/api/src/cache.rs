@@ -24,7 +24,7 @@ pub struct Report {
     pub files: u64,
     /// Files for which it failed.
     pub failed: u64,
-    /// Bytes that were loaded or freed.
+    /// Bytes that were freed, or that were loaded and are still cached.
     pub bytes: u64,
     /// Effects that the user may not expect.
     pub warnings: Vec<String>,
@@ -45,6 +45,43 @@ impl Report {
             }
         }
     }
+
+    /// Counts only what is cached now of the loaded `files`, and says what is missing. Later blocks may have displaced earlier ones.
+    pub(crate) fn count_cached(
+        &mut self,
+        client: &Client,
+        files: impl Iterator<Item = Result<WalkEntry, WalkError>> + Send,
+    ) {
+        match client.cached(files.flatten()) {
+            Ok(cached) if cached.bytes < self.bytes => {
+                let (stayed, loaded) = (human_bytes(cached.bytes), human_bytes(self.bytes));
+                self.warnings.push(format!(
+                    "only {stayed} of {loaded} stayed in the cache, and {} of {} files completely: {}. `citius stat PATH` \
+                     shows how much of a file is cached",
+                    cached.files.min(self.files),
+                    self.files,
+                    reasons_for_eviction(client, self.bytes)
+                ));
+                (self.files, self.bytes) = (cached.files.min(self.files), cached.bytes);
+            }
+            Ok(_) => {}
+            Err(error) => self.warnings.push(format!("cannot check how much stayed in the cache: {error}")),
+        }
+    }
+}
+
+/// The reasons that may have kept loaded `bytes` out of the cache.
+fn reasons_for_eviction(client: &Client, bytes: u64) -> String {
+    let rules = client.cache_rules().unwrap_or_default();
+    let capacity = crate::status(client).map_or(u64::MAX, |cluster| cluster.capacity_bytes());
+    let pinned: u64 = rules.iter().filter(|rule| rule.is_pinned).map(|rule| rule.used_bytes).sum();
+    let reasons = [
+        (bytes > capacity).then(|| format!("the files are larger than the cache of {}", human_bytes(capacity))),
+        rules.iter().any(|rule| rule.quota_bytes.is_some()).then(|| "quotas may apply (`citius quota ls`)".to_owned()),
+        (pinned > 0).then(|| format!("pins take {} (`citius pin --list`)", human_bytes(pinned))),
+    ];
+    let reasons: Vec<_> = reasons.into_iter().flatten().collect();
+    if reasons.is_empty() { "other data took the room, or a worker was lost".to_owned() } else { reasons.join("; ") }
 }
 
 /// Follows an operation. The total grows while files are found.
@@ -66,7 +103,7 @@ fn load_files(
 ) -> (Report, Option<Error>) {
     let (report, stopped_by) = (RefCell::new(Report::default()), OnceCell::new());
     let unfinished =
-        error(Status::TimedOut, "the files are pinned, but not all are loaded: run `citius load` for them");
+        error(Status::TimedOut, "the files are pinned, and the workers go on loading them: see `citius pin --list`");
     let started = Instant::now();
     thread::scope(|scope| {
         // Lists files while earlier ones are loaded, until the receiver is dropped.
@@ -138,6 +175,9 @@ pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &
         set_pinned(client, &paths, false)?.into_iter().collect::<Result<(), _>>()?;
         let message = format!("the files do not fit into the cache, so no pin was added: {PIN_ADVICE} ({cause})");
         return Err(error(Status::NoSpace, message));
+    }
+    if !report.is_cut_short {
+        report.count_cached(client, files());
     }
     if bytes > cluster.memory_bytes() {
         let memory = human_bytes(cluster.memory_bytes());

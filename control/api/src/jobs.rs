@@ -3,7 +3,7 @@
 use crate::cache::Report;
 use crate::text::human_bytes;
 use crate::{Job, PathTtl, error};
-use citius_client::{Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, Status};
+use citius_client::{Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, Status, Walk};
 use std::time::{Duration, Instant};
 
 /// How often a watcher gets the progress. It learns of the end at once.
@@ -71,6 +71,8 @@ pub fn watch<E: From<Error>>(
 /// unexpectedly later. Otherwise as [`submit`], [`watch`] and [`report`].
 pub fn run(client: &Client, spec: JobSpec, should_continue: &dyn Fn(&JobInfo) -> bool) -> Result<Report, Error> {
     let mut served_at = Instant::now();
+    let before = (spec.kind == JobKind::Load).then(|| client.eviction_mark()).flatten();
+    let paths = spec.paths.clone();
     let job = watch(client, submit(client, spec)?, |job| {
         if !job.lacks_worker {
             served_at = Instant::now();
@@ -80,39 +82,53 @@ pub fn run(client: &Client, spec: JobSpec, should_continue: &dyn Fn(&JobInfo) ->
         }
         if should_continue(job) || job.state == JobState::Cancelling { Ok(()) } else { client.cancel_job(job.id) }
     })?;
-    report(client, job)
+    // Asking about each file takes as long as loading a small one, and is needless if nothing has left the cache.
+    let may_have_lost = job.kind == JobKind::Load && client.has_evicted_since(before);
+    summarize(client, JobInfo { paths, ..job }, may_have_lost)
 }
 
-/// The result of a job that has ended.
+/// The result of a job that has ended. That of a load counts what is cached now.
 ///
 /// # Errors
 /// `Aborted` if it was cancelled.
-pub fn report(client: &Client, JobInfo { id, kind, state, tally, .. }: JobInfo) -> Result<Report, Error> {
+pub fn report(client: &Client, job: JobInfo) -> Result<Report, Error> {
+    let may_have_lost = job.kind == JobKind::Load;
+    summarize(client, job, may_have_lost)
+}
+
+fn summarize(client: &Client, job: JobInfo, may_have_lost: bool) -> Result<Report, Error> {
+    let JobInfo { id, kind, state, tally, paths, path_count, .. } = job;
     if state == JobState::Cancelled {
         return Err(error(
             Status::Aborted,
             format!("job {id} was cancelled: `citius job show {id}` shows how far it came"),
         ));
     }
-    let mut warnings = Job::warnings_of(&tally);
-    if kind == JobKind::Load
-        && let Ok(cluster) = crate::status(client)
-        && tally.bytes > cluster.memory_bytes()
-    {
-        let fate = if tally.bytes > cluster.capacity_bytes() { "evicted" } else { "moved to disk" };
-        warnings.push(format!(
-            "the loaded files are larger than the workers' memory of {}, so some of their blocks were {fate}; run \
-             `citius stat PATH` to see how much of a file is cached",
-            human_bytes(cluster.memory_bytes())
-        ));
-    }
+    let warnings = Job::warnings_of(&tally);
     let errors = tally.errors.into_iter().map(Error::from).collect();
-    Ok(Report {
+    let mut report = Report {
         files: tally.files,
         failed: tally.failed,
         bytes: tally.bytes,
         warnings,
         errors,
         is_cut_short: tally.is_cut_short,
-    })
+    };
+    if may_have_lost && !report.is_cut_short && report.bytes > 0 {
+        if paths.len() as u64 == path_count {
+            report.count_cached(client, Walk::files(client, &paths));
+        } else {
+            report.warnings.push("cannot check how much stayed in the cache: the job has too many paths".to_owned());
+        }
+    }
+    if kind == JobKind::Load
+        && let Ok(cluster) = crate::status(client)
+        && report.bytes > cluster.memory_bytes()
+    {
+        let memory = human_bytes(cluster.memory_bytes());
+        report.warnings.push(format!(
+            "the loaded files are larger than the workers' memory of {memory}, so some of their blocks were moved to disk"
+        ));
+    }
+    Ok(report)
 }

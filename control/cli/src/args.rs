@@ -1,5 +1,6 @@
 //! Command-line arguments: every command and flag with its help text. `command/` and `serve/` implement the commands.
 
+mod attributes;
 mod cache_control;
 mod jobs;
 mod lineage;
@@ -9,6 +10,7 @@ mod serve;
 mod tree;
 mod workers;
 
+pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
@@ -18,7 +20,6 @@ pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
 pub(crate) use workers::WorkersCommand;
 
-use crate::error::CliError;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -34,6 +35,8 @@ const STYLES: Styles = Styles::styled()
 ///
 /// Citius mounts storage systems (under-stores) in one namespace, caches the data that programs read in memory, and by
 /// default writes new files through to their under-store.
+///
+/// Paths in the namespace start with / or citius://. In quotes, they may contain the wildcards `*`, `?` and `**`.
 #[derive(Parser, Debug)]
 #[command(
     name = "citius",
@@ -74,6 +77,9 @@ pub(crate) struct GlobalArgs {
     /// Do not print progress, summaries and hints.
     #[arg(long, short, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
+    /// Take `*` and `?` in paths as parts of names, never as wildcards.
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub(crate) literal: bool,
     /// Time to wait for a request before it fails, such as 500ms, 30s or 5m. Without this option, a writer waits up to ten
     /// minutes for memory or for room in the backlog.
     #[arg(long, global = true, value_name = "DURATION", default_value = "60s", value_parser = parse_timeout, help_heading = "Global options")]
@@ -131,29 +137,29 @@ pub(crate) enum Command {
     Supervise(SuperviseArgs),
     /// List directories.
     ///
-    /// With --long, the state of a file says where its content is: persisted (complete in the under-store),
+    /// With --long, a line has mode, owner, group, size, modification time, state and name. The state of a file says where its content is: persisted (complete in the under-store),
     /// pending (on its way there), memory-only, or LOST (it was not persisted, and every copy is gone).
     Ls(LsArgs),
     /// Print files to standard output.
     ///
     /// Files that are not cached are read from their under-store, and are cached for later reads.
     Cat(CatArgs),
-    /// Print the first lines or bytes of a file.
+    /// Print the first lines or bytes of files.
     ///
     /// Without --lines and --bytes, it prints 10 lines.
     Head(HeadTailArgs),
-    /// Print the last lines or bytes of a file.
+    /// Print the last lines or bytes of files.
     ///
     /// Without --lines and --bytes, it prints 10 lines.
     Tail(HeadTailArgs),
     /// Copy files and directories into, out of or within the namespace.
     ///
-    /// Paths that start with / are in the Citius namespace. Relative paths, and paths that start with file:, are on this
-    /// machine. A copy within the namespace is a job: workers run it, also if this command is killed.
+    /// Paths that start with / or citius:// are in the Citius namespace. Relative paths, and paths that start with file:, are
+    /// on this machine. A path that could be either is refused. A copy within the namespace is a job: workers run it, also if this command is killed.
     Cp(CpArgs),
     /// Move or rename files and directories.
     ///
-    /// If the destination is an existing directory, the source is moved into it. Within a mount this is a rename. A move
+    /// If the destination is an existing directory, the sources are moved into it. Within a mount this is a rename. A move
     /// to another mount is a job, which copies each file and then deletes it.
     Mv(MvArgs),
     /// Remove files and directories.
@@ -164,6 +170,19 @@ pub(crate) enum Command {
     ///
     /// The parent directory must exist, unless --parents is given.
     Mkdir(MkdirArgs),
+    /// Create empty files, or set the times of existing paths.
+    ///
+    /// Times that are set are kept by Citius; the under-store keeps its own.
+    Touch(TouchArgs),
+    /// Change the mode of files and directories.
+    ///
+    /// Citius keeps and shows modes, but does not enforce them, and does not change the under-store. A mode that was never set
+    /// is 666 for a file and 777 for a directory.
+    Chmod(ChmodArgs),
+    /// Change the owner and group of files and directories.
+    ///
+    /// Citius keeps and shows these names, but does not enforce them, and does not change the under-store.
+    Chown(ChownArgs),
     /// Write files to their under-store, and wait until they are there.
     ///
     /// This persists must-cache files, and waits for them and for pending async-through files. It fails if attempts
@@ -299,17 +318,21 @@ pub(crate) enum Command {
 #[command(before_help = "Examples:
   citius ls /data
   citius ls -l /data --limit 20
-  citius ls -R /data")]
+  citius ls -R /data
+  citius ls '/data/**/*.csv'")]
 pub(crate) struct LsArgs {
     /// Directories or files to list.
     #[arg(value_name = "PATH", default_value = "/")]
     pub(crate) paths: Vec<String>,
-    /// Show size, modification time and state.
+    /// Show mode, owner, group, size, modification time and state.
     #[arg(long, short)]
     pub(crate) long: bool,
     /// With --long, print sizes such as 1.5 KiB.
     #[arg(long, short = 'H', visible_alias = "human-readable")]
     pub(crate) human: bool,
+    /// List directories themselves, not their entries.
+    #[arg(long, short, conflicts_with = "recursive")]
+    pub(crate) directory: bool,
     /// List subdirectories recursively.
     #[arg(long, short = 'R')]
     pub(crate) recursive: bool,
@@ -337,9 +360,9 @@ pub(crate) struct CatArgs {
   citius head -n 5 /data/log
   citius tail -c 4KiB /data/log")]
 pub(crate) struct HeadTailArgs {
-    /// File to print.
-    #[arg(value_name = "PATH")]
-    pub(crate) path: String,
+    /// Files to print; several get headings.
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<String>,
     /// Number of lines to print.
     #[arg(long, short = 'n', value_name = "N", default_value_t = 10, value_parser = parse_count, conflicts_with = "bytes")]
     pub(crate) lines: u64,
@@ -374,7 +397,7 @@ pub(crate) struct CpArgs {
     /// Files or directories to copy, and the destination: a file, or a directory to copy into.
     // One list, because options may stand between them.
     #[arg(value_name = "PATH", required = true)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
     /// Copy directories with their contents.
     #[arg(long, short, visible_short_alias = 'R')]
     pub(crate) recursive: bool,
@@ -398,29 +421,17 @@ pub(crate) struct CpArgs {
     pub(crate) job: JobFlags,
 }
 
-impl CpArgs {
-    /// The sources and the destination.
-    ///
-    /// # Errors
-    /// If there is only one path.
-    pub(crate) fn paths(&self) -> Result<(&[String], &str), CliError> {
-        match self.paths.split_last() {
-            Some((to, from)) if !from.is_empty() => Ok((from, to)),
-            _ => Err(CliError::usage("name a source and a destination: citius cp SOURCE DESTINATION")),
-        }
-    }
-}
-
 #[derive(Args, Debug)]
-#[command(before_help = "Example:
-  citius mv /data/a /data/b")]
+#[command(
+    before_help = "Examples:
+  citius mv /data/a /data/b
+  citius mv '/data/*.csv' /archive",
+    override_usage = "citius mv [OPTIONS] <SOURCE>... <DESTINATION>"
+)]
 pub(crate) struct MvArgs {
-    /// File or directory to move.
-    #[arg(value_name = "SOURCE")]
-    pub(crate) from: String,
-    /// New path, or directory to move into.
-    #[arg(value_name = "DESTINATION")]
-    pub(crate) to: String,
+    /// Files or directories to move, and the destination: a new path, or a directory to move into.
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<String>,
     /// Replace an existing file.
     #[arg(long, short)]
     pub(crate) force: bool,
@@ -431,7 +442,8 @@ pub(crate) struct MvArgs {
 #[derive(Args, Debug)]
 #[command(before_help = "Examples:
   citius rm /data/a.csv
-  citius rm -r /data/old")]
+  citius rm -r /data/old
+  citius rm '/data/**/*.tmp'")]
 pub(crate) struct RmArgs {
     /// Files or directories to remove.
     #[arg(value_name = "PATH", required = true)]
@@ -439,7 +451,7 @@ pub(crate) struct RmArgs {
     /// Remove directories with their contents.
     #[arg(long, short, visible_short_alias = 'R')]
     pub(crate) recursive: bool,
-    /// Ignore missing paths.
+    /// Ignore missing paths, and patterns that match nothing.
     #[arg(long, short)]
     pub(crate) force: bool,
 }

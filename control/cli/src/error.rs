@@ -74,6 +74,11 @@ impl CliError {
         self.code == ExitCode::Unavailable as u8
     }
 
+    /// Whether a path does not exist.
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.code == ExitCode::NotFound as u8
+    }
+
     /// Exit code of the process.
     pub(crate) fn code(&self) -> u8 {
         self.code

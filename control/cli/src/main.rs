@@ -7,6 +7,7 @@
 //! | `home` | the directory with all state of a process |
 //! | `serve/` | `local`, `master`, `worker`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
+//! | `mode` | permission bits, as `chmod` changes and `ls` shows them |
 //! | `signals` | SIGINT and SIGTERM |
 //! | `under_stores` | the kinds of under-stores that this build can mount |
 //! | `output`, `error` | tables and JSON, errors and exit codes |
@@ -15,6 +16,7 @@ mod args;
 mod command;
 mod error;
 mod home;
+mod mode;
 mod output;
 mod serve;
 mod settings;
@@ -42,7 +44,7 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     // Arguments that cannot be parsed may still include --json.
     let has_json = arguments.iter().any(|argument| argument == "--json");
-    let (cli, matches, settings) = match parse(&arguments, has_json) {
+    let (mut cli, matches, settings) = match parse(&arguments, has_json) {
         Ok(parsed) => parsed,
         Err(error) => {
             error.report(has_json);
@@ -73,7 +75,7 @@ fn main() -> ExitCode {
         (Command::Playground(args), Some((_, matches))) => serve::playground::run(&cli.global, args, matches),
         (Command::Supervise(args), _) => serve::runners::supervise(args),
         (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
-        _ => command::run(&cli),
+        _ => command::run(&mut cli),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 /// Flags that say nothing about a running process.
-const NOT_SETTINGS: [&str; 4] = ["help", "version", "json", "timeout"];
+const NOT_SETTINGS: [&str; 5] = ["help", "version", "json", "literal", "timeout"];
 
 /// Parses the command line again with the configuration file that it names, and describes every setting.
 pub(crate) fn resolve(

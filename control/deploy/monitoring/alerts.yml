@@ -41,6 +41,14 @@ groups:
           summary: "The under-store of {{ $labels.mount }} does not answer"
           description: "`citius mount check` with this path shows the step that fails."
 
+      - alert: CitiusMasterLagging
+        expr: citius_masters_lagging > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} of the masters do not keep up with the log"
+          description: "`citius masters ls` names them. Check their disks and links, and stop no other master meanwhile."
+
       - alert: CitiusWorkerLost
         expr: citius_worker_live == 0 and max_over_time(citius_worker_live[1h]) == 1
         for: 2m
@@ -83,11 +91,11 @@ groups:
           description: "`citius cluster` shows the last error. Do not retire workers meanwhile."
 
       - alert: CitiusBacklogNearlyFull
-        expr: citius_backlog_bytes / citius_backlog_limit_bytes > 0.9
+        expr: citius_mount_backlog_bytes / ignoring (mount) group_left citius_backlog_limit_bytes > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The backlog is at {{ $value | humanizePercentage }} of its limit"
+          summary: "The backlog of {{ $labels.mount }} is at {{ $value | humanizePercentage }} of its limit"
           description: "New async-through writers wait at the limit. Write less, or raise --backlog-limit."
 
       - alert: CitiusMemoryUnevictable

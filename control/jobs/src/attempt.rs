@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often progress is reported, and so how soon a cancellation is noticed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -18,30 +18,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Blocks that a task keeps mapped. It reads each once, and mapped blocks are costly to evict.
 const MAPPED_BLOCKS_MAX: usize = 32;
 
-/// Begins the lines in the log of a job that say why it waits.
-pub const WAITING: &str = "waiting: ";
-/// Shorter waits are not reported.
-const REPORTED_WAIT_MIN: Duration = Duration::from_secs(2);
-/// The least time between two reports.
-const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Passes a line to `report` now and then while calls wait for their turn.
-pub fn report_waits(report: impl Fn(String) + Send + Sync + 'static) -> WaitObserver {
-    let reported_at = Mutex::new(None::<Instant>);
-    WaitObserver::new(move |reason, waited| {
-        if reason.status() == Status::Busy && waited >= REPORTED_WAIT_MIN {
-            let mut reported_at = reported_at.lock();
-            if reported_at.is_none_or(|at| at.elapsed() >= WAIT_REPORT_INTERVAL) {
-                *reported_at = Some(Instant::now());
-                report(format!("{WAITING}{reason}"));
-            }
-        }
-        true
-    })
-}
-
 fn log_waits(tally: Arc<Mutex<Tally>>) -> WaitObserver {
-    report_waits(move |line| tally.lock().add(&Tally { log: line + "\n", ..Tally::default() }))
+    WaitObserver::reporting(move |line| tally.lock().add(&Tally { log: line + "\n", ..Tally::default() }))
 }
 
 /// An attempt at a task.

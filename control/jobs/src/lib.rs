@@ -16,10 +16,10 @@ mod executor;
 mod share;
 mod transfer;
 
-pub use attempt::{Attempt, WAITING, report_waits};
+pub use attempt::Attempt;
 pub use cache::pinned_by;
 pub use executor::{Executor, ExecutorConfig, Handler};
-pub use transfer::{read_chunks, with_buffer};
+pub use transfer::{read_chunks, settings_below, with_buffer};
 
 use citius_client::{Error, Status};
 

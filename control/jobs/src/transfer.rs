@@ -6,8 +6,8 @@
 use crate::attempt::Attempt;
 use crate::error;
 use crate::share::{self, Entry};
-use citius_client::{CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType};
-use citius_wire::{JobKind, JobOperation, Moved};
+use citius_client::{Client, CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType};
+use citius_wire::{JobKind, JobOperation, Moved, Tally, is_at_or_below};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,11 @@ const COPIES_MAX: u32 = 3;
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
+    if attempt.job.kind == JobKind::Move && attempt.id.number == 0 {
+        let settings = settings_below(&attempt.client, &attempt.job.paths[0])?;
+        let warnings = settings.iter().map(|it| format!("{it} does not move to another mount: set it there again"));
+        attempt.add(&Tally { warnings: warnings.chain(properties_warning(attempt)?).collect(), ..Tally::default() });
+    }
     let files = share::list(attempt, &|dir| create_directory(attempt, dir))?;
     if attempt.job.kind == JobKind::Move {
         attempt.count_vanished(files.len() as u64, files.iter().map(|file| file.info.length).sum());
@@ -34,6 +39,18 @@ pub(crate) fn run(attempt: &Attempt) -> Result<(), Error> {
         attempt.record(result.map(|()| 0));
     });
     Ok(())
+}
+
+/// Names the pins, quotas and TTLs at and below a normalized path other than `/`, such as "the pin of /data/x".
+///
+/// # Errors
+/// If the master does not answer.
+pub fn settings_below(client: &Client, top: &str) -> Result<Vec<String>, Error> {
+    let (rules, ttls) = (client.cache_rules()?, client.ttls()?);
+    let pins = rules.iter().filter(|rule| rule.is_pinned).map(|rule| ("pin", &rule.path));
+    let quotas = rules.iter().filter(|rule| rule.quota_bytes.is_some()).map(|rule| ("quota", &rule.path));
+    let all = pins.chain(quotas).chain(ttls.iter().map(|ttl| ("TTL", &ttl.path)));
+    Ok(all.filter(|(_, path)| is_at_or_below(path, top)).map(|(name, path)| format!("the {name} of {path}")).collect())
 }
 
 /// The last task of a move. Files that have appeared meanwhile keep their directories.
@@ -67,6 +84,29 @@ fn remove_directory(attempt: &Attempt, root: usize, dir: &str) -> Result<bool, E
         }
     }
     Ok(is_empty && delete_source(attempt, root, dir, None).inspect_err(|error| attempt.fail(error)).is_ok())
+}
+
+/// Warns of a move between two mounts of one bucket or server, where a user would expect properties to be kept.
+fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
+    let mounts = attempt.client.mounts()?;
+    let mount_of = |path: &str| {
+        mounts
+            .iter()
+            .filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')))
+            .max_by_key(|mount| mount.path.len())
+    };
+    let store_of = |uri: &str| uri.split('/').nth(2).filter(|name| !name.is_empty()).map(str::to_owned);
+    let Some((from, to)) = mount_of(&attempt.job.paths[0]).zip(mount_of(&attempt.job.targets[0])) else {
+        return Ok(None);
+    };
+    let is_one_store = store_of(&from.uri).is_some_and(|store| Some(store) == store_of(&to.uri));
+    Ok(is_one_store.then(|| {
+        format!(
+            "{} and {} are two mounts, so objects lose their encryption key, storage class and other properties: move within \
+             one mount to keep them",
+            from.path, to.path
+        )
+    }))
 }
 
 fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {

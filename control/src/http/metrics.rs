@@ -10,7 +10,8 @@ use std::fmt::Write;
 use citius_wire::{BacklogInfo, DeviceUsage, LATENCY_BUCKETS, Latency, MountInfo, MountTraffic, TierUsage, WorkerInfo};
 
 use crate::member::Member;
-use crate::service::{Service, masters};
+use crate::service::Service;
+use crate::service::cluster::masters;
 use crate::state::{Job, State};
 
 /// The fields of [`Counters`](citius_wire::Counters) in their order, each with its type and help text.
@@ -132,6 +133,7 @@ fn of_leader(metrics: &mut MetricsPage, service: &Service) {
     metrics.backlog(&cluster.backlog);
     let unsynced = service.unsynced_journals().values().fold(0, |sum, it| it.unsynced_bytes.saturating_add(sum));
     metrics.gauge("citius_backlog_unsynced_bytes", "Acknowledged bytes that journals still lack", unsynced);
+    service.state(|state| metrics.backlog_by_mount(state));
     service.state(|state| metrics.jobs(state));
     metrics.workers(&cluster.workers);
     let live_workers: Vec<_> = cluster.workers.iter().filter(|worker| worker.live).collect();
@@ -156,6 +158,15 @@ impl MetricsPage {
         );
         self.gauge("citius_backlog_oldest_age_seconds", "Age of the oldest file", backlog.oldest_age_ms / 1000);
         self.gauge("citius_backlog_failing_files", "Files whose last attempt failed", backlog.failing_files);
+    }
+
+    fn backlog_by_mount(&mut self, state: &State) {
+        let name = "citius_mount_backlog_bytes";
+        self.head(name, "Bytes that wait to be persisted in one mount", "gauge");
+        for mount in state.mounts() {
+            let (_, bytes) = state.backlog().size_of(mount.id);
+            self.line(format_args!("{name}{{mount=\"{}\"}} {bytes}", escaped(mount.path.as_str())));
+        }
     }
 
     fn jobs(&mut self, state: &State) {

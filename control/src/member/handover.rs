@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::probe::Targets;
 use super::{Member, transport};
-use crate::service::{Service, masters};
+use crate::service::Service;
+use crate::service::cluster::masters;
 
 /// The pause between two rounds. A mount that was not used meanwhile is not probed.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
@@ -36,7 +37,7 @@ impl Member {
             let suspects = if self.is_alone() { Targets::new() } else { service.suspects(&failing) };
             failing = self.unreached(suspects, LEADER_PROBE_TIMEOUT).await;
             let warning = self.look_for_successor(&service, &failing, &mut last_handover).await;
-            *service.cut_off_warning.lock() = warning;
+            *service.cluster.cut_off_warning.lock() = warning;
         }
     }
 
@@ -88,8 +89,9 @@ impl Member {
         let probe = MastersOperation::Probe(targets.iter().cloned().collect::<Vec<ProbeTarget>>());
         let batch = &Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(probe))] };
         let ask = |master: MasterInfo| async move {
-            let (mut stream, _) = transport::connect(&master.address, &self.token).await.ok()?;
-            let (mut reply, _) = transport::request(&mut stream, batch).await.ok()?;
+            let mut channel =
+                transport::connect(&master.address, &self.token, citius_wire::Target::Master).await.ok()?;
+            let mut reply = channel.call(batch).await.ok()?;
             let Outcome::Masters(outcome) = reply.results.pop()?.ok()? else { return None };
             let MastersOutcome::Unreached(unreached) = *outcome else { return None };
             Some((master, Targets::from_iter(unreached)))

@@ -4,16 +4,15 @@ use std::time::{Duration, Instant};
 
 use citius_wire::{
     Batch, Failure, KnownMasters, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Status,
-    Token,
+    Target, Token,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{MEMBERS_POLL_INTERVAL, Member, transport};
-use crate::service::masters;
+use crate::service::cluster::masters;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the reason for waiting is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -114,11 +113,10 @@ async fn ask_leader(known: &mut KnownMasters, token: &Token, operation: Operatio
         let silent = |_| Failure::new(Status::Unavailable, format!("{address} does not answer"));
         known.demote(&address);
         let attempt = async {
-            let (mut stream, hint) =
-                timeout(CONNECT_TIMEOUT, transport::connect(&address, token)).await.map_err(silent)??;
-            known.learn(&address, &hint)?;
-            let (mut reply, _) =
-                timeout(REPLY_TIMEOUT, transport::request(&mut stream, &batch)).await.map_err(silent)??;
+            let mut channel = transport::connect(&address, token, Target::Master).await?;
+            known.learn(&address, channel.welcome_payload())?;
+            let reply = timeout(REPLY_TIMEOUT, channel.call(&batch)).await.map_err(silent)?;
+            let mut reply = reply.map_err(|fault| fault.into_failure(&address))?;
             reply.results.pop().ok_or_else(unexpected_reply)?
         };
         match attempt.await {
@@ -138,6 +136,6 @@ async fn ask_leader(known: &mut KnownMasters, token: &Token, operation: Operatio
 fn unexpected_reply() -> Failure {
     Failure::new(
         Status::Protocol,
-        "the address is not that of a master that takes members: check it, or upgrade that master first",
+        "the address is not that of a master that takes members: check it, and that it runs the same release",
     )
 }

@@ -110,7 +110,7 @@ impl Member {
         }
     }
 
-    /// The reply to a hello, and its payload.
+    /// The welcome that ends a handshake, and its payload.
     pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
         // A follower's state may be locked for seconds, while it restores a snapshot.
         let known = is_leader.then(|| self.raft.with_state(|it| (it.state.ring().epoch, it.state.cluster())));

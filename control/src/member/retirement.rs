@@ -1,23 +1,21 @@
 //! Keeps the masters from before a recovery from forming a second cluster over the same workers and under-stores.
 //!
 //! The leader calls their addresses for as long as they do not answer, more often than a master that starts can be elected. The
-//! notice is a hello whose token is derived from the cluster's token and the id of the former master. So only that master obeys
-//! it, and a stranger at its address learns no secret. If the notice cannot get through, the heartbeat of any worker that has
-//! seen the recovered cluster has the same effect (service/recovery.rs).
+//! notice is a handshake whose target names the former master. So only that master obeys it, and a stranger at its address can
+//! neither learn a secret nor confirm it. If the notice cannot get through, the heartbeat of any worker that has seen the
+//! recovered cluster has the same effect (service/cluster/recovery.rs).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use citius_wire::{ClientId, Failure, Hello, MASTER_PEER_SHARD, Status, Token};
+use citius_wire::{Failure, Status, Target};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::{Member, transport};
 
-/// The client id in a notice.
-pub(crate) const NOTICE_CLIENT: ClientId = ClientId([2; 16]);
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval while another master or a worker has the address.
+/// The interval while another server has the address.
 const OCCUPIED_INTERVAL: Duration = Duration::from_secs(30);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -31,15 +29,17 @@ impl Member {
     }
 
     async fn retire(&self, id: u64, address: String) {
-        let hello = Hello { token: notice_token(&self.token, id), client: NOTICE_CLIENT, shard: MASTER_PEER_SHARD };
+        let target = Target::Retirement { master: id };
         loop {
             let mut pause = NOTICE_INTERVAL;
             if self.service().is_some() && !self.master_addresses().contains(&address) {
-                match timeout(NOTICE_TIMEOUT, transport::greet(&address, &hello)).await {
-                    Ok(Err(failure)) if failure.status == Status::Aborted => {
+                match timeout(NOTICE_TIMEOUT, transport::connect(&address, &self.token, target)).await {
+                    Ok(Ok(_)) => {
                         return tracing::warn!("the master at {address} is from before the recovery, and has retired");
                     }
-                    Ok(Err(failure)) if failure.status == Status::Unauthenticated => pause = OCCUPIED_INTERVAL,
+                    Ok(Err(failure)) if matches!(failure.status, Status::Unauthenticated | Status::Protocol) => {
+                        pause = OCCUPIED_INTERVAL
+                    }
                     _ => {}
                 }
             }
@@ -47,16 +47,12 @@ impl Member {
         }
     }
 
-    /// Takes a notice, and returns the reply.
-    pub(crate) fn on_notice(&self, hello: &Hello) -> Failure {
-        if !hello.token.matches(&notice_token(&self.token, self.raft.id())) {
-            return Failure::new(Status::Unauthenticated, "the notice is for another master");
+    /// Takes a notice for the master with this id.
+    pub(crate) fn on_notice(&self, master: u64) -> Result<(), Failure> {
+        if master != self.raft.id() {
+            return Err(Failure::new(Status::Protocol, "the notice is for another master"));
         }
         self.is_retired.store(true, Relaxed);
-        Failure::new(Status::Aborted, "this master has retired")
+        Ok(())
     }
-}
-
-fn notice_token(token: &Token, id: u64) -> Token {
-    Token(blake3::derive_key("citius 2026-12-26 retirement of a master", &[&token.0[..], &id.to_le_bytes()].concat()))
 }

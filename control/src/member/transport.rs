@@ -1,18 +1,19 @@
-//! Connections between masters. They begin like any other on the RPC port, with a hello that has the cluster's token and
-//! [`MASTER_PEER_SHARD`]. Then they carry messages of the log, which may be larger than a frame, one call at a time:
+//! Connections between masters. They begin like any other on the RPC port, with a handshake for the cluster's token and
+//! [`Target::Log`]. Then they carry messages of the log, which may be larger than a frame, one call at a time:
 //!
 //! ```text
 //!  length u32 | CRC32 of the message u32 | message          little endian
 //! ```
 //! While a request is arriving, the receiver sends an empty message now and then. So the sender can tell a slow link from a
-//! dead one, whatever buffers and tunnels lie between them. Earlier releases neither ask for these messages nor send them.
+//! dead one, whatever buffers and tunnels lie between them.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use citius_wire::{ClientId, Encoder, Failure, FrameBuffer, Hello, MASTER_PEER_SHARD, Request, Status, Token};
+use citius_rpc::{Address, Channel, Deadline, Dialer, Tokio};
+use citius_wire::{ClientId, Failure, Target, Token};
 use futures::future::BoxFuture;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -30,9 +31,6 @@ const IDLE_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two reports that a request is arriving: well below the timeout of the log.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// The client id in the hello of a master that understands these reports.
-const PEER_WITH_PROGRESS: ClientId = ClientId([1; 16]);
-const REPLY_BYTES_EXPECTED: usize = 4096;
 
 type Stream = BufReader<TcpStream>;
 
@@ -84,8 +82,9 @@ impl Transport for TcpTransport {
             {
                 return Ok(reply);
             }
-            let hello = Hello { token: this.token.clone(), client: PEER_WITH_PROGRESS, shard: MASTER_PEER_SHARD };
-            let (stream, _) = greet(&address, &hello).await.map_err(io::Error::other)?;
+            let mut stream = TcpStream::connect(&address).await?;
+            stream.set_nodelay(true)?;
+            dialer(&this.token).greet(&mut stream, Target::Log).await.map_err(io::Error::other)?;
             progress.report();
             this.call_on(&address, BufReader::new(stream), &request, &progress).await
         })
@@ -93,11 +92,11 @@ impl Transport for TcpTransport {
 }
 
 /// Answers the calls of another master, until one fails.
-pub(crate) async fn serve(mut stream: TcpStream, raft: &Raft<StateMachine>, client: ClientId) -> io::Result<()> {
+pub(crate) async fn serve(mut stream: TcpStream, raft: &Raft<StateMachine>) -> io::Result<()> {
     let (input, mut output) = stream.split();
     let mut input = BufReader::new(input);
     loop {
-        let request = receive(&mut input, (client == PEER_WITH_PROGRESS).then_some(&mut output)).await?;
+        let request = receive(&mut input, Some(&mut output)).await?;
         let reply = raft.receive(request).await.map_err(io::Error::other)?;
         timeout(IDLE_TIMEOUT, send(&mut output, &reply)).await??;
     }
@@ -130,32 +129,13 @@ async fn receive(stream: &mut (impl AsyncRead + Unpin), mut reports: Option<&mut
     if crc32fast::hash(&message) == crc { Ok(message.into()) } else { Err(damaged()) }
 }
 
-/// Connects to a master as a client, and returns the payload of its welcome too.
-pub(crate) async fn connect(address: &str, token: &Token) -> Result<(TcpStream, Vec<u8>), Failure> {
-    greet(address, &Hello { token: token.clone(), client: ClientId([0; 16]), shard: 0 }).await
+fn dialer(token: &Token) -> Dialer {
+    Dialer::new(&Tokio, token.clone(), ClientId([0; 16]))
 }
 
-pub(super) async fn greet(address: &str, hello: &Hello) -> Result<(TcpStream, Vec<u8>), Failure> {
-    let unreachable = |error| Failure::new(Status::Unavailable, format!("cannot connect to {address}: {error}"));
-    let mut stream = TcpStream::connect(address).await.map_err(unreachable)?;
-    stream.set_nodelay(true).map_err(unreachable)?;
-    let (_, payload) = request(&mut stream, hello).await?;
-    Ok((stream, payload))
-}
-
-/// Sends one frame, and returns its reply with the payload.
-pub(super) async fn request<R: Request>(stream: &mut TcpStream, request: &R) -> Result<(R::Reply, Vec<u8>), Failure> {
-    let broken = |error: io::Error| Failure::new(Status::Unavailable, format!("the connection broke: {error}"));
-    let (mut frame, mut buffer) = (Vec::new(), FrameBuffer::new(REPLY_BYTES_EXPECTED));
-    Encoder::default().request(&mut frame, 1, request, 0);
-    stream.write_all(&frame).await.map_err(broken)?;
-    loop {
-        if let Some((head, payload)) = buffer.next_frame()? {
-            return Ok((head.read_reply::<R>()?, payload.to_vec()));
-        }
-        match stream.read(buffer.spare()).await.map_err(broken)? {
-            0 => return Err(broken(io::ErrorKind::UnexpectedEof.into())),
-            count => buffer.filled(count),
-        }
-    }
+/// Connects to a master for anything but the log, whether it leads or not.
+pub(crate) async fn connect(address: &str, token: &Token, target: Target) -> Result<Channel, Failure> {
+    // The dialer limits the time.
+    let (tcp, no_limit) = (Address::Tcp(address.to_owned()), Deadline::on(&Tokio, Duration::MAX));
+    dialer(token).connect(&tcp, target, no_limit).await.map_err(|fault| fault.into_unreachable(address))
 }

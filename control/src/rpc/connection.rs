@@ -5,6 +5,7 @@
 //! ```
 //! Nothing is read while replies wait to be sent, so a peer that does not read its replies cannot send more requests.
 //! After an invalid frame no later byte can be trusted: the peer gets one `Protocol` failure, and the connection is closed.
+//! An undamaged frame that this release does not understand gets `Unsupported`, and the connection goes on.
 
 use std::io;
 use std::sync::Arc;
@@ -12,8 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_wire::{
-    Batch, BatchReply, ClientId, Encoder, Failure, Flags, FrameBuffer, HEADER_BYTES_MAX, HELLO_FRAME_BYTES_MAX, Head,
-    Heartbeat, Hello, Kind, List, MASTER_PEER_SHARD, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Status,
+    Authenticated, Batch, BatchReply, ClientId, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX,
+    Head, Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, ServerHandshake,
+    Status, Target,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -26,8 +28,7 @@ use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower,
 };
-use crate::member::retirement::NOTICE_CLIENT;
-use crate::member::transport;
+use crate::member::{Member, transport};
 use crate::service::Service;
 
 /// The longest frame that a master accepts: its requests have no payload.
@@ -35,14 +36,13 @@ const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
 /// A receive buffer that has grown beyond this size is replaced once it is empty.
 const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
 
-/// Serves a connection until it ends. Closes it early if a newer connection takes its slot before the hello.
+/// Serves a connection until it ends. Closes it early if a newer connection takes its slot during the handshake.
 pub(super) async fn serve(
     mut stream: TcpStream,
     shared: &Arc<Shared>,
     HelloSlot { slot, evicted }: HelloSlot,
 ) -> io::Result<()> {
     let mut buffer = FrameBuffer::new(READ_BYTES);
-    buffer.limit_frames(HELLO_FRAME_BYTES_MAX);
     let mut services = shared.member.watch_service();
     let service = services.borrow_and_update().clone();
     let admitted = tokio::select! {
@@ -56,10 +56,10 @@ pub(super) async fn serve(
     drop(slot);
     let (peer, _slot) = match admitted {
         Some(Admitted::Client(peer, slot)) => (peer, slot),
-        Some(Admitted::Master(client)) if shared.member.admit_peer() => {
-            return transport::serve(stream, &shared.member.raft, client).await;
+        Some(Admitted::Master) if shared.member.admit_peer() => {
+            return transport::serve(stream, &shared.member.raft).await;
         }
-        Some(Admitted::Master(_)) | None => return Ok(()),
+        Some(Admitted::Master | Admitted::Notice) | None => return Ok(()),
     };
     buffer.limit_frames(REQUEST_BYTES_MAX);
     let serving = async {
@@ -82,7 +82,7 @@ async fn serve_as_leader(
     shared: &Arc<Shared>,
     service: Arc<Service>,
 ) -> io::Result<()> {
-    service.client_addresses.record(peer.client, stream.peer_addr()?.ip());
+    service.writes.client_addresses.record(peer.client, stream.peer_addr()?.ip());
     let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);
     let mut dispatcher = Dispatcher::new(peer, shared, service, reply_sender);
     let mut idle_timer = IdleTimer::new(shared.idle_timeout);
@@ -137,69 +137,91 @@ struct Peer {
 enum Admitted {
     Client(Peer, ConnectionSlot),
     /// It takes no slot: clients must not be able to cut masters off from each other.
-    Master(ClientId),
+    Master,
+    /// This master has retired; the welcome confirms it.
+    Notice,
 }
 
-/// Reads the hello and replies to it; `None` if the connection must be closed.
+/// Runs the handshake; `None` if the connection must be closed.
 async fn handshake(
     stream: &mut TcpStream,
     buffer: &mut FrameBuffer,
     shared: &Shared,
     is_leader: bool,
 ) -> io::Result<Option<Admitted>> {
+    let mut nonce = Nonce::default();
+    getrandom::fill(&mut nonce).map_err(io::Error::other)?;
+    let mut handshake = ServerHandshake::new(&shared.token, nonce);
+    let authenticated = timeout(HELLO_TIMEOUT, authenticate(stream, buffer, &mut handshake, &shared.member))
+        .await
+        .unwrap_or_else(|_| {
+            let message = format!("received no hello and proof of the token within {} s", HELLO_TIMEOUT.as_secs());
+            Ok(Err(Failure::new(Status::Unauthenticated, message)))
+        })?;
     let mut out = Vec::new();
-    let mut encoder = Encoder::default();
-    let first_frame = timeout(HELLO_TIMEOUT, read_first_frame(stream, buffer)).await;
-    let (request_id, result) = match first_frame {
-        Ok(Ok(FirstFrame::Hello { request_id, hello })) => {
-            let role = shared.token.role_of(&hello.token);
-            if role == Some(Role::Administrator) && hello.shard == MASTER_PEER_SHARD {
-                (request_id, Ok(Admitted::Master(hello.client)))
-            } else if hello.client == NOTICE_CLIENT && hello.shard == MASTER_PEER_SHARD {
-                (request_id, Err(shared.member.on_notice(&hello)))
-            } else if let Some(role) = role {
-                (
-                    request_id,
-                    take_connection_slot(shared)
-                        .map(|slot| Admitted::Client(Peer { client: hello.client, role }, slot)),
-                )
-            } else {
-                shared.counters.unauthenticated.fetch_add(1, Relaxed);
-                if hello.shard == MASTER_PEER_SHARD {
-                    shared.member.warn_of_foreign_peer();
-                }
-                let message = "the token is not valid for this cluster: use the token file in the home of the master";
-                (request_id, Err(Failure::new(Status::Unauthenticated, message)))
-            }
-        }
-        Ok(Ok(FirstFrame::Closed)) => return Ok(None),
-        Ok(Ok(FirstFrame::Invalid { request_id, failure })) => {
-            match failure.status {
-                Status::Unauthenticated => shared.counters.unauthenticated.fetch_add(1, Relaxed),
-                _ => shared.counters.bad_frames.fetch_add(1, Relaxed),
-            };
-            (request_id, Err(failure))
-        }
-        Ok(Err(error)) => return Err(error),
-        Err(_) => {
-            shared.counters.unauthenticated.fetch_add(1, Relaxed);
-            let message = format!("received no hello within {} s", HELLO_TIMEOUT.as_secs());
-            (0, Err(Failure::new(Status::Unauthenticated, message)))
+    let admitted = match authenticated {
+        Ok(client) => admit(&client, shared).inspect(|_| {
+            let (welcome, hint) = shared.member.welcome(is_leader);
+            client.welcome(welcome, &hint, &mut out);
+            let Hello { client: id, user, target, .. } = &client.hello;
+            tracing::debug!(%id, ?user, role = ?client.role, ?target, "admitted a client");
+        }),
+        Err(failure) => {
+            let counters = &shared.counters;
+            let is_unauthenticated = failure.status == Status::Unauthenticated;
+            (if is_unauthenticated { &counters.unauthenticated } else { &counters.bad_frames }).fetch_add(1, Relaxed);
+            Err(failure)
         }
     };
-    if let Err(failure) = &result {
-        encoder.failure(&mut out, Kind::Hello, request_id, failure);
-    } else {
-        let (welcome, hint) = shared.member.welcome(is_leader);
-        encoder.encode(&mut out, Kind::Hello, Flags::REPLY, request_id, &welcome, hint.len());
-        out.extend(hint);
+    if let Err(failure) = &admitted {
+        handshake.refuse(failure, &mut out);
     }
-    let admitted = result.ok();
     timeout(WRITE_TIMEOUT, stream.write_all(&out)).await??;
-    if admitted.is_none() {
+    if admitted.is_err() {
         drain_input(stream).await;
     }
-    Ok(admitted)
+    Ok(admitted.ok())
+}
+
+async fn authenticate(
+    stream: &mut TcpStream,
+    buffer: &mut FrameBuffer,
+    handshake: &mut ServerHandshake,
+    member: &Member,
+) -> io::Result<Result<Authenticated, Failure>> {
+    loop {
+        let mut out = Vec::new();
+        if let Some(result) = handshake.advance(buffer, &mut out).transpose() {
+            if result.is_err() && handshake.claimed_target() == Some(Target::Log) {
+                member.warn_of_foreign_peer();
+            }
+            return Ok(result);
+        }
+        stream.write_all(&out).await?;
+        match stream.read(buffer.spare()).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => buffer.filled(count),
+        }
+    }
+}
+
+fn admit(Authenticated { hello, role, .. }: &Authenticated, shared: &Shared) -> Result<Admitted, Failure> {
+    match (hello.target, *role) {
+        (Target::Master, role) => {
+            Ok(Admitted::Client(Peer { client: hello.client, role }, take_connection_slot(shared)?))
+        }
+        (Target::Shard(_), _) => {
+            Err(Failure::new(Status::Protocol, "this is the address of a master, not of a worker"))
+        }
+        (Target::Log | Target::Retirement { .. }, Role::Client) => {
+            let message = "a client token is not valid between masters: use the file token in the home of the master";
+            Err(Failure::new(Status::Unauthenticated, message))
+        }
+        (Target::Log, Role::Administrator) => Ok(Admitted::Master),
+        (Target::Retirement { master }, Role::Administrator) => {
+            shared.member.on_notice(master).map(|()| Admitted::Notice)
+        }
+    }
 }
 
 fn take_connection_slot(shared: &Shared) -> Result<ConnectionSlot, Failure> {
@@ -212,46 +234,6 @@ fn take_connection_slot(shared: &Shared) -> Result<ConnectionSlot, Failure> {
         );
         Failure::new(Status::Busy, message)
     })
-}
-
-enum FirstFrame {
-    Hello {
-        request_id: u64,
-        hello: Hello,
-    },
-    Invalid {
-        request_id: u64,
-        failure: Failure,
-    },
-    /// The peer has closed the connection.
-    Closed,
-}
-
-async fn read_first_frame(stream: &mut TcpStream, buffer: &mut FrameBuffer) -> io::Result<FirstFrame> {
-    loop {
-        match buffer.next_head() {
-            Ok(Some(head)) => {
-                let request_id = head.prelude.request_id;
-                let is_hello = head.prelude.kind == Kind::Hello && head.prelude.payload_len == 0;
-                if !is_hello || head.prelude.flags != Flags::default() {
-                    let message = "the first frame must be a hello with the token";
-                    let failure = Failure::new(Status::Unauthenticated, message);
-                    return Ok(FirstFrame::Invalid { request_id, failure });
-                }
-                return Ok(match head.read::<Hello>() {
-                    Ok(hello) => FirstFrame::Hello { request_id, hello },
-                    Err(error) => FirstFrame::Invalid { request_id, failure: error.into() },
-                });
-            }
-            Ok(None) => {}
-            Err(error) => return Ok(FirstFrame::Invalid { request_id: 0, failure: error.into() }),
-        }
-        let count = stream.read(buffer.spare()).await?;
-        if count == 0 {
-            return Ok(FirstFrame::Closed);
-        }
-        buffer.filled(count);
-    }
 }
 
 /// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and the
@@ -357,12 +339,25 @@ impl<'a> Dispatcher<'a> {
     /// Answers one frame, or defers it. An error closes the connection.
     fn handle(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), Failure> {
         let prelude = &head.prelude;
-        if prelude.flags != Flags::default() || prelude.payload_len != 0 {
-            let message = "a request to a master must have no flags and no payload";
+        let kind = prelude.kind;
+        if matches!(kind, Kind::Hello | Kind::Proof) {
+            return Err(Failure::new(Status::Protocol, "a connection has only one handshake"));
+        }
+        let has_payload = prelude.payload_len != 0 && !matches!(kind, Kind::Unknown(_));
+        if prelude.flags.with(Flags::ADDED) != Flags::ADDED || has_payload {
+            let message = "a request to a master must have no flags of a reply and no payload";
             return Err(Failure::new(Status::Protocol, message));
         }
-        let request_id = prelude.request_id;
-        match prelude.kind {
+        if self.dispatch(head, now_ms).is_err() {
+            self.encoder.failure(&mut self.out, kind, prelude.request_id, &Failure::unknown_request(kind));
+        }
+        Ok(())
+    }
+
+    /// Fails, without any effect, if the request cannot be decoded.
+    fn dispatch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), FrameError> {
+        let request_id = head.prelude.request_id;
+        match head.prelude.kind {
             kind @ (Kind::Register | Kind::Heartbeat) if self.peer.role == Role::Client => {
                 let message = "a client token does not register workers: use the file token in the home of the master";
                 let failure = Failure::new(Status::PermissionDenied, message);
@@ -372,7 +367,7 @@ impl<'a> Dispatcher<'a> {
             Kind::List => self.defer(request_id, DeferredRequest::List(head.read::<List>()?)),
             Kind::Register => self.defer(request_id, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
             Kind::Heartbeat => self.defer(request_id, DeferredRequest::Heartbeat(Box::new(head.read::<Heartbeat>()?))),
-            Kind::Hello => return Err(Failure::new(Status::Protocol, "a connection may send only one hello")),
+            kind @ Kind::Unknown(_) => return Err(FrameError::Archive(kind)),
             other => {
                 let message = format!("a master does not serve {other:?}: ask the worker that owns the block");
                 self.encoder.failure(&mut self.out, other, request_id, &Failure::new(Status::Unsupported, message));
@@ -381,7 +376,7 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    fn batch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), Failure> {
+    fn batch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), FrameError> {
         let request_id = head.prelude.request_id;
         let batch = head.access::<Batch>()?;
         if batch.operations.len() > OPERATIONS_MAX {
@@ -392,7 +387,8 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         self.results.clear();
-        if !self.service.try_answer(batch, now_ms, &mut self.results) {
+        // The archive lacks added fields, so only the general way sees them.
+        if head.prelude.flags.has(Flags::ADDED) || !self.service.try_answer(batch, now_ms, &mut self.results) {
             let batch = head.read::<Batch>()?;
             if let Err(failure) = super::check_role(self.peer.role, &batch.operations) {
                 self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);

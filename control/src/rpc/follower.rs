@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{HELLO_TIMEOUT, WRITE_TIMEOUT};
 use crate::member::Member;
 use crate::member::handover::FOLLOWER_PROBE_TIMEOUT;
-use crate::service::masters;
+use crate::service::cluster::masters;
 
 pub(super) async fn serve(
     mut stream: TcpStream,
@@ -30,8 +30,11 @@ pub(super) async fn serve(
             continue;
         };
         let (kind, request_id) = (head.prelude.kind, head.prelude.request_id);
-        let batch = (kind == Kind::Batch).then(|| head.read::<Batch>()).transpose().map_err(io::Error::other)?;
-        let answered = answer(&batch.map(|batch| batch.operations).unwrap_or_default(), role, member).await;
+        let batch = (kind == Kind::Batch).then(|| head.read::<Batch>()).transpose();
+        let answered = match batch {
+            Ok(batch) => answer(&batch.map(|batch| batch.operations).unwrap_or_default(), role, member).await,
+            Err(_) => Err(Failure::unknown_request(kind)),
+        };
         let mut out = Vec::new();
         match &answered {
             Ok(_) => Encoder::default().reply::<Batch>(&mut out, request_id, &answered),

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use citius_wire::{Failure, Operation, Role, Status};
 
-/// How long a peer may take to send its hello.
+/// How long a peer may take for its handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one write of replies to a peer may take.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);

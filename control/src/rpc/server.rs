@@ -70,7 +70,7 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<RpcCounters>,
     /// Limit of authenticated connections. Beyond it, new ones get `Busy` and are closed.
     pub(crate) connections_max: usize,
-    /// Limit of connections that have not sent their hello. Beyond it, the oldest is closed for each new one.
+    /// Limit of connections in their handshake. Beyond it, the oldest is closed for each new one.
     pub(crate) unauthenticated_max: usize,
     /// How long a connection may be idle.
     pub(crate) idle_timeout: Duration,
@@ -154,9 +154,9 @@ async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, hello_s
     }
 }
 
-/// The slot of a connection that has not sent its hello yet.
+/// The slot of a connection in its handshake.
 pub(super) struct HelloSlot {
-    /// Held until the hello has been received.
+    /// Held until the handshake has ended.
     pub(super) slot: HandshakeSlot<oneshot::Sender<()>>,
     /// Resolves when a newer connection takes the slot.
     pub(super) evicted: oneshot::Receiver<()>,

@@ -1,127 +1,57 @@
 //! The metadata service: answers requests from the replicated state and the under-stores.
 //!
-//! | file | content |
+//! | module | content |
 //! |---|---|
+//! | `namespace` | resolves paths, lists directories, and carries out batches of changes |
+//! | `write` | files that are being written, and the backlog of those that wait for their under-store |
+//! | `mounts` | the open under-stores, and which workers can use them |
+//! | `cluster` | workers, masters, backups and reports |
+//! | `jobs` | jobs and lineage |
 //! | `state_machine` | the replicated state machine: decodes commands and applies them to the state |
-//! | `mounts`, `mount_changes` | the open under-stores; adding, changing and removing mounts |
-//! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
-//! | `reading` | `stat`, `open` and `ring` |
-//! | `pipelined_stats` | a shortcut for stats that arrive together |
-//! | `listing` | directory listings: pages of the under-store merged with names in the state |
-//! | `attributes` | owner, mode and times |
-//! | `cache_rules` | pins and quotas |
-//! | `batch` | batches of operations, executed in groups that share one log entry |
-//! | `batch_cache` | parent directories and file keys that the operations of a group share |
-//! | `staged_puts` | ids of small files that are being written, which sweeps must not delete |
-//! | `create_many` | a shortcut for batches that create many files in one directory |
-//! | `join` | a bounded join of futures |
-//! | `locks`, `waits` | path locks; operations that wait for them |
-//! | `writing` | files being written: create, renew, publish |
-//! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
-//! | `conditions` | what unpersisted files may replace in their under-store; conflicts with other programs |
-//! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
-//! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
-//! | `jobs`, `task_board`, `job_checks` | requests about jobs; which worker takes which task; checks that keep jobs from losing data |
-//! | `ttls` | ends the TTLs of paths that have vanished |
-//! | `clocks` | the time of day, and warnings about wall clocks |
-//! | `lineage` | lineage records, readers of lost outputs, checkpoints |
-//! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
-//! | `pending_intents` | intents that wait for their under-store, and why |
-//! | `workers`, `registry` | registration and heartbeats; the worker registry with its task queues |
-//! | `twins` | refuses a second worker with the same id |
-//! | `access` | which workers can use each under-store; whether they have the same folders as this master |
-//! | `report` | cluster and mount information for clients, HTTP and metrics |
-//! | `masters`, `backups`, `recovery` | operations on the masters; backups; the time after a restore or a recovery |
-//! | `suspects` | the under-stores and workers from which this leader may be cut off |
-//! | `checkup` | diagnosis of an under-store |
-//! | `failure`, `traffic` | errors and counters of under-stores and log, converted to wire types |
+//! | `failure` | errors of under-stores and log, converted to wire types |
 //! | `fault` | crash points for tests |
 //!
 //! docs/guarantees.md defines how a path is resolved: names in the state take precedence over the under-store, and for
 //! persisted files the under-store is the source of truth.
 
-mod access;
-mod attributes;
-mod backlog;
-mod backups;
-mod batch;
-mod batch_cache;
-mod cache_rules;
-mod checkup;
-mod clocks;
-mod conditions;
-mod copies;
-mod copy_plan;
-mod create_many;
+pub(crate) mod cluster;
 mod failure;
 mod fault;
-mod intents;
-mod job_checks;
 mod jobs;
-mod join;
-mod lineage;
-mod listing;
-mod locks;
-mod markers;
-pub(crate) mod masters;
-mod mount_changes;
 mod mounts;
-mod pending_intents;
-mod persist_plan;
-mod pipelined_stats;
-mod reading;
-mod recovery;
-mod registry;
-mod report;
-mod resolve;
-mod staged_puts;
+mod namespace;
 mod state_machine;
-mod suspects;
-mod task_board;
-mod ttls;
-mod twins;
-mod waits;
-mod workers;
-mod writers;
-mod writing;
+mod write;
 
-pub use checkup::check_under_store;
+pub(crate) use cluster::report::redacted_uri;
 pub(crate) use failure::of_mount as store_failure;
 pub use fault::{FaultHook, FaultPoint};
-pub(crate) use listing::PageSink;
-pub(crate) use mounts::{
+pub use mounts::checkup::check_under_store;
+pub(crate) use mounts::table::{
     HOME_ROOT, REOPEN_INTERVAL, folder_of, open as open_unchecked, open_checked, read_type_of, resolve_home_root,
     store_spec,
 };
-pub(crate) use report::redacted_uri;
+pub(crate) use namespace::listing::PageSink;
 pub(crate) use state_machine::StateMachine;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use citius_understore::{Registry, Staged, UnderStore};
+use citius_understore::{Registry, UnderStore};
 use citius_wire::{Failure, MountId, Ring, Work};
-use hashbrown::HashMap;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::raft::Raft;
-use crate::state::{Applied, Caller, Change, Command, Effect, IntentId, Reply, State};
-use crate::sync::MetadataCache;
-use access::StoreAccess;
-use backlog::Persisting;
-use batch_cache::KeyPrefix;
-use copies::Copying;
-use jobs::Dispatch;
-use locks::PathLocks;
-use markers::WaitingMarkers;
-use mounts::{MountTable, Mounted};
-use pending_intents::PendingIntents;
-use registry::WorkerRegistry;
-use staged_puts::StagedPuts;
-use writers::ClientAddresses;
+use crate::state::{Applied, Caller, Change, Command, Effect, Reply, State};
+use cluster::Cluster;
+use jobs::Jobs;
+use mounts::access::StoreAccess;
+use mounts::table::{MountTable, Mounted};
+use namespace::Namespace;
+use namespace::batch_cache::KeyPrefix;
+use write::Writes;
 
 /// How long a starting master waits for its mounts to open.
 const MOUNT_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -163,31 +93,16 @@ pub(crate) struct Service {
     term: u64,
     /// Whether this master was the only one when the term began.
     began_alone: bool,
-    pub(crate) client_addresses: ClientAddresses,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
     pub(crate) recovery_needed: Notify,
     pub(crate) started: Instant,
     runtime: Handle,
     mounts: Arc<MountTable>,
     access: StoreAccess,
-    cache: MetadataCache,
-    locks: PathLocks,
-    lock_waits: waits::LockWaits,
-    worker_clocks: clocks::WorkerClocks,
-    pending_intents: PendingIntents,
-    persisting: Persisting,
-    waiting_markers: WaitingMarkers,
-    copying: Copying,
-    dispatch: Dispatch,
-    output_readers: lineage::OutputReaders,
-    /// Small files that are staged, by the intent that will publish them.
-    staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
-    pub(crate) staged_puts: StagedPuts,
-    registry: WorkerRegistry,
-    backups: Arc<backups::Backups>,
-    recovering: recovery::Recovering,
-    /// Why this leader stays, although it is cut off from something that another master reaches.
-    pub(crate) cut_off_warning: Mutex<Option<String>>,
+    namespace: Namespace,
+    pub(crate) writes: Writes,
+    pub(crate) cluster: Cluster,
+    jobs: Jobs,
 }
 
 impl Service {
@@ -204,28 +119,15 @@ impl Service {
             addresses,
             term,
             began_alone: raft.members().len() == 1,
-            client_addresses: ClientAddresses::new(),
             recovery_needed: Notify::new(),
             started: Instant::now(),
             runtime,
             mounts: Arc::new(MountTable::new(config.under_stores, config.home_root.clone())),
             access: raft.with_state(|machine| StoreAccess::new(machine.state.ring())),
-            cache: MetadataCache::new(config.cache_entries_max),
-            locks: PathLocks::default(),
-            lock_waits: waits::LockWaits::default(),
-            worker_clocks: clocks::WorkerClocks::default(),
-            pending_intents: PendingIntents::default(),
-            persisting: Persisting::default(),
-            waiting_markers: WaitingMarkers::default(),
-            copying: Copying::default(),
-            dispatch: Dispatch::default(),
-            output_readers: lineage::OutputReaders::default(),
-            staged_files: Mutex::default(),
-            staged_puts: StagedPuts::default(),
-            registry: WorkerRegistry::default(),
-            backups: Arc::default(),
-            recovering: recovery::Recovering::default(),
-            cut_off_warning: Mutex::default(),
+            namespace: Namespace::new(config.cache_entries_max),
+            writes: Writes::default(),
+            cluster: Cluster::default(),
+            jobs: Jobs::default(),
             config,
         })
     }
@@ -314,11 +216,13 @@ impl Service {
 
     fn apply_effect(&self, effect: Effect) {
         match effect {
-            Effect::Forget { file, ring } => self.registry.assign(&ring, &Work::Drop { file }),
-            Effect::Rekey { from, to, ring } => self.registry.assign(&ring, &Work::Rekey { from, to }),
-            Effect::Free { mount, path } => self.registry.assign(&self.current_ring(), &Work::Free { mount, path }),
+            Effect::Forget { file, ring } => self.cluster.registry.assign(&ring, &Work::Drop { file }),
+            Effect::Rekey { from, to, ring } => self.cluster.registry.assign(&ring, &Work::Rekey { from, to }),
+            Effect::Free { mount, path } => {
+                self.cluster.registry.assign(&self.current_ring(), &Work::Free { mount, path })
+            }
             Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
-            Effect::Jobs => self.dispatch.changed.notify_waiters(),
+            Effect::Jobs => self.jobs.dispatch.changed.notify_waiters(),
             Effect::View => self.update_mounts(None),
             // The writer learns this from the failure of its next request.
             Effect::Aborted { .. } => {}

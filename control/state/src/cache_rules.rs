@@ -3,7 +3,7 @@
 //! A rule covers its path and all below it in the same mount. It moves with a rename, and ends when its path is deleted,
 //! unmounted or hidden by a mount. It survives the replacement of a file, also by a rename: that is how programs update one.
 //!
-//! Blocks of a deleted file normally age out of the cache. Pinned ones would not, so workers are told to free them.
+//! Workers are told of each path whose files are gone, so that their blocks lose their pins and are evicted first.
 
 use super::command::{Action, Effect, Reply};
 use super::intents::Intent;
@@ -42,10 +42,6 @@ impl RuleTable {
     pub(super) fn validate(&self) {
         assert!(self.0.len() <= CACHE_RULES_MAX);
         assert!(self.iter().all(|(_, path, rule)| rule != Rule::default() && path.len() <= PATH_BYTES_MAX));
-    }
-
-    fn pins(&self, mount: MountId) -> impl Iterator<Item = &str> {
-        self.iter().filter(move |(other, _, rule)| *other == mount && rule.is_pinned).map(|(_, path, _)| path)
     }
 }
 
@@ -107,11 +103,11 @@ impl State {
         let (mount, from, to) = (intent.mount, &intent.store_path, &intent.store_path_to);
         match intent.action {
             Action::Mkdir { .. } | Action::Put { overwrite: false, .. } => {}
-            Action::Put { overwrite: true, .. } => self.free_if_pinned(mount, from, effects),
+            Action::Put { overwrite: true, .. } => effects.push(Effect::Free { mount, path: from.clone() }),
             Action::Delete { .. } => drop(self.remove_rules(mount, from, effects)),
             Action::Rename { overwrite, .. } => {
                 if overwrite {
-                    self.free_if_pinned(mount, to, effects);
+                    effects.push(Effect::Free { mount, path: to.clone() });
                 }
                 for (path, rule) in self.remove_rules(mount, from, effects) {
                     let path = format!("{to}{}", &path[from.len()..]);
@@ -127,19 +123,13 @@ impl State {
 
     /// Removes and returns the rules at and below a path that leaves the namespace.
     pub(super) fn remove_rules(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) -> Vec<(String, Rule)> {
-        self.free_if_pinned(mount, top, effects);
+        effects.push(Effect::Free { mount, path: top.to_owned() });
         let removed = self.rules.0.extract_if(.., |(other, path), _| *other == mount && is_at_or_below(path, top));
         let removed: Vec<_> = removed.map(|((_, path), rule)| (path, rule)).collect();
         if !removed.is_empty() {
             self.bump_view_version(effects);
         }
         removed
-    }
-
-    fn free_if_pinned(&self, mount: MountId, path: &str, effects: &mut Vec<Effect>) {
-        if self.rules.pins(mount).any(|pin| is_at_or_below(path, pin) || is_at_or_below(pin, path)) {
-            effects.push(Effect::Free { mount, path: path.to_owned() });
-        }
     }
 
     /// The mount of a path, and its rule, which may be empty.

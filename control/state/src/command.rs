@@ -307,8 +307,8 @@ pub enum Action {
 /// whether a file is still the one that the action was meant for.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct PriorVersions {
-    /// The file to delete or rename; `None` for a directory, and in logs of releases before this field. For a file that
-    /// is in memory only, here and below, the version that it hides.
+    /// The file to delete or rename; `None` for a directory. For a file that is in memory only, here and below, the
+    /// version that it hides.
     pub source: Option<Vec<u8>>,
     /// The file that a rename replaces.
     pub target: Option<Vec<u8>>,
@@ -405,8 +405,8 @@ pub enum Effect {
     },
     /// An aborted write has left data in an under-store; see [`super::State::orphaned_uploads`].
     OrphanedUpload(FileKey),
-    /// Pinned files are gone: all workers must drop the clean blocks at and below a path. If this is lost, the blocks stay
-    /// as long as a pin covers the path.
+    /// The files at and below a path are gone: their clean blocks lose their pins, and are evicted first. If this is lost,
+    /// workers find it out when they list the pins.
     Free {
         /// The mount.
         mount: MountId,

@@ -5,7 +5,7 @@
 //! the path belongs to another program. The file then gets another name in its directory, and the conflict is recorded
 //! until a user renames or deletes it.
 //!
-//! No other command is accepted or refused because of a condition, so logs of earlier releases replay as they did.
+//! No other command is accepted or refused because of a condition, so a log from before conditions replays as it did.
 
 use super::State;
 use super::command::{Effect, Reply};
@@ -218,7 +218,7 @@ impl State {
         }
     }
 
-    /// Gives all complete files the condition that they had in releases without this table.
+    /// Gives all complete files the condition that they had in snapshots of version 6, which lack this table.
     pub(super) fn assume_no_conditions(&mut self) {
         let complete = self.files.iter().filter(WrittenFile::is_complete);
         self.conditions.by_file = complete.map(|file| (file.key, PersistCondition::Any)).collect();

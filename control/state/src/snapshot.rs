@@ -9,7 +9,7 @@
 //! reader close to that of the state itself. The same state always gives the same bytes: maps are written in order of
 //! their keys, sessions and outcomes of writes from old to new, and names as `tree_snapshot` describes.
 //!
-//! Versions 2 to 7 only add kinds of sections. An older snapshot is read as a state without them.
+//! Version 7 only adds kinds of sections. A snapshot of version 6 is read as a state without them.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
@@ -26,7 +26,7 @@ use super::lineage::Record;
 use super::mounts::{Mount, Mounts};
 use super::recovery::Recovery;
 use super::sessions::{Answer, Session};
-use super::tree_snapshot::{self, FileLoader, NameLoader, SlotNode, TreeSection};
+use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
 use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, WorkerId};
@@ -37,7 +37,7 @@ use std::sync::Arc;
 const MAGIC: [u8; 8] = *b"CITIUSST";
 const VERSION: u32 = 7;
 /// The oldest version that this release reads.
-const VERSION_MIN: u32 = 1;
+const VERSION_MIN: u32 = 6;
 /// The first version with the conditions of unpersisted files.
 const VERSION_WITH_CONDITIONS: u32 = 7;
 const HEADER_BYTES: usize = 16;
@@ -57,32 +57,27 @@ enum Section {
     Mounts(Vec<MountRecord>),
     Workers(Vec<Worker>),
     Rings(Vec<Ring>),
-    /// Until version 5.
-    Nodes(Vec<SlotNode>),
-    /// Free slots, which are ignored; until version 5.
-    Free(Vec<(u32, u32)>),
+    /// These two keep the tags of the variants after them.
+    Unused4,
+    Unused5,
     OrphanedUploads(Vec<(FileKey, OrphanedUpload)>),
     WriteOutcomes(Vec<(FileKey, WriteOutcome)>),
     Intents(Vec<Intent>),
     Sessions(Vec<SessionRecord>),
     End,
-    /// The generations of mounts whose options were replaced; since version 2.
+    /// The generations of mounts whose options were replaced.
     Generations(Vec<(MountId, u64)>),
-    /// When intents began, and what they found; since version 3.
+    /// When intents began, and what they found.
     IntentsBegun(Vec<(IntentId, u64, PriorVersions)>),
-    /// Since version 4.
     Attributes(Vec<(MountId, String, AttributeEntry)>),
-    /// Pins and quotas; since version 5.
+    /// Pins and quotas.
     Rules(Vec<(MountId, String, Rule)>),
-    /// Since version 5.
     Backlog(Vec<(FileKey, BacklogEntry)>),
-    /// Since version 6.
     Tree(TreeSection),
-    /// Jobs and TTLs; since version 6.
+    /// Jobs and TTLs.
     Jobs(Vec<JobRecord>),
-    /// The id of the newest lineage record; since version 6.
+    /// The id of the newest lineage record.
     LastLineage(LineageId),
-    /// Since version 6.
     Lineage(Vec<Record>),
     /// Since version 7.
     Conditions(Vec<(FileKey, PersistCondition)>),
@@ -251,9 +246,6 @@ impl NamelessState {
         if from.read(&mut [0])? != 0 {
             return Err(invalid("bytes follow its end"));
         }
-        for section in tree_snapshot::sections_of_slots(&mut std::mem::take(&mut contents.nodes))? {
-            contents.take(Section::Tree(section), names)?;
-        }
         let mut state = contents.build()?;
         if version < VERSION_WITH_CONDITIONS {
             state.assume_no_conditions();
@@ -300,7 +292,6 @@ struct Contents {
     workers: Vec<Worker>,
     draining: Vec<WorkerId>,
     rings: Vec<Ring>,
-    nodes: Vec<SlotNode>,
     files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
     conditions: Conditions,
@@ -330,8 +321,7 @@ impl Contents {
             Section::Workers(items) => self.workers.extend(items),
             Section::Draining(items) => self.draining.extend(items),
             Section::Rings(items) => self.rings.extend(items),
-            Section::Nodes(items) => self.nodes.extend(items),
-            Section::Free(_) => {}
+            Section::Unused4 | Section::Unused5 => return Err(invalid("a section is of no known kind")),
             Section::TimeOfDayOffset(offset_ms) => self.time_of_day_offset_ms = offset_ms,
             Section::Tree(nodes) => {
                 self.files.load(&nodes)?;

@@ -9,8 +9,7 @@
 //! ```
 //!
 //! In this order, the tree is loaded section by section, without a search and without an allocation for each file. No
-//! slot is stored, so the bytes do not depend on the history of the state. Versions 1 to 5 stored nodes by slot; these
-//! are sorted first.
+//! slot is stored, so the bytes do not depend on the history of the state.
 //!
 //! Names and files link to each other by slot, but are loaded independently: both number their slots from 0 in this order,
 //! so each loader finds the slots of the other by counting.
@@ -21,7 +20,7 @@ use super::files::{Phase, Write, WrittenFile};
 use super::intents::Claim;
 use super::namespace::{Inode, Links, Namespace, NamespaceBuilder};
 use super::snapshot::{ITEM_BYTES, SECTION_BYTES, invalid};
-use citius_wire::{ClientId, Epoch, FileKey, MountId, NAME_BYTES_MAX, Place, WriteType};
+use citius_wire::{ClientId, Epoch, FileKey, MountId, Place, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
@@ -54,17 +53,6 @@ struct RareLinks {
     claim: Option<Claim>,
 }
 
-/// A node in versions 1 to 5. The root has slot 0.
-#[derive(Archive, Serialize, Deserialize)]
-pub(super) struct SlotNode {
-    slot: u32,
-    generation: u32,
-    parent: u32,
-    name: String,
-    file: Option<Box<FileRecord>>,
-    rare_links: RareLinks,
-}
-
 #[derive(Archive, Serialize, Deserialize, Clone)]
 struct FileRecord {
     key: FileKey,
@@ -92,25 +80,6 @@ pub(super) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item
         let writer = writer.and_then(|slot| files.write(slot)).map(FileRecord::of);
         (depth, name, file.map(|slot| files.get(slot)), RareLinks { writer, mount, claim })
     }))
-}
-
-/// Sorts all nodes of a snapshot of version 1 to 5, and divides them into sections.
-pub(super) fn sections_of_slots(nodes: &mut [SlotNode]) -> io::Result<impl Iterator<Item = TreeSection>> {
-    // The root is its own parent and has no name, so it comes first.
-    nodes.sort_unstable_by(|one, other| (one.parent, &one.name).cmp(&(other.parent, &other.name)));
-    let (mut stack, mut order) = (vec![(0, 0)], Vec::with_capacity(nodes.len()));
-    for _ in 0..nodes.len() {
-        let (at, depth) = stack.pop().filter(|(at, _)| nodes[*at].name.len() <= NAME_BYTES_MAX).ok_or_else(no_tree)?;
-        order.push((at, depth));
-        let first = nodes.partition_point(|node| node.parent < nodes[at].slot).max(1);
-        let count = nodes[first..].iter().take_while(|node| node.parent == nodes[at].slot).count();
-        stack.extend((first..first + count).rev().map(|child| (child, depth + 1)));
-    }
-    let nodes = &*nodes;
-    Ok(divide(order.into_iter().map(|(at, depth)| {
-        let SlotNode { name, file, rare_links, .. } = &nodes[at];
-        (depth, name.as_str(), file.clone().map(|file| file.into_file(Inode::ROOT).0), rare_links.clone())
-    })))
 }
 
 fn divide<'a>(mut nodes: impl Iterator<Item = LooseNode<'a>>) -> impl Iterator<Item = TreeSection> {

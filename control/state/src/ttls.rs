@@ -85,6 +85,11 @@ impl State {
         self.ttls.0.len()
     }
 
+    /// The action of the TTL that a path has itself.
+    pub fn ttl_action(&self, path: &NamespacePath) -> Option<TtlAction> {
+        self.ttls.0.get(&self.ttl_key(path)?).map(|entry| entry.action)
+    }
+
     /// The paths with a TTL that are at, above or below a path, in its mount.
     pub fn ttls_around(&self, path: &NamespacePath) -> Vec<NamespacePath> {
         let Some((mount, top)) = self.ttl_key(path) else { return Vec::new() };

@@ -2,8 +2,8 @@
 
 use crate::rig::eventually;
 use citius_wire::{
-    Batch, BatchReply, ClientId, Encoder, EntryKind, Failure, FileInfo, Flags, FrameBuffer, Hello, List, ListPage,
-    Opened, Operation, Outcome, Request, Serial, Status, Token, WriteType,
+    Batch, BatchReply, ClientHandshake, ClientId, Credentials, Encoder, EntryKind, Failure, FileInfo, Flags,
+    FrameBuffer, List, ListPage, Opened, Operation, Outcome, Request, Serial, Status, Target, Token, WriteType,
 };
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -29,10 +29,15 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects and sends the hello of client `id`.
+    /// Connects as client `id`.
     pub(crate) fn connect(address: SocketAddr, token: &Token, id: u8) -> Result<Self, Failure> {
+        Self::connect_to(Target::Master, address, token, id)
+    }
+
+    pub(crate) fn connect_to(target: Target, address: SocketAddr, token: &Token, id: u8) -> Result<Self, Failure> {
         let mut client = Self::connect_raw(address);
-        client.ask(&Hello { token: token.clone(), client: ClientId([id; 16]), shard: 0 }).map(|_| client)
+        let credentials = Credentials { token: token.clone(), client: ClientId([id; 16]), user: String::new(), target };
+        ClientHandshake::new(&credentials, [id; 32]).run(&mut client.stream).map(|_| client)
     }
 
     /// Connects without sending a hello.

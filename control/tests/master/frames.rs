@@ -3,15 +3,11 @@
 use crate::client::{Client, status};
 use crate::rig::{Rig, TOKEN};
 use citius_wire::{
-    Batch, ClientId, CountersRequest, Encoder, Flags, HEADER_BYTES_MAX, Hello, Kind, MAGIC, OPERATIONS_MAX, Operation,
-    PROTOCOL_VERSION, Serial, Status, Token,
+    Added, Batch, ClientId, CountersRequest, Encoder, Flags, HEADER_BYTES_MAX, Hello, Kind, List, MAGIC,
+    OPERATIONS_MAX, Operation, PROTOCOL_VERSION, Serial, Status, Target, Token,
 };
 use std::io::Write;
 use std::time::{Duration, Instant};
-
-fn hello(token: Token) -> Hello {
-    Hello { token, client: ClientId([9; 16]), shard: 0 }
-}
 
 /// Sends bytes on an authenticated connection, and returns the status that the master replies before it closes the
 /// connection.
@@ -42,6 +38,22 @@ fn connections_without_the_token_are_refused() {
     assert!(rig.client().exists("/"));
 }
 
+/// A hello for a worker may have been relayed by a program at that worker's address.
+#[test]
+fn a_master_refuses_hellos_that_are_not_meant_for_it() {
+    let rig = Rig::new();
+    for (target, token, status) in [
+        (Target::Shard(0), TOKEN, Status::Protocol),
+        (Target::Retirement { master: u64::MAX }, TOKEN, Status::Protocol),
+        (Target::Retirement { master: u64::MAX }, TOKEN.for_clients(), Status::Unauthenticated),
+        (Target::Log, TOKEN.for_clients(), Status::Unauthenticated),
+    ] {
+        let refused = Client::connect_to(target, rig.master().rpc_address(), &token, 1).err().unwrap();
+        assert_eq!(refused.status, status, "{target:?}");
+    }
+    assert!(rig.client().exists("/"));
+}
+
 #[test]
 fn invalid_oversized_and_corrupt_frames_close_the_connection() {
     let rig = Rig::new();
@@ -69,15 +81,12 @@ fn invalid_oversized_and_corrupt_frames_close_the_connection() {
     other_version[4] = PROTOCOL_VERSION + 1;
     assert_eq!(failure_status(&rig, &other_version), Status::Protocol);
     let mut again = Vec::new();
-    Encoder::default().request(&mut again, 1, &hello(TOKEN), 0);
+    let hello = Hello { nonce: [9; 32], client: ClientId([9; 16]), user: String::new(), target: Target::Master };
+    Encoder::default().request(&mut again, 1, &hello, 0);
     assert_eq!(failure_status(&rig, &again), Status::Protocol);
     let mut a_reply = Vec::new();
     Encoder::default().encode(&mut a_reply, Kind::Batch, Flags::REPLY, 1, &batch, 0);
     assert_eq!(failure_status(&rig, &a_reply), Status::Protocol);
-    // A message of another kind, with a valid checksum.
-    let mut mislabelled = Vec::new();
-    Encoder::default().encode(&mut mislabelled, Kind::Batch, Flags::default(), 1, &7_u8, 0);
-    assert_eq!(failure_status(&rig, &mislabelled), Status::Protocol);
     assert_eq!(&good[..4], MAGIC.to_le_bytes());
 }
 
@@ -105,6 +114,35 @@ fn unsupported_and_too_large_requests_keep_the_connection_open() {
     let last = Batch { first: Serial(u64::MAX), operations: vec![Operation::MountList; 2] };
     assert_eq!(status(client.ask(&last)), Status::InvalidArgument);
     assert_eq!(client.batch(vec![Operation::MountList; OPERATIONS_MAX]).len(), OPERATIONS_MAX);
+}
+
+/// The last of these messages is a `List` of a later release.
+#[test]
+fn requests_of_a_later_release_keep_the_connection_open() {
+    #[derive(rkyv::Archive, rkyv::Serialize)]
+    struct LaterList {
+        list: List,
+        #[rkyv(with = Added<60_000>)]
+        pattern: String,
+    }
+    let rig = Rig::new();
+    let (mut client, mut encoder, mut frames) = (rig.client(), Encoder::default(), Vec::new());
+    // One operation with a tag that no release has yet, a serial, and the vector that points back to the operation.
+    let mut batch = [0; size_of::<rkyv::Archived<Operation>>() + 16];
+    let vector_at = batch.len() - 8;
+    batch[0] = 0xff;
+    batch[vector_at..].copy_from_slice([-(vector_at as i32), 1].map(i32::to_le_bytes).as_flattened());
+    encoder.encode(&mut frames, Kind::Batch, Flags::default(), 1, &batch, 0);
+    encoder.encode(&mut frames, Kind::Unknown(200), Flags::default(), 2, &7_u8, 3);
+    frames.extend_from_slice(b"abc");
+    let list = List { path: "/".into(), after: String::new(), limit: 0 };
+    encoder.encode(&mut frames, Kind::List, Flags::default(), 3, &LaterList { list, pattern: "*".into() }, 0);
+    client.stream.write_all(&frames).unwrap();
+    for id in 1..=2 {
+        let (answered, _, reply) = client.receive::<Batch>().unwrap();
+        assert_eq!((answered, status(reply)), (id, Status::Unsupported));
+    }
+    assert!(client.receive::<List>().unwrap().2.is_ok());
 }
 
 /// Beyond the limit a connection gets an error in reply to its hello, and the others are served. A closed connection frees

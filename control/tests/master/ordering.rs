@@ -1,7 +1,7 @@
 //! The order of changes: races between write types, what readers see meanwhile, and `_SUCCESS` after its data.
 
 use crate::client::{Client, status};
-use crate::rig::{Rig, register};
+use crate::rig::{Rig, eventually, register};
 use crate::writes::{log_publish_intent, publish};
 use citius_control::{FaultHook, FaultPoint};
 use citius_wire::{
@@ -100,6 +100,33 @@ fn no_directory_is_made_at_the_path_of_an_unpersisted_file() {
     let results = client.batch(vec![create("/e", WriteType::MustCache), create("/e/f", WriteType::MustCache)]);
     assert!(results[0].is_ok() && results[1].is_err());
     assert!(["a", "b", "c", "e"].iter().all(|name| !race.rig.root().join(name).exists()));
+}
+
+/// Calls that know nothing of each other share batches, so one of them must not hold up the rest.
+#[test]
+fn a_batch_that_waits_for_one_path_changes_the_others() {
+    let (held, is_held) = mpsc::channel();
+    let (release, released) = mpsc::channel::<()>();
+    let hold = Mutex::new(Some((held, released)));
+    let hook = FaultHook::new(move |point| {
+        let hold = hold.lock().unwrap().take_if(|_| point == FaultPoint::ChangesPrepared);
+        if let Some((held, released)) = hold {
+            held.send(()).unwrap();
+            let _ = tokio::task::block_in_place(|| released.recv());
+        }
+        false
+    });
+    let rig = Rig::with(|config| config.fault = Some(hook));
+    let mkdir = |name: &str| Operation::Mkdir { path: format!("/{name}"), parents: true };
+    let (mut first, mut second) = (rig.client_as(2), rig.client_as(3));
+    std::thread::scope(|scope| {
+        let _release = release;
+        scope.spawn(|| first.one(mkdir("b")).unwrap());
+        is_held.recv_timeout(Duration::from_secs(60)).unwrap();
+        scope.spawn(|| assert!(second.batch(["a", "b", "c"].map(mkdir).into()).iter().all(Result::is_ok)));
+        eventually("the other directories are made", || ["a", "c"].iter().all(|name| rig.root().join(name).exists()));
+        assert!(!rig.root().join("b").exists());
+    });
 }
 
 fn rig_with_worker() -> (Rig, Client) {

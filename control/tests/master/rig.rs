@@ -65,6 +65,10 @@ impl Rig {
     pub(crate) fn crash(&mut self) {
         drop(self.master.take());
         self.runtime.take().unwrap().shutdown_timeout(Duration::from_secs(5));
+        // The log has threads of its own, which end a little later.
+        let lock = std::fs::File::open(self.home.path().join("raft/log/LOCK")).unwrap();
+        eventually("the log is closed", || lock.try_lock().is_ok());
+        lock.unlock().unwrap();
     }
 
     pub(crate) fn restart(&mut self) {

@@ -11,7 +11,7 @@
 use super::master::unexpected_outcome;
 use super::peers::{Peer, PeerRequest};
 use super::{Node, PEER_TIMEOUT};
-use crate::driver::ShardMessage;
+use crate::shard::ShardMessage;
 use bytes::Bytes;
 use citius_understore::{Folder, UnderStore};
 use citius_wire::{
@@ -99,7 +99,7 @@ impl Node {
     /// again before it logs its intent: the publication fails if the staged file is not in the folder of that moment.
     pub(super) async fn store_to_write(self: &Arc<Self>, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
         let store = self.store(mount).await?;
-        let Some(folder) = self.folder_to_compare(&*store) else { return Ok(store) };
+        let Some(folder) = store.folder() else { return Ok(store) };
         let id = folder.id().await.map_err(|error| error.to_failure("opening", store.uri()))?;
         if !self.view().access(mount).is_some_and(|access| access.is_proven(id)) {
             let stopping = |_| Failure::new(Status::Unavailable, "the worker is stopping");
@@ -155,20 +155,11 @@ impl Node {
         self.view().ring.members.len() > 1
     }
 
-    /// Masters of earlier releases know neither comparisons nor reports, and do not name their cluster.
-    fn can_ask_master(&self) -> bool {
-        self.master.named_cluster.borrow().is_some()
-    }
-
-    fn folder_to_compare(&self, store: &dyn UnderStore) -> Option<Folder> {
-        store.folder().filter(|_| self.can_ask_master())
-    }
-
     fn start_due_checks(self: &Arc<Self>, is_new_leader: bool) -> Vec<JoinHandle<Result<(), Failure>>> {
         let view = self.view();
         let is_due = |&(mount, access): &(MountId, &Arc<Access>)| {
             let store = view.store(mount).ok();
-            let is_folder = store.is_some_and(|store| self.folder_to_compare(&**store).is_some());
+            let is_folder = store.is_some_and(|store| store.folder().is_some());
             let is_silent = || self.has_peers() && store.is_some_and(|it| !it.traffic().silence_reason().is_empty());
             let interval = if is_folder && is_new_leader {
                 Duration::ZERO
@@ -221,7 +212,7 @@ impl Node {
             Ok(store) => Arc::clone(store),
             Err(failure) => return Ok(Some(failure.message)),
         };
-        if let Some(folder) = self.folder_to_compare(&*store) {
+        if let Some(folder) = store.folder() {
             return self.compare_folder(mount, &*store, &folder, access).await;
         }
         Ok(match timeout(CHECK_TIMEOUT, store.check()).await {
@@ -300,7 +291,7 @@ impl Node {
         let faults: Vec<_> = view.accesses().filter_map(|(mount, _)| Some((mount, view.fault(mount)?))).collect();
         let has_faults = !faults.is_empty();
         *is_reported |= has_faults;
-        if *is_reported && self.can_ask_master() {
+        if *is_reported {
             let report = AccessReport { worker: self.worker, incarnation: self.incarnation, faults };
             let sent = self.master.operate(Operation::ReportAccess(Box::new(report)), Duration::ZERO).await;
             *is_reported = has_faults || sent.is_err();

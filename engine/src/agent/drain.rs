@@ -8,7 +8,7 @@
 
 use super::Node;
 use super::master::unexpected_workers_outcome;
-use crate::driver::ShardMessage;
+use crate::shard::ShardMessage;
 use citius_wire::{
     Failure, HOLDINGS_PATHS_MAX, Holdings, Status, WorkerState, WorkerStatus, WorkersOperation, WorkersOutcome,
 };

@@ -1,51 +1,45 @@
 //! The agent's client for the metadata RPC of the masters. It follows the leader.
 
-use crate::agent::rpc::{RpcConnection, unreachable_if_stranger};
+use citius_rpc::{Backoff, Deadline, Dialer, Fault, Masters, SharedCall, Tokio, Usage};
 use citius_wire::{
-    Batch, ClientId, ClusterId, Failure, FileKey, Hello, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, Operation,
-    Outcome, Request, Serial, Status, Token, WorkersOperation, WorkersOutcome,
+    Batch, ClientId, ClusterId, Failure, FileKey, KnownMasters, LeaderHint, Operation, Outcome, Request, Serial,
+    Status, Token, WorkersOperation, WorkersOutcome,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
 
 /// Time limit for one request. After that the connection counts as broken.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay before the first retry; each further one doubles it, up to [`RETRY_BACKOFF_MAX`].
-const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(20);
-const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The pauses between the attempts of an operation.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
 
 /// The connection of a worker to its master.
 pub(crate) struct MasterClient {
     address: String,
-    hello: Hello,
+    dialer: Arc<Dialer>,
+    masters: Masters,
     serial: AtomicU64,
-    masters: Mutex<Masters>,
-    /// The cluster that the leader has named, sent anew for each connection. `None` with a leader of an earlier release.
+    /// The number of connections at the last call.
+    connects_seen: AtomicU64,
+    /// The cluster that the leader has named, sent anew for each connection.
     pub(crate) named_cluster: watch::Sender<Option<ClusterId>>,
-}
-
-struct Masters {
-    known: KnownMasters,
-    leader: Option<Arc<Leader>>,
-}
-
-/// A connection that was made while its master led.
-struct Leader {
-    address: String,
-    /// The payload of its welcome, which tells one master with two names from two masters.
-    hint: Vec<u8>,
-    connection: RpcConnection,
 }
 
 impl MasterClient {
     /// Creates a client. It connects with the first request, and only to `cluster` if there is one.
     pub(crate) fn new(address: String, cluster: Option<ClusterId>, token: Token, client: ClientId) -> Self {
-        let hello = Hello { token, client, shard: 0 };
-        let masters = Mutex::new(Masters { known: KnownMasters::new(&address).of_cluster(cluster), leader: None });
-        Self { address, hello, serial: AtomicU64::new(1), masters, named_cluster: watch::Sender::new(None) }
+        let dialer = Arc::new(Dialer::new(&Tokio, token, client));
+        let masters = Masters::new(Arc::clone(&dialer), KnownMasters::new(&address).of_cluster(cluster));
+        Self {
+            address,
+            dialer,
+            masters,
+            serial: 1.into(),
+            connects_seen: 0.into(),
+            named_cluster: watch::Sender::new(None),
+        }
     }
 
     /// The configured addresses of masters.
@@ -53,63 +47,20 @@ impl MasterClient {
         &self.address
     }
 
-    /// Sends one request, and connects first if necessary.
+    /// Sends one request, and connects first if necessary. The master must tolerate its repetition.
     pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Reply, Failure> {
-        let leader = {
-            let mut masters = self.masters.lock().await;
-            match masters.leader.clone().filter(|leader| !leader.connection.is_closed()) {
-                Some(leader) => leader,
-                None => {
-                    let found = self.find_leader(&mut masters.known, Vec::new()).await?;
-                    self.named_cluster.send_replace(LeaderHint::decode(&found.hint).cluster);
-                    Arc::clone(masters.leader.insert(found))
-                }
-            }
-        };
-        tokio::select! {
-            reply = leader.connection.call(request, CALL_TIMEOUT) => reply,
-            () = Box::pin(self.wait_until_replaced(&leader)) => {
-                Err(Failure::new(Status::NotLeader, format!("{} no longer leads", leader.address)))
-            }
-        }
-    }
-
-    /// Asks each master once, except those in `tried`.
-    async fn find_leader(&self, known: &mut KnownMasters, mut tried: Vec<String>) -> Result<Arc<Leader>, Failure> {
-        let mut failure = Failure::new(Status::Unavailable, "no master answers");
-        while let Some(address) = known.next(&tried) {
-            tried.push(address.clone());
-            known.demote(&address);
-            let allowed = if known.addresses().len() > 1 { LEADER_PROBE_INTERVAL } else { CALL_TIMEOUT };
-            let Ok(connected) = timeout(allowed, RpcConnection::connect(&address, &self.hello)).await else { continue };
-            let connected = match connected {
-                Err(failure) if known.is_admitted() => Err(unreachable_if_stranger(&address, failure)),
-                connected => connected,
-            };
-            match connected.and_then(|(connection, hint)| known.learn(&address, &hint).map(|()| (connection, hint))) {
-                Ok((connection, hint)) => return Ok(Arc::new(Leader { address, hint, connection })),
-                Err(latest) if failure.status == Status::Unavailable || latest.status == Status::NotLeader => {
-                    failure = latest
-                }
-                Err(_) => {}
-            }
-        }
-        Err(failure)
-    }
-
-    /// A leader that has lost its power or its network closes no connection. Its successor would take this worker for dead
-    /// long before a call times out.
-    async fn wait_until_replaced(&self, silent: &Arc<Leader>) {
+        let deadline = Deadline::on(&Tokio, CALL_TIMEOUT);
         loop {
-            sleep(LEADER_PROBE_INTERVAL).await;
-            // Searches with a copy, so that other calls to a leader that is only slow do not wait.
-            let mut known = self.masters.lock().await.known.clone();
-            if let Ok(other) = self.find_leader(&mut known, vec![silent.address.clone()]).await
-                && other.hint != silent.hint
-            {
-                self.named_cluster.send_replace(LeaderHint::decode(&other.hint).cluster);
-                *self.masters.lock().await = Masters { known, leader: Some(other) };
-                return;
+            let checkout = self.masters.checkout(Usage::Small, deadline).await;
+            let mut leader = checkout.map_err(|fault| fault.into_unreachable(self.masters.leader().name()))?;
+            let connects = self.dialer.connects();
+            if self.connects_seen.swap(connects, Ordering::Relaxed) != connects {
+                self.named_cluster.send_replace(LeaderHint::decode(leader.welcome_payload()).cluster);
+            }
+            match deadline.limit(self.masters.call(&mut leader, request)).await {
+                // It may have ended long ago: nobody reads an idle connection.
+                Err(Fault::Broken(_)) if leader.was_idle() && deadline.remaining().is_some() => {}
+                reply => return reply.map_err(|fault| fault.into_failure(leader.peer().name())),
             }
         }
     }
@@ -117,11 +68,15 @@ impl MasterClient {
     /// Executes an operation. Retries with the same serial number until `timeout` has passed, if the master cannot be
     /// reached. The master answers a repeated serial with its first result, so the operation is executed only once.
     pub(crate) async fn operate(&self, operation: Operation, timeout: Duration) -> Result<Outcome, Failure> {
-        let batch = Batch { first: Serial(self.serial.fetch_add(1, Ordering::Relaxed)), operations: vec![operation] };
-        let deadline = Instant::now() + timeout;
-        let mut backoff = RETRY_BACKOFF_MIN;
+        let first = Serial(self.serial.fetch_add(1, Ordering::Relaxed));
+        let (deadline, mut backoff) = (Deadline::on(&Tokio, timeout), BACKOFF);
+        match Box::pin(self.masters.share_batch(first, &operation, deadline)).await {
+            SharedCall::Answered(result) if !result.as_ref().is_err_and(is_transient) => return result,
+            _ => {}
+        }
+        let batch = Batch { first, operations: vec![operation] };
         loop {
-            let failure = match self.call(&batch).await {
+            let failure = match Box::pin(self.call(&batch)).await {
                 Ok(mut reply) if reply.results.len() == 1 => match reply.results.remove(0) {
                     Ok(outcome) => return Ok(outcome),
                     Err(failure) => failure,
@@ -132,11 +87,9 @@ impl MasterClient {
                 ),
                 Err(failure) => failure,
             };
-            if !is_transient(&failure) || Instant::now() + backoff > deadline {
+            if !is_transient(&failure) || !backoff.pause(deadline).await {
                 return Err(failure);
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
         }
     }
 

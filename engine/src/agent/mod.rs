@@ -7,26 +7,28 @@ mod access;
 mod clock;
 mod copy;
 mod drain;
+mod group_commit;
 mod master;
 mod peers;
 mod persist;
+mod publication;
 mod publish;
 mod replicas;
 mod round_robin;
-mod rpc;
 mod view;
 
 pub(crate) use access::run_access_checks;
 pub(crate) use clock::report_wall_clock;
 pub(crate) use copy::run_copier;
 pub(crate) use persist::run_persister;
-pub(crate) use publish::{CopySource, Publisher, Step};
+pub(crate) use publication::CopySource;
+pub(crate) use publish::{Publisher, Step};
 pub(crate) use view::View;
 
 use crate::cache::{Event, FilePath};
-use crate::driver::{ShardInbox, ShardMessage, SharedBlock, SharedCache, keeps_blocks};
 use crate::error::{Error, Result};
 use crate::journal::Journal;
+use crate::shard::{ShardInbox, ShardMessage, SharedBlock, SharedCache, keeps_blocks};
 use bytes::Bytes;
 use citius_understore::{Registry, UnderStore};
 use citius_wire::{
@@ -38,9 +40,11 @@ use clock::MasterClock;
 use master::{MasterClient, unexpected_outcome};
 pub(crate) use peers::Peer;
 use peers::{PeerRequest, Peers};
+use publication::SharedSyncs;
 use round_robin::RoundRobin;
 use std::collections::HashMap;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -48,8 +52,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a starting worker tries to register.
-const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between attempts to register.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for telling the master that the worker leaves.
@@ -75,8 +77,11 @@ pub(crate) struct Node {
     pub(crate) runtime: Handle,
     pub(crate) master: MasterClient,
     pub(crate) publisher: Publisher,
+    shared_syncs: SharedSyncs,
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) journal: Arc<Journal>,
+    /// The folder for spilled blocks. It is created with the first.
+    pub(crate) spill_dir: PathBuf,
     /// Notified when the master has files to persist.
     has_backlog: Notify,
     /// The same, for the task that copies files.
@@ -113,6 +118,7 @@ pub(crate) struct NodeConfig {
     pub(crate) master: String,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) journal: Arc<Journal>,
+    pub(crate) spill_dir: PathBuf,
     pub(crate) token: Token,
     pub(crate) shards: Vec<Arc<ShardInbox>>,
     pub(crate) backing: String,
@@ -132,8 +138,10 @@ impl Node {
             runtime: config.runtime,
             master: MasterClient::new(config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
+            shared_syncs: SharedSyncs::default(),
             cache: config.cache,
             journal: config.journal,
+            spill_dir: config.spill_dir,
             has_backlog: Notify::new(),
             should_report_copies: Notify::new(),
             released: Notify::new(),
@@ -147,7 +155,7 @@ impl Node {
             view: RwLock::new(Arc::new(View::new(config.under_stores))),
             view_update: Mutex::default(),
             rings: Mutex::new(HashMap::new()),
-            peers: Peers::new(config.token.for_clients(), worker),
+            peers: Peers::new(config.token, worker),
             task_done: AtomicU64::new(0),
             clock: MasterClock::default(),
             is_leaving: AtomicBool::new(false),
@@ -171,12 +179,13 @@ impl Node {
         sent == self.shards.len()
     }
 
-    /// Registers with the master and installs the first view.
+    /// Registers with the master and installs the first view. Waits without a limit for a leader: the cluster may need the files in
+    /// this worker's journal, and nobody may be there to start it again.
     ///
     /// # Errors
-    /// [`Error::Master`] if the master refuses, or cannot be reached within [`REGISTER_TIMEOUT`]; [`Error::Twin`].
+    /// [`Error::Master`] if the master refuses; [`Error::Twin`].
     pub(crate) async fn join(&self) -> Result<Duration> {
-        let (deadline, mut logged) = (Instant::now() + REGISTER_TIMEOUT, None);
+        let mut logged = None;
         loop {
             let failure = match self.register().await {
                 Ok(heartbeat) => return Ok(heartbeat),
@@ -185,7 +194,7 @@ impl Node {
             if failure.status == Status::AlreadyExists {
                 return Err(Error::Twin(failure.message));
             }
-            if !failure.status.is_retryable() || Instant::now() >= deadline {
+            if !master::is_transient(&failure) {
                 return Err(Error::Master { address: self.master.address().to_owned(), reason: failure.to_string() });
             }
             if logged.replace(failure.message.clone()).as_ref() != Some(&failure.message) {

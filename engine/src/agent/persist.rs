@@ -2,17 +2,16 @@
 //!
 //! ```text
 //!  heartbeat: "there is a backlog" --+--> PersistReport --> orders --> one task for each attempt:
-//!  an attempt has ended -------------+                                  read, stage, PublishIntent, publish, PublishDone
+//!  an attempt has ended -------------+                                  read the file, and take it through `publication`
 //! ```
 //! An attempt is made once. The master decides about retries, and settles a publication whose outcome is unknown.
 
-use super::master::unexpected_outcome;
-use super::publish::MASTER_TIMEOUT;
+use super::publication::{MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
 use super::{Node, subject_of};
 use citius_slow_log::Timer;
-use citius_understore::{Condition, FileId, Staged, StagedBody, StagedRecord, StorePath, VersionToken};
+use citius_understore::{Condition, StagedRecord};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Failure, Operation, Outcome, PersistJob, PersistReport, Status};
+use citius_wire::{Failure, Operation, Outcome, PUT_BYTES_MAX, PersistJob, PersistReport, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -78,88 +77,59 @@ impl Attempt {
     async fn persist(&self) -> Result<(), Failure> {
         let PersistJob { attempt, source } = &self.job;
         let _timer = Timer::start("persist", || format!("{}, {} bytes", subject_of(source), source.length));
-        let store = self.node.store_to_write(source.mount).await?;
-        let path = StorePath::parse(&source.path).map_err(|error| self.failed(&error))?;
-        let condition = self.condition().await?;
-        let staged = store.stage(&path, FileId(attempt.0), Some(source.length)).await;
-        let mut staged = staged.map_err(|error| self.failed(&error))?;
-        if let Err(failure) = self.stage(&mut *staged).await {
-            if let Err(error) = staged.abandon().await {
-                tracing::warn!(%attempt, %error, "cannot remove staged data; the master will remove it");
-            }
-            return Err(failure);
-        }
-        let token = match staged.publish(&condition).await {
-            Ok(token) => token.as_bytes().to_vec(),
-            Err(error) => {
-                // No further request is sent, so the master keeps the path locked only for those in flight.
-                let _ = self.log_intent(staged.record().after_failure(&error)).await;
-                return Err(self.failed(&error));
+        self.node.store_to_write(source.mount).await?;
+        let mut publication = Publication::new(&self.node, source.mount, &source.path, *attempt, Some(source.length));
+        // If the store refuses the condition, the master resolves the conflict.
+        let asked = self.node.master.operate(Operation::PersistCondition { attempt: *attempt }, MASTER_TIMEOUT).await;
+        let condition = match asked? {
+            Outcome::Done => Condition::Any,
+            outcome => publication.condition_of(outcome)?,
+        };
+        let record = match self.stage(&mut publication).await {
+            Ok(record) => record,
+            Err(failure) => {
+                publication.abandon().await;
+                return Err(failure);
             }
         };
-        let done = Operation::PublishDone { file: *attempt, token };
-        match self.node.master.operate(done, MASTER_TIMEOUT).await? {
-            Outcome::Persisted { file } => {
-                // New readers use the new key at once. Other workers learn it with their next heartbeat.
-                self.node.rekey(source.file, file);
-                Ok(())
+        let token = match publication.publish(condition).await {
+            Ok(token) => token,
+            Err(error) => {
+                // No further request is sent, so the master keeps the path locked only for those in flight.
+                let _ = publication.log_intent(record.after_failure(&error), source.length).await;
+                return Err(failure_of(StepError::Store(publication.failure(PUBLISHING, &error))));
             }
-            other => Err(unexpected_outcome(&other, *attempt)),
-        }
-    }
-
-    /// Asks the master what the file may replace. If the store refuses it, the master resolves the conflict.
-    async fn condition(&self) -> Result<Condition, Failure> {
-        let attempt = self.job.attempt;
-        match self.node.master.operate(Operation::PersistCondition { attempt }, MASTER_TIMEOUT).await? {
-            Outcome::Done => Ok(Condition::Any),
-            Outcome::Intent { replaces: None } => Ok(Condition::MustNotExist),
-            Outcome::Intent { replaces: Some(token) } => {
-                VersionToken::new(&token).map(Condition::Replaces).map_err(|error| self.failed(&error))
-            }
-            other => Err(unexpected_outcome(&other, attempt)),
-        }
+        };
+        // New readers use the new key at once. Other workers learn it with their next heartbeat.
+        self.node.rekey(source.file, publication.log_done(&token, MASTER_TIMEOUT).await?);
+        Ok(())
     }
 
     /// Stages the whole file, and logs the intent to publish it.
-    async fn stage(&self, staged: &mut dyn Staged) -> Result<(), Failure> {
-        let PersistJob { attempt, source } = &self.job;
-        let mut is_upload_logged = false;
+    async fn stage(&self, publication: &mut Publication<'_>) -> Result<StagedRecord, Failure> {
+        let source = &self.job.source;
         for start in (0..source.length).step_by(PIECE_BYTES) {
             if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed"));
             }
             let bytes =
                 self.node.read_unpersisted(source, start..source.length.min(start + PIECE_BYTES as u64)).await?;
-            let written = staged.write(bytes).await;
-            // Also after a failure: the master can remove only uploads whose ids it knows.
-            if !is_upload_logged && matches!(staged.record().body, StagedBody::Upload { .. }) {
-                self.log(Operation::StageStarted { file: *attempt, record: staged.record().encode() }).await?;
-                is_upload_logged = true;
-            }
-            written.map_err(|error| self.failed(&error))?;
+            let is_small = source.length <= PUT_BYTES_MAX as u64;
+            let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };
+            written.map_err(failure_of)?;
         }
-        let record = staged.seal().await.map_err(|error| self.failed(&error))?;
-        self.node.store_to_write(source.mount).await?;
-        self.log_intent(record).await
+        let record = publication.seal().await.map_err(failure_of)?;
+        publication.log_intent(record.clone(), source.length).await.map_err(failure_of)?;
+        Ok(record)
     }
+}
 
-    async fn log_intent(&self, record: StagedRecord) -> Result<(), Failure> {
-        let record = self.node.export(record);
-        let (file, length) = (self.job.attempt, self.job.source.length);
-        let (worker, incarnation) = (self.node.worker, self.node.incarnation);
-        self.log(Operation::PublishIntent { file, length, record, worker, incarnation }).await
-    }
-
-    async fn log(&self, step: Operation) -> Result<(), Failure> {
-        self.node.master.report(step, self.job.attempt, MASTER_TIMEOUT).await
-    }
-
-    /// The failure for an error of the under-store. `Corrupt` is reserved for the source, where it marks the file as lost.
-    fn failed(&self, error: &citius_understore::Error) -> Failure {
-        match error.to_failure("writing", &self.job.source.path) {
-            failure if failure.status == Status::Corrupt => Failure { status: Status::UnderStore, ..failure },
-            failure => failure,
+/// `Corrupt` is reserved for the source, where it marks the file as lost.
+fn failure_of(error: StepError) -> Failure {
+    match error {
+        StepError::Store(failure) if failure.status == Status::Corrupt => {
+            Failure { status: Status::UnderStore, ..failure }
         }
+        StepError::Store(failure) | StepError::Master(failure) => failure,
     }
 }

@@ -12,20 +12,21 @@
 //! ```
 //!
 //! A copy within the under-store has one step instead of all `Stage` steps: the store copies an existing file into the
-//! staged write.
+//! staged write. A small file has only `Publish`, which stages its block first.
 //!
 //! Invariants:
 //! - Nothing is visible under the path before the intent is logged.
 //! - Nothing is acknowledged before its completion is logged.
 //! - Blocks are staged once, in order.
-//! - The master can settle everything that a crashed worker leaves behind: an upload id is in the log, and the name of
-//!   a temporary file follows from the file's id.
 
 use crate::agent::Node;
-use crate::agent::master::{is_transient, unexpected_outcome};
-use crate::driver::{ShardMessage, keeps_blocks};
-use citius_understore::{Condition, FileId, Settled, Staged, StagedBody, StagedRecord, StorePath, VersionToken};
-use citius_wire::{Failure, FileKey, Operation, Outcome, Right, Status};
+use crate::agent::master::is_transient;
+use crate::agent::publication::{CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use crate::shard::{ShardMessage, keeps_blocks};
+use bytes::Bytes;
+use citius_rpc::{Backoff, Tokio};
+use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
+use citius_wire::{Failure, FileKey, Operation, PUT_BYTES_MAX, Right, Status};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -40,34 +41,19 @@ const FILES_MAX: usize = 16 << 10;
 const WRITER_IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Poll interval for an abort during a long copy.
 const ABORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Published files whose new keys are remembered.
-const PUBLISHED_MAX: usize = 4096;
-/// How long a step tries to reach the master before it fails.
-pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Published files whose new keys are remembered at least: those of several seconds, at the highest rate.
+const PUBLISHED_MAX: usize = 1 << 15;
 /// How long a writer waits for the outcome of a publication whose reply was lost. After that the writer gets a failure,
 /// and the outcome is determined without it.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the publisher tries to determine an unknown outcome. After that the intent stays in the log until this
 /// worker ends, and the master then settles it.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Delay before the first retry; each further one doubles it, up to [`SETTLE_BACKOFF_MAX`].
-const SETTLE_BACKOFF_MIN: Duration = Duration::from_millis(100);
-const SETTLE_BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The pauses between its attempts.
+const SETTLE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
-/// The operations that error messages name.
-const WRITING: &str = "writing";
-const PUBLISHING: &str = "publishing";
-const COPYING: &str = "copying";
 /// Ends the error message of a failed publication. Further steps get only this, while its staged data is removed.
 const WRITE_FAILED: &str = "the write has failed: write the file again";
-
-/// A version of a file in an under-store.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct CopySource {
-    pub(crate) path: StorePath,
-    pub(crate) token: VersionToken,
-    pub(crate) length: u64,
-}
 
 /// A step of a publication.
 pub(crate) enum Step {
@@ -104,15 +90,15 @@ impl Step {
 #[derive(Default)]
 pub(crate) struct Publisher {
     files: Mutex<HashMap<FileKey, mpsc::Sender<Step>>>,
-    /// New keys of recently published files, for writers that retry because the reply was lost.
-    published: Mutex<HashMap<FileKey, FileKey>>,
+    /// New keys of recently published files, for writers that retry because the reply was lost: the newer ones, and
+    /// the older ones.
+    published: Mutex<[HashMap<FileKey, FileKey>; 2]>,
 }
 
 impl Publisher {
     /// Sends a step to the task of its file. The first step starts the task. Never blocks, so shards may call it.
     pub(crate) fn step(&self, node: &Arc<Node>, right: &Arc<Right>, step: Step) {
-        let known = self.published.lock().unwrap_or_else(PoisonError::into_inner).get(&right.file).copied();
-        if let Some(key) = known {
+        if let Some(key) = self.published_key(right.file) {
             return step.succeed(key);
         }
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
@@ -136,7 +122,7 @@ impl Publisher {
                 let (node, right) = (Arc::clone(node), Arc::clone(right));
                 node.runtime.clone().spawn(async move {
                     let file = right.file;
-                    run(&node, right, steps).await;
+                    run(&node, &right, steps).await;
                     let mut files = node.publisher.files.lock().unwrap_or_else(PoisonError::into_inner);
                     if files.get(&file).is_some_and(mpsc::Sender::is_closed) {
                         files.remove(&file);
@@ -154,6 +140,19 @@ impl Publisher {
         }
     }
 
+    /// The new key of a file that was published here recently.
+    pub(crate) fn published_key(&self, file: FileKey) -> Option<FileKey> {
+        self.published.lock().unwrap_or_else(PoisonError::into_inner).iter().find_map(|keys| keys.get(&file).copied())
+    }
+
+    fn record_published(&self, file: FileKey, key: FileKey) {
+        let [newer, older] = &mut *self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        if newer.len() >= PUBLISHED_MAX {
+            *older = std::mem::take(newer);
+        }
+        newer.insert(file, key);
+    }
+
     /// Aborts the publication of a file, on request of the master. The task finishes the steps that it already has, and
     /// then removes its staged data.
     pub(crate) fn forget(&self, file: FileKey) {
@@ -161,47 +160,49 @@ impl Publisher {
     }
 }
 
-impl Node {
-    /// Encodes a record for the log, with its time limit by the master's clock.
-    pub(super) fn export(&self, record: StagedRecord) -> Vec<u8> {
-        record.exported(self.clock.now_ms()).encode()
-    }
-}
-
 /// The task of one file: runs until the file is published, fails or is aborted.
-async fn run(node: &Arc<Node>, right: Arc<Right>, mut steps: mpsc::Receiver<Step>) {
-    let mut publication = Publication {
+async fn run(node: &Arc<Node>, right: &Right, mut steps: mpsc::Receiver<Step>) {
+    let mut file = WrittenFile {
         node,
         right,
-        staged: None,
+        publication: Publication::new(node, right.mount, &right.path, right.file, None),
         next_index: 0,
         copied: None,
         length: 0,
         is_partly_staged: false,
-        is_upload_logged: false,
         unsettled_intent: None,
     };
     let failure = loop {
         let step = match timeout(WRITER_IDLE_TIMEOUT, steps.recv()).await {
             Ok(Some(step)) => step,
             // The writer is slow but still alive, and its next block must find the staged ones.
-            Err(_) if publication.check_not_aborted().await.is_ok() => continue,
+            Err(_) if file.check_not_aborted().await.is_ok() => continue,
             Ok(None) | Err(_) => {
-                publication.abandon().await;
+                file.abandon().await;
                 return;
             }
         };
         let (staged, done) = match step {
-            Step::Stage { index, length, done } => (publication.stage(index, length).await, done),
+            Step::Stage { index, length, done } => (file.stage(index, length).await, done),
             Step::Copy { source, done } => {
                 let copied = tokio::select! {
-                    copied = publication.copy(source) => copied,
+                    copied = file.copy(source) => copied,
                     () = aborted(&steps) => Err(Failure::new(Status::Aborted, "the copy was aborted")),
                 };
                 (copied, done)
             }
             Step::Publish { length, done } => {
-                let result = publication.publish(length).await.map_err(final_failure);
+                let staged = file.stage_if_small(length).await;
+                if let Some(failure) = staged.as_ref().err().filter(|failure| file.can_retry(failure)) {
+                    drop(done.send(Err(failure.clone())));
+                    continue;
+                }
+                let result = async {
+                    staged?;
+                    file.publish(length).await
+                }
+                .await
+                .map_err(final_failure);
                 steps.close();
                 drop(done.send(result.clone()));
                 match result {
@@ -212,10 +213,7 @@ async fn run(node: &Arc<Node>, right: Arc<Right>, mut steps: mpsc::Receiver<Step
         };
         match staged {
             Ok(()) => drop(done.send(Ok(()))),
-            // The block could not be read right now. The writer will retry.
-            Err(failure) if failure.status.is_retryable() && !publication.is_partly_staged => {
-                drop(done.send(Err(failure)))
-            }
+            Err(failure) if file.can_retry(&failure) => drop(done.send(Err(failure))),
             Err(failure) => {
                 let failure = final_failure(failure);
                 drop(done.send(Err(failure.clone())));
@@ -229,7 +227,7 @@ async fn run(node: &Arc<Node>, right: Arc<Right>, mut steps: mpsc::Receiver<Step
     while let Some(step) = steps.recv().await {
         step.fail(failure.clone());
     }
-    publication.abandon().await;
+    file.abandon().await;
 }
 
 /// Returns when the master has aborted the file. A copy may take hours, and must end then.
@@ -239,18 +237,17 @@ async fn aborted(steps: &mpsc::Receiver<Step>) {
     }
 }
 
-struct Publication<'a> {
+/// A file whose writer waits for its publication.
+struct WrittenFile<'a> {
     node: &'a Arc<Node>,
-    right: Arc<Right>,
-    staged: Option<Box<dyn Staged>>,
+    right: &'a Right,
+    publication: Publication<'a>,
     next_index: u32,
     /// The file that was copied into the staged write, instead of blocks.
     copied: Option<CopySource>,
     length: u64,
     /// Whether a block may have been written only in part.
     is_partly_staged: bool,
-    /// Whether the log has the upload id. Without it, a crash would leave an orphaned upload.
-    is_upload_logged: bool,
     /// A failed publication. The log may have its intent, and does not know yet that it failed.
     unsettled_intent: Option<StagedRecord>,
 }
@@ -263,7 +260,12 @@ enum PublishError {
     UnknownOutcome(Failure),
 }
 
-impl Publication<'_> {
+impl WrittenFile<'_> {
+    /// Whether the writer may repeat a failed step: its block could not be read right now, and nothing of it was written.
+    fn can_retry(&self, failure: &Failure) -> bool {
+        failure.status.is_retryable() && !self.is_partly_staged
+    }
+
     async fn stage(&mut self, index: u32, length: u32) -> Result<(), Failure> {
         if index < self.next_index {
             // A retry, because the reply was lost.
@@ -277,18 +279,30 @@ impl Publication<'_> {
                 format!("block {index} cannot be staged before block {}", self.next_index),
             ));
         }
-        let bytes = self.node.read_written_block(&self.right, index, length).await?;
-        self.staged_write().await?;
+        let bytes = self.node.read_written_block(self.right, index, length).await?;
+        self.publication.begin().await?;
         self.is_partly_staged = true;
-        let written = self.staged_write().await?.write(bytes).await.map_err(|error| self.failed(WRITING, &error));
-        // Logged even if the first parts failed: a store that refused the parts may refuse their removal too, and the
-        // master can retry it from the log.
-        let logged = self.log_upload().await;
-        written.and(logged)?;
+        self.publication.write(bytes).await?;
         self.is_partly_staged = false;
-        self.node.notify_staged(&self.right, index).await;
+        self.node.notify_staged(self.right, index).await;
         self.next_index += 1;
         self.length += u64::from(length);
+        Ok(())
+    }
+
+    /// Stages a small file of which nothing is staged yet.
+    async fn stage_if_small(&mut self, length: u64) -> Result<(), Failure> {
+        if length > PUT_BYTES_MAX as u64 || self.next_index > 0 || self.copied.is_some() {
+            return Ok(());
+        }
+        let content = match length {
+            0 => Bytes::new(),
+            _ => self.node.read_written_block(self.right, 0, length as u32).await?,
+        };
+        self.node.store_to_write(self.right.mount).await?;
+        self.is_partly_staged = true;
+        self.publication.write_whole(content).await?;
+        (self.is_partly_staged, self.next_index, self.length) = (false, 1, length);
         Ok(())
     }
 
@@ -301,51 +315,12 @@ impl Publication<'_> {
             let words = format!("{} already has content and cannot become a copy of {}", self.right.path, source.path);
             return Err(Failure::new(Status::InvalidArgument, words));
         }
-        self.staged_write().await?;
+        self.publication.begin().await?;
         self.is_partly_staged = true;
-        let begun = self.staged_write().await?.copy(&source.path, &source.token, source.length).await;
-        // Logged as for blocks, and before the long wait for the copy.
-        let logged = self.log_upload().await;
-        begun.map_err(|error| self.copy_failure(&error)).and(logged)?;
-        self.staged_write().await?.seal().await.map_err(|error| self.copy_failure(&error))?;
+        self.publication.copy(&source).await?;
         self.is_partly_staged = false;
         self.length = source.length;
         self.copied = Some(source);
-        Ok(())
-    }
-
-    /// A missing source is reported as changed, as it is to readers: the master may not know yet that it is gone, and
-    /// is then asked again.
-    fn copy_failure(&self, error: &citius_understore::Error) -> Failure {
-        let failure = self.failed(COPYING, error);
-        let status = if error.is_not_found() { Status::VersionChanged } else { failure.status };
-        Failure { status, ..failure }
-    }
-
-    async fn staged_write(&mut self) -> Result<&mut Box<dyn Staged>, Failure> {
-        if self.staged.is_none() {
-            let store = self.node.store_to_write(self.right.mount).await?;
-            let staged = store
-                .stage(&self.path()?, FileId(self.right.file.0), None)
-                .await
-                .map_err(|error| self.failed(WRITING, &error))?;
-            self.staged = Some(staged);
-        }
-        Ok(self.staged.as_mut().expect("it was just inserted"))
-    }
-
-    /// Logs an upload as soon as it has an id. A temporary file needs no log entry, because its name follows from the
-    /// file's id.
-    async fn log_upload(&mut self) -> Result<(), Failure> {
-        let Some(staged) = self.staged.as_ref().filter(|_| !self.is_upload_logged) else { return Ok(()) };
-        let record = staged.record();
-        if !matches!(record.body, StagedBody::Upload { .. }) {
-            return Ok(());
-        }
-        let file = self.right.file;
-        let started = Operation::StageStarted { file, record: self.node.export(record) };
-        self.node.master.report(started, file, MASTER_TIMEOUT).await.map_err(unconfirmed)?;
-        self.is_upload_logged = true;
         Ok(())
     }
 
@@ -357,27 +332,11 @@ impl Publication<'_> {
                 format!("{} bytes are staged, but the file should have {length}", self.length),
             ));
         }
-        let file = self.right.file;
-        let record = self.staged_write().await?.seal().await.map_err(|error| self.failed(WRITING, &error))?;
-        self.log_upload().await?;
-        self.node.store_to_write(self.right.mount).await?;
-        let intent = Operation::PublishIntent {
-            file,
-            length,
-            record: self.node.export(record.clone()),
-            worker: self.node.worker,
-            incarnation: self.node.incarnation,
-        };
+        let (file, record) = (self.right.file, self.publication.seal().await?);
         // From here on the log may have the intent, even if the reply is lost.
         self.unsettled_intent = Some(record.clone());
-        let condition = match self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(unconfirmed)? {
-            Outcome::Intent { replaces: None } => Condition::MustNotExist,
-            Outcome::Intent { replaces: Some(token) } => {
-                Condition::Replaces(VersionToken::new(&token).map_err(|error| self.failed(PUBLISHING, &error))?)
-            }
-            other => return Err(unexpected_outcome(&other, file)),
-        };
-        let token = match self.publish_staged(&record, &condition).await {
+        let condition = self.publication.condition_of(self.publication.log_intent(record.clone(), length).await?)?;
+        let token = match self.publish_staged(record, condition).await {
             Ok(token) => token,
             Err(PublishError::NotPublished(failure)) => {
                 // Before the reply, so that the writer finds the path free. If the master is unreachable, it learns
@@ -389,24 +348,16 @@ impl Publication<'_> {
             Err(PublishError::UnknownOutcome(failure)) => return Err(failure),
         };
         self.unsettled_intent = None;
-        let done = Operation::PublishDone { file, token: token.as_bytes().to_vec() };
-        let key = match self.node.master.operate(done, SETTLE_TIMEOUT).await? {
-            Outcome::Persisted { file: key } => key,
-            other => return Err(unexpected_outcome(&other, file)),
-        };
+        let key = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
+        // First, so that a repeated `Put` finds either the block or the key.
+        self.node.publisher.record_published(file, key);
         self.node.broadcast(|| {
-            if keeps_blocks(&self.right) {
+            if keeps_blocks(self.right) {
                 ShardMessage::Rekey { from: file, to: key }
             } else {
                 ShardMessage::Drop { file }
             }
         });
-        self.staged = None;
-        let mut published = self.node.publisher.published.lock().unwrap_or_else(PoisonError::into_inner);
-        if published.len() >= PUBLISHED_MAX {
-            published.clear();
-        }
-        published.insert(file, key);
         Ok(key)
     }
 
@@ -414,34 +365,36 @@ impl Publication<'_> {
     /// writer waits.
     async fn publish_staged(
         &mut self,
-        record: &StagedRecord,
-        condition: &Condition,
+        record: StagedRecord,
+        condition: Condition,
     ) -> Result<VersionToken, PublishError> {
-        let staged = self.staged_write().await.map_err(PublishError::NotPublished)?;
-        let error = match staged.publish(condition).await {
+        let error = match self.publication.publish(condition).await {
             Ok(token) => return Ok(token),
             Err(error) => error,
         };
-        let record = self.unsettled_intent.insert(record.clone().after_failure(&error)).clone();
+        let record = self.unsettled_intent.insert(record.after_failure(&error)).clone();
         match self.settle(&record, OUTCOME_TIMEOUT).await {
             Ok(Settled::Published(token)) => {
                 tracing::info!(file = %self.right.file, %error, "a file was published in spite of an error");
                 Ok(token)
             }
-            Ok(Settled::Absent) => Err(PublishError::NotPublished(conflict_if_exists(self.failed(PUBLISHING, &error)))),
-            Err(settling) => {
-                Err(PublishError::UnknownOutcome(unknown_outcome(&self.failed(PUBLISHING, &error), &settling)))
+            Ok(Settled::Absent) => {
+                Err(PublishError::NotPublished(conflict_if_exists(self.publication.failure(PUBLISHING, &error))))
             }
+            Err(settling) => Err(PublishError::UnknownOutcome(unknown_outcome(
+                &self.publication.failure(PUBLISHING, &error),
+                &settling,
+            ))),
         }
     }
 
     /// Makes sure that a publication can no longer happen, and determines whether it did.
     async fn settle(&self, record: &StagedRecord, timeout: Duration) -> Result<Settled, Failure> {
-        let mut backoff = SETTLE_BACKOFF_MIN;
+        let mut backoff = SETTLE_BACKOFF;
         let deadline = Instant::now() + timeout;
         loop {
             let settled = match self.node.store(self.right.mount).await {
-                Ok(store) => store.settle(record).await.map_err(|error| self.failed(PUBLISHING, &error)),
+                Ok(store) => store.settle(record).await.map_err(|error| self.publication.failure(PUBLISHING, &error)),
                 Err(failure) => Err(failure),
             };
             match settled {
@@ -450,8 +403,7 @@ impl Publication<'_> {
                 }
                 settled => return settled,
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(SETTLE_BACKOFF_MAX);
+            sleep(backoff.next_pause(&Tokio)).await;
         }
     }
 
@@ -473,11 +425,7 @@ impl Publication<'_> {
 
     /// Removes the staged data, and logs the outcome of an unsettled intent. May be cancelled and repeated.
     async fn abandon(&mut self) {
-        if let Some(mut staged) = self.staged.take()
-            && let Err(error) = staged.abandon().await
-        {
-            tracing::warn!(file = %self.right.file, %error, "cannot remove staged data; the master will remove it");
-        }
+        self.publication.abandon().await;
         let Some(record) = self.unsettled_intent.clone() else { return };
         let file = self.right.file;
         // Otherwise the intent would reserve the path as long as this worker lives.
@@ -495,14 +443,14 @@ impl Publication<'_> {
         }
         self.unsettled_intent = None;
     }
+}
 
-    /// The failure for an error of the under-store.
-    fn failed(&self, doing: &str, error: &citius_understore::Error) -> Failure {
-        error.to_failure(doing, &self.right.path)
-    }
-
-    fn path(&self) -> Result<StorePath, Failure> {
-        StorePath::parse(&self.right.path).map_err(|error| self.failed(WRITING, &error))
+impl From<StepError> for Failure {
+    fn from(error: StepError) -> Self {
+        match error {
+            StepError::Store(failure) => failure,
+            StepError::Master(failure) => unconfirmed(failure),
+        }
     }
 }
 

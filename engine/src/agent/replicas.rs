@@ -7,7 +7,7 @@
 use super::master::unexpected_workers_outcome;
 use super::peers::{Peer, PeerRequest};
 use super::{Node, PEER_TIMEOUT};
-use crate::store::verify_sectors;
+use crate::index::verify_sectors;
 use bytes::Bytes;
 use citius_wire::units::{SECTOR_BYTES, block_length};
 use citius_wire::{

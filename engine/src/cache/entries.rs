@@ -2,10 +2,10 @@
 //!
 //! Every change goes through [`Entries::update`], which keeps the sums, the policies and the quotas in step.
 
-use super::event::{EntryId, FilePath, Key, Retention, Size};
+use super::event::{EntryId, FilePath, Key, PinState, Retention, Size};
 use super::policy::{Eviction, Item, Policy};
 use super::rules::Rules;
-use crate::store::key_hash;
+use crate::index::key_hash;
 use citius_wire::{BlockId, CacheRule, FileKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,6 +64,10 @@ pub(super) struct Entry {
     pub(super) requests: u32,
     pub(super) is_held: bool,
     pub(super) is_pinned: bool,
+    /// [`PinState::serial`] when it last got its pin, or grew with it.
+    pub(super) pinned_at: u64,
+    /// Whether it has lost its pin only because pins took too much memory.
+    pub(super) is_over_pin_limit: bool,
     /// Whether it is kept from the policy: see `preload`.
     pub(super) is_preloaded: bool,
     pub(super) key: Key,
@@ -141,6 +145,16 @@ impl Totals {
 struct Space {
     totals: Totals,
     policy: Box<dyn Policy>,
+    first_victims: BTreeMap<EntryId, FirstVictim>,
+}
+
+/// A copy that goes before the victims of the policy.
+#[derive(Clone, Copy)]
+pub(super) struct FirstVictim {
+    /// The number of an event.
+    pub(super) unless_used_after: u64,
+    /// Whether no name leads to it, so that it is not worth moving to a lower tier.
+    pub(super) is_obsolete: bool,
 }
 
 pub(super) struct Entries {
@@ -150,10 +164,11 @@ pub(super) struct Entries {
     spaces: Vec<Space>,
     /// Pinned blocks in memory that could leave it: first those that a device has already, and the least recently used first.
     pinned: BTreeSet<(bool, u64, EntryId)>,
-    /// The version that is pinned at a path. Older versions would otherwise stay for ever.
-    pinned_versions: BTreeMap<FilePath, FileKey>,
-    /// Blocks in memory that go before the victims of the policy, unless they were used after the event with this number.
-    first_victims: BTreeMap<EntryId, u64>,
+    /// All pinned blocks in memory, by [`Entry::pinned_at`].
+    pins_by_age: BTreeSet<(u64, EntryId)>,
+    pin_state: PinState,
+    /// The current version at each path that has copies. Only it is pinned.
+    versions: BTreeMap<FilePath, FileKey>,
     rules: Rules,
 }
 
@@ -164,25 +179,36 @@ fn space_of(location: Location) -> usize {
     }
 }
 
+fn is_pin_in_memory(entry: &Entry) -> bool {
+    entry.class() == Class::Pinned && matches!(entry.location, Location::Memory { .. })
+}
+
 fn is_movable_pin(entry: &Entry) -> bool {
-    entry.class() == Class::Pinned
-        && (entry.can_demote || !entry.has_unstored_bytes)
-        && matches!(entry.location, Location::Memory { .. })
+    is_pin_in_memory(entry) && (entry.can_demote || !entry.has_unstored_bytes)
+}
+
+fn number_pin(entry: &mut Entry, state: &mut PinState) {
+    state.serial += 1;
+    (entry.pinned_at, entry.is_over_pin_limit) = (state.serial, false);
 }
 
 /// Lookups.
 impl Entries {
     /// An empty table. `spaces` has the policy and the capacity in bytes of the memory, and then of each device.
     pub(super) fn new(spaces: impl Iterator<Item = (Eviction, u64)>) -> Self {
-        let space =
-            |(eviction, bytes): (Eviction, u64)| Space { totals: Totals::default(), policy: eviction.build(bytes) };
+        let space = |(eviction, bytes): (Eviction, u64)| Space {
+            totals: Totals::default(),
+            policy: eviction.build(bytes),
+            first_victims: BTreeMap::new(),
+        };
         Self {
             by_id: BTreeMap::new(),
             by_block: BTreeSet::new(),
             spaces: spaces.map(space).collect(),
             pinned: BTreeSet::new(),
-            pinned_versions: BTreeMap::new(),
-            first_victims: BTreeMap::new(),
+            pins_by_age: BTreeSet::new(),
+            pin_state: PinState::default(),
+            versions: BTreeMap::new(),
             rules: Rules::default(),
         }
     }
@@ -229,6 +255,27 @@ impl Entries {
         &self.rules
     }
 
+    pub(super) fn pin_state(&self) -> PinState {
+        self.pin_state
+    }
+
+    /// The block in memory that got its pin last.
+    pub(super) fn newest_pin(&self) -> Option<EntryId> {
+        self.pins_by_age.last().map(|(_, id)| *id)
+    }
+
+    pub(super) fn version_at(&self, file: &FilePath) -> Option<FileKey> {
+        self.versions.get(file).copied()
+    }
+
+    /// The current versions at or below a path.
+    pub(super) fn versions_within(&self, top: &FilePath) -> Vec<FileKey> {
+        let prefix = if top.path.is_empty() { String::new() } else { format!("{}/", top.path) };
+        let below = self.versions.range(FilePath { mount: top.mount, path: prefix.into() }..);
+        let below = below.take_while(|(file, _)| file.is_within(top)).map(|(_, key)| key);
+        self.versions.get(top).into_iter().chain(below).copied().collect()
+    }
+
     /// See [`Entries::pinned`].
     pub(super) fn movable_pins(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
         self.pinned.iter().map(|(.., id)| (*id, &self.by_id[id]))
@@ -240,8 +287,11 @@ impl Entries {
     /// Adds a copy, and determines its rules and whether it is pinned.
     pub(super) fn insert(&mut self, id: EntryId, mut entry: Entry) {
         entry.rules = self.rules.covering(&entry.file);
-        let is_current = self.pinned_versions.get(&entry.file).is_none_or(|current| *current == entry.block.file);
+        let is_current = self.versions.get(&entry.file).is_none_or(|current| *current == entry.block.file);
         entry.is_pinned = self.rules.is_pinned(&entry.rules) && (is_current || entry.key != Key::Final);
+        if entry.is_pinned {
+            number_pin(&mut entry, &mut self.pin_state);
+        }
         self.replace(id, None, Some(&entry));
         assert!(self.by_id.insert(id, entry).is_none(), "{id:?} is used twice");
     }
@@ -250,25 +300,29 @@ impl Entries {
         let Some(entry) = self.by_id.get_mut(&id) else { return };
         let old = entry.clone();
         change(entry);
+        if entry.is_pinned && (!old.is_pinned || entry.size.bytes > old.size.bytes) {
+            number_pin(entry, &mut self.pin_state);
+        }
         let new = entry.clone();
         self.replace(id, Some(&old), Some(&new));
-    }
-
-    fn update_file(&mut self, file: FileKey, change: impl Fn(&mut Entry)) {
-        for id in self.ids_of(file) {
-            self.update(id, &change);
-        }
     }
 
     pub(super) fn remove(&mut self, id: EntryId) -> Option<Entry> {
         let entry = self.by_id.remove(&id)?;
         self.replace(id, Some(&entry), None);
-        self.first_victims.remove(&id);
-        let key = entry.block.file;
-        if self.pinned_versions.get(&entry.file) == Some(&key) && self.of_file(key).next().is_none() {
-            self.pinned_versions.remove(&entry.file);
+        self.spaces[space_of(entry.location)].first_victims.remove(&id);
+        let is_wanted = entry.is_pinned || entry.is_over_pin_limit;
+        self.pin_state.losses += u64::from(is_wanted && entry.has_unstored_bytes && self.stored(entry.block).is_none());
+        if self.of_file(entry.block.file).next().is_none() {
+            self.forget_version(&entry.file, entry.block.file);
         }
         Some(entry)
+    }
+
+    fn forget_version(&mut self, file: &FilePath, key: FileKey) {
+        if self.versions.get(file) == Some(&key) {
+            self.versions.remove(file);
+        }
     }
 
     /// Records a use.
@@ -279,62 +333,83 @@ impl Entries {
         }
     }
 
-    /// Makes a block the next victim, because it was one before or its version is obsolete.
-    pub(super) fn evict_first(&mut self, id: EntryId, unless_used_after: u64) {
-        if self.by_id.get(&id).is_some_and(|entry| matches!(entry.location, Location::Memory { .. })) {
-            self.first_victims.insert(id, unless_used_after);
+    /// Makes a copy the next victim, because it was one before or its version is obsolete.
+    pub(super) fn evict_first(&mut self, id: EntryId, victim: FirstVictim) {
+        if let Some(entry) = self.by_id.get(&id) {
+            self.spaces[space_of(entry.location)].first_victims.insert(id, victim);
         }
     }
 
-    pub(super) fn first_victim(&mut self) -> Option<EntryId> {
-        loop {
-            let (id, used_at) = self.first_victims.pop_first()?;
+    /// The next victim of a device, or of the memory. The caller must make it leave.
+    pub(super) fn victim(&mut self, device: Option<usize>) -> Option<EntryId> {
+        let space = device.map_or(0, |device| device + 1);
+        while let Some((id, victim)) = self.spaces[space].first_victims.pop_first() {
             let entry = &self.by_id[&id];
-            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at <= used_at {
+            if entry.class() == Class::Evictable && !entry.is_held && entry.used_at <= victim.unless_used_after {
+                self.update(id, |entry| entry.can_demote &= !victim.is_obsolete);
                 return Some(id);
             }
         }
-    }
-
-    /// Asks the policy of a device, or of the memory, for a victim. The caller must make it leave.
-    pub(super) fn victim(&mut self, device: Option<usize>) -> Option<EntryId> {
-        let space = &mut self.spaces[device.map_or(0, |device| device + 1)];
-        space.policy.evict(&|id| !self.by_id[&EntryId(id)].is_held).map(EntryId)
+        self.spaces[space].policy.evict(&|id| !self.by_id[&EntryId(id)].is_held).map(EntryId)
     }
 
     /// Gives a file another path, and the rules of that path.
-    pub(super) fn rename(&mut self, key: FileKey, file: &FilePath) {
-        self.pinned_versions.retain(|_, current| *current != key);
+    fn rename(&mut self, key: FileKey, file: &FilePath) {
         let rules = self.rules.covering(file);
-        self.update_file(key, |entry| {
-            (entry.file, entry.rules, entry.is_pinned) = (file.clone(), Arc::clone(&rules), false)
-        });
+        for id in self.ids_of(key) {
+            self.forget_version(&self.by_id[&id].file.clone(), key);
+            self.update(id, |entry| {
+                (entry.file, entry.rules, entry.is_pinned) = (file.clone(), Arc::clone(&rules), false);
+            });
+        }
     }
 
-    /// Takes the pin from a copy of a version that is no longer at its path.
-    pub(super) fn unpin(&mut self, id: EntryId) {
-        self.update(id, |entry| (entry.is_pinned, entry.can_demote) = (false, false));
-        self.evict_first(id, u64::MAX);
-        if let Some(entry) =
-            self.by_id.get(&id).filter(|entry| self.pinned_versions.get(&entry.file) == Some(&entry.block.file))
-        {
-            self.pinned_versions.remove(&entry.file);
+    /// Pins a copy if a rule says so and `is_wanted`; otherwise it is an ordinary one.
+    pub(super) fn set_pinned(&mut self, id: EntryId, is_wanted: bool) {
+        let Some(entry) = self.get(id) else { return };
+        let is_pinned = is_wanted && self.rules.is_pinned(&entry.rules);
+        if entry.is_pinned != is_pinned || entry.is_over_pin_limit {
+            self.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (is_pinned, false));
         }
+    }
+
+    /// Makes the copies of a version that is no longer at its path the next victims, and returns them. A copy that had no pin
+    /// is spared if it is read again: the cache may know its file by the name that it had before it was persisted.
+    pub(super) fn retire(&mut self, key: FileKey) -> Vec<EntryId> {
+        let ids = self.ids_of(key);
+        for &id in &ids {
+            let Entry { file, is_pinned, used_at, .. } = self.by_id[&id].clone();
+            self.forget_version(&file, key);
+            self.pin_state.losses += u64::from(is_pinned);
+            self.set_pinned(id, false);
+            let unless_used_after = if is_pinned { u64::MAX } else { used_at };
+            self.evict_first(id, FirstVictim { unless_used_after, is_obsolete: true });
+        }
+        ids
     }
 
     /// Records that this copy belongs to the current version of its file. A pin passes to it from the version before.
     pub(super) fn confirm_version(&mut self, id: EntryId) {
-        let Some(entry) = self.get(id).filter(|entry| entry.key == Key::Final && self.rules.is_pinned(&entry.rules))
-        else {
-            return;
-        };
-        let key = entry.block.file;
-        match self.pinned_versions.insert(entry.file.clone(), key) {
+        let Some(entry) = self.get(id).filter(|entry| entry.key == Key::Final) else { return };
+        let (key, file, is_pinned) = (entry.block.file, entry.file.clone(), self.rules.is_pinned(&entry.rules));
+        match self.versions.insert(file, key) {
             Some(before) if before == key => return,
-            Some(before) => self.ids_of(before).into_iter().for_each(|id| self.unpin(id)),
+            Some(before) => drop(self.retire(before)),
             None => {}
         }
-        self.update_file(key, |entry| (entry.is_pinned, entry.can_demote) = (true, true));
+        self.pin_state.arrivals += u64::from(is_pinned);
+        for id in self.ids_of(key) {
+            self.spaces[space_of(self.by_id[&id].location)].first_victims.remove(&id);
+            self.set_pinned(id, true);
+        }
+    }
+
+    /// As [`Entries::confirm_version`], for a file that may have been renamed before it was persisted.
+    pub(super) fn confirm_at(&mut self, id: EntryId, file: &FilePath) {
+        if let Some(entry) = self.get(id).filter(|entry| entry.file != *file) {
+            self.rename(entry.block.file, file);
+        }
+        self.confirm_version(id);
     }
 
     /// Replaces the rules. Visits all copies.
@@ -342,18 +417,15 @@ impl Entries {
         if self.rules.are(&rules) {
             return;
         }
-        // The version that is confirmed last gets the pin: the one that has it now, or else the one used last.
-        let mut order: Vec<_> = self.by_id.iter().map(|(id, entry)| (entry.is_pinned, entry.used_at, *id)).collect();
-        order.sort_unstable();
         self.rules = Rules::new(rules);
-        self.pinned_versions.clear();
         self.by_id.values_mut().for_each(|entry| entry.rules = Arc::default());
-        for (.., id) in &order {
-            let rules = self.rules.covering(&self.by_id[id].file);
-            let is_pinned = self.rules.is_pinned(&rules);
-            self.update(*id, |entry| (entry.rules, entry.is_pinned) = (rules, is_pinned));
+        for id in self.select(|_| true) {
+            let entry = &self.by_id[&id];
+            let rules = self.rules.covering(&entry.file);
+            let is_current = entry.key != Key::Final || self.versions.get(&entry.file) == Some(&entry.block.file);
+            self.update(id, |entry| entry.rules = rules);
+            self.set_pinned(id, is_current);
         }
-        order.into_iter().for_each(|(.., id)| self.confirm_version(id));
     }
 
     /// Brings everything but `by_id` up to date.
@@ -366,6 +438,9 @@ impl Entries {
             self.rules.count(id, entry, sign);
             if !is_same_block {
                 set_member(&mut self.by_block, (entry.block, id), sign > 0);
+            }
+            if is_pin_in_memory(entry) {
+                set_member(&mut self.pins_by_age, (entry.pinned_at, id), sign > 0);
             }
             if is_movable_pin(entry) {
                 set_member(&mut self.pinned, (entry.has_unstored_bytes, entry.used_at, id), sign > 0);
@@ -389,6 +464,7 @@ impl Entries {
             totals[space_of(entry.location)].count(entry, 1);
             assert!(self.by_block.contains(&(entry.block, *id)));
             assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
+            assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), is_pin_in_memory(entry));
             if entry.stored_on().is_some() {
                 assert_eq!(self.stored(entry.block).map(|(first, _)| first), Some(*id), "one file for each block");
             }
@@ -396,7 +472,7 @@ impl Entries {
         assert!(self.spaces.iter().map(|space| &space.totals).eq(&totals));
         assert_eq!(self.by_block.len(), self.by_id.len());
         assert!(self.pinned.iter().all(|(.., id)| self.by_id.contains_key(id)));
-        assert!(self.pinned_versions.values().all(|key| self.of_file(*key).next().is_some()));
+        assert!(self.versions.values().all(|key| self.of_file(*key).next().is_some()));
         self.rules.validate(&self.by_id);
     }
 }

@@ -1,6 +1,7 @@
 //! The events that the cache handles, and the commands that it answers with.
 
 use citius_wire::{BlockId, CacheRule, FileKey, MountId, is_at_or_below};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -91,10 +92,44 @@ pub(crate) enum Purpose {
     Read(Option<EntryId>),
     /// A whole block to load or map: also waits for other loads.
     Load(Option<EntryId>),
-    /// The next pages of a block that may grow to `claim_bytes`: waits its turn.
-    Write { writer: WriterId, claim_bytes: u64 },
+    /// The next pages of a block that may grow to `claim_bytes`: waits its turn. With a claim of 0 they are all of its pages;
+    /// such a block is about to be sealed, and is not spilled.
+    Write { shard: u16, writer: WriterId, claim_bytes: u64 },
     /// A whole block for a local writer to map. Refused unless memory is plentiful; the writer then sends frames.
     MapWrite(WriterId),
+}
+
+/// Counters that tell when the pinned files should be compared with the cache again. They only grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PinState {
+    /// The number of the pin that a copy got last.
+    pub serial: u64,
+    /// Versions of pinned files that have entered the cache. Each may have replaced others.
+    pub arrivals: u64,
+    /// Copies of pinned files that have left the cache, or whose version is gone.
+    pub losses: u64,
+}
+
+/// All files that exist at or below a pinned path.
+#[derive(Clone, Debug)]
+pub struct PinListing {
+    /// The mount.
+    pub mount: MountId,
+    /// The path in its under-store.
+    pub path: String,
+    /// [`PinState::serial`] before the listing began.
+    pub serial: u64,
+    /// By version.
+    pub files: BTreeMap<FileKey, ListedFile>,
+}
+
+/// A file of a [`PinListing`].
+#[derive(Clone, Debug)]
+pub struct ListedFile {
+    /// Its path in the under-store.
+    pub path: String,
+    /// The indexes of the blocks that this worker owns, in order.
+    pub owned_blocks: Vec<u32>,
 }
 
 /// Something that happened. Events about unknown ids are ignored, because they may cross a command.
@@ -108,8 +143,13 @@ pub(crate) enum Event {
     },
     /// A request is no longer needed.
     Cancel(Ticket),
-    /// A block being written was sealed or dropped.
+    /// A block being written was sealed, spilled or dropped.
     WriteEnded(WriterId),
+    /// Answers [`Command::Spill`] or [`Refusal::Spill`]: the block stays in memory, because it is in use or the disk has failed.
+    NotSpilled {
+        writer: WriterId,
+        has_failed: bool,
+    },
     /// A shard gives granted pages back.
     Freed {
         bytes: u64,
@@ -176,8 +216,9 @@ pub(crate) enum Event {
 
     /// The pins and this worker's shares of the quotas have changed.
     Rules(Vec<CacheRule>),
-    /// Files at or below this path were deleted or renamed.
+    /// Files at or below this path were deleted, renamed or unmounted.
     PathFreed(FilePath),
+    Listed(Box<PinListing>),
     /// Time has passed, on a monotonic clock.
     Tick {
         now_ms: u64,
@@ -194,6 +235,11 @@ pub(crate) enum Command {
     Evict {
         shard: u16,
         id: EntryId,
+    },
+    /// Move an unfinished block to the worker's disk.
+    Spill {
+        shard: u16,
+        writer: WriterId,
     },
     /// Free the pages of removed blocks.
     Trim {
@@ -220,7 +266,15 @@ pub(crate) enum Command {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Refusal {
     Full(MemoryUsage),
-    Quota { limit_bytes: u64 },
+    Quota {
+        limit_bytes: u64,
+    },
+    /// The block is cached, but its pin is not kept.
+    PinLimit {
+        limit_bytes: u64,
+    },
+    /// The writer must go on in a file on the worker's disk.
+    Spill,
 }
 
 /// The memory that cannot be evicted, by reason.
@@ -246,6 +300,15 @@ impl fmt::Display for Refusal {
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let usage = match self {
             Self::Full(usage) => usage,
+            Self::Spill => return write!(f, "other unfinished files hold the memory: write fewer files at once"),
+            Self::PinLimit { limit_bytes } => {
+                let limit = mib(*limit_bytes);
+                return write!(
+                    f,
+                    "pins may take {limit} MiB of this worker's memory, and the rest is for writers: unpin files, or give \
+                     the worker more --memory or a --tier"
+                );
+            }
             Self::Quota { limit_bytes } => {
                 let limit = mib(*limit_bytes);
                 return write!(
@@ -256,7 +319,11 @@ impl fmt::Display for Refusal {
         };
         let reasons = [
             (usage.unpersisted_bytes, "hold unpersisted files", "persist or delete must-cache files"),
-            (usage.writing_bytes, "are being written", "write fewer files at once"),
+            (
+                usage.writing_bytes,
+                "are being written",
+                "write fewer files at once, or make room on the disk of --journal",
+            ),
             (usage.pinned_bytes, "are pinned", "unpin files"),
             (usage.mapped_bytes, "are mapped by clients", "close maps and views, and end or continue stopped programs"),
             (usage.fetching_bytes, "are being fetched", "try again"),

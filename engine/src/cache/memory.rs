@@ -6,12 +6,12 @@
 use super::Cache;
 use super::entries::{Class, Entry};
 use super::event::{Command, EntryId, MemoryUsage, Purpose, Refusal, Ticket};
-use super::writers::WriteRequest;
+use super::writers::{Growth, WriteRequest};
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long writers and loads wait for memory that others will release, while none of their kind gets any.
 const WAIT_TIMEOUT_MS: u64 = 300_000;
-/// How long a writer waits when only clients can help, by unmapping blocks or receiving their replies.
+/// How long a writer waits when only clients can help, by unmapping blocks, receiving their replies or closing files.
 const CLIENT_TIMEOUT_MS: u64 = 5_000;
 /// The same for a load, whose client can read without the cache.
 const UNMAP_TIMEOUT_MS: u64 = 100;
@@ -36,7 +36,7 @@ struct ReadRequest {
 
 #[derive(Default)]
 pub(super) struct Budget {
-    capacity_bytes: u64,
+    pub(super) capacity_bytes: u64,
     memfds_max: u64,
     granted_bytes: u64,
     reads: VecDeque<ReadRequest>,
@@ -98,11 +98,15 @@ impl Cache {
     pub(super) fn reserve(&mut self, ticket: Ticket, bytes: u64, purpose: Purpose) {
         let since_ms = self.now_ms;
         match purpose {
-            Purpose::Write { writer, claim_bytes } => {
-                self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, claim_bytes);
+            Purpose::Write { shard, writer, claim_bytes } => {
+                let growth = if claim_bytes == 0 { Growth::Complete } else { Growth::InFrames { shard } };
+                self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, claim_bytes, growth);
+                if self.writers.is_spilling(writer) {
+                    self.spill_instead(ticket);
+                }
             }
             Purpose::MapWrite(writer) if self.writers.held_bytes() + bytes <= self.room() / MAP_WRITE_PART => {
-                self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, bytes);
+                self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, bytes, Growth::Mapped);
             }
             Purpose::MapWrite(_) => self.refuse(ticket),
             Purpose::Read(entry) | Purpose::Load(entry) => {
@@ -147,13 +151,16 @@ impl Cache {
     /// The memory that can be had by waiting, if clients unmap their blocks.
     fn room_max(&self) -> u64 {
         let totals = self.entries.memory();
-        let can_move_pins = self.entries.movable_pins().next().is_some_and(|(_, entry)| self.can_leave_memory(entry));
-        let pinned = if can_move_pins { 0 } else { totals.of(Class::Pinned) };
+        let pinned = if self.can_move_pins() { 0 } else { totals.of(Class::Pinned) };
         self.budget.capacity_bytes.saturating_sub(totals.of(Class::Kept) + pinned)
     }
 
+    pub(super) fn can_move_pins(&self) -> bool {
+        self.entries.movable_pins().next().is_some_and(|(_, entry)| self.can_leave_memory(entry))
+    }
+
     /// The memory that can be had by waiting.
-    fn room(&self) -> u64 {
+    pub(super) fn room(&self) -> u64 {
         self.room_max().saturating_sub(self.entries.memory().of(Class::Mapped))
     }
 
@@ -236,7 +243,7 @@ impl Cache {
     }
 
     fn victim(&mut self) -> Option<EntryId> {
-        self.entries.first_victim().or_else(|| self.entries.victim(None)).or_else(|| self.preloaded_victim())
+        self.entries.victim(None).or_else(|| self.preloaded_victim())
     }
 
     fn pinned_victim(&self) -> Option<EntryId> {
@@ -260,9 +267,10 @@ impl Cache {
             || fixed_bytes + entry.map_or(0, |entry| entry.size.bytes) + read.bytes > usage.capacity_bytes
     }
 
-    /// A request that has nothing to wait for, or has waited too long.
-    pub(super) fn hopeless_request(&self) -> Option<Ticket> {
-        self.hopeless_read().or_else(|| self.hopeless_write())
+    /// A read that has nothing to wait for or has waited too long, or a write whose block can never fit.
+    pub(super) fn impossible_request(&self) -> Option<Ticket> {
+        let is_too_large = |request: &&WriteRequest| self.writers.bytes_after(request) > self.room_max();
+        self.hopeless_read().or_else(|| self.writers.queued.iter().find(is_too_large).map(|request| request.ticket))
     }
 
     fn is_evicting(&self) -> bool {
@@ -281,13 +289,10 @@ impl Cache {
         self.budget.reads.iter().find(|request| self.now_ms >= ends_ms(request)).map(|request| request.ticket)
     }
 
-    fn hopeless_write(&self) -> Option<Ticket> {
+    /// A write that cannot be spilled, and has nothing to wait for or has waited too long.
+    pub(super) fn hopeless_write(&self) -> Option<Ticket> {
         let (writers, totals) = (&self.writers, self.entries.memory());
         let oldest = writers.requests().min_by_key(|request| request.since_ms)?;
-        let room_max = self.room_max();
-        if let Some(request) = writers.queued.iter().find(|request| writers.bytes_after(request) > room_max) {
-            return Some(request.ticket);
-        }
         if writers.is_deadlocked() && totals.of(Class::Mapped) == 0 {
             // One has to give up its pages: the one that began last.
             let holders = writers.queued.iter().filter(|request| writers.bytes_after(request) > request.bytes);
@@ -302,7 +307,11 @@ impl Cache {
     /// Notes whether waiting writers can still expect memory without the help of clients.
     pub(super) fn tick_budget(&mut self) {
         let totals = self.entries.memory();
-        if self.is_evicting() || totals.busy_bytes + totals.of(Class::Draining) > 0 || self.writers.is_any_running() {
+        if totals.of(Class::Draining) > 0 || !self.writers.admitted.is_empty() {
+            self.spills.draining_ms = self.now_ms;
+        }
+        let is_releasing = self.is_evicting() || totals.busy_bytes + totals.of(Class::Draining) > 0;
+        if is_releasing || self.writers.is_any_active(self.now_ms) {
             self.budget.hopeful_ms = self.now_ms;
         }
     }

@@ -1,9 +1,9 @@
 //! Every decision about what a worker caches, in one state machine: events in, commands out, and no clock, randomness or I/O.
 //!
 //! ```text
-//!  shards:  Reserve, Inserted, Read, Removed ... -->|       |--> Grant, Refuse, Evict, Trim  :shards
+//!  shards:  Reserve, Inserted, Read, Removed ... -->|       |--> Grant, Evict, Spill ...     :shards
 //!  devices: Restored, Stored, DeviceFailed ...   -->| Cache |--> Store, Record, Delete       :devices
-//!  agent:   Rules, PathFreed, Tick               -->|       |
+//!  agent:   Rules, PathFreed, Listed, Tick       -->|       |
 //! ```
 //!
 //! There is one cache for all shards, because memory, devices and quotas belong to the worker: a share for each of 31 shards
@@ -13,16 +13,19 @@
 //! |---|---|
 //! | `memory` | who gets pages, when blocks are evicted, who is refused |
 //! | `writers` | which unfinished block may grow |
+//! | `spill` | which unfinished block moves to disk |
 //! | [`policy`] | which block is the next victim |
 //! | `preload` | how long the blocks of `citius load` are no victims |
 //! | `tiers` | where a victim goes |
 //! | `heat` | when a block on a device moves up |
 //! | `rules` | which pins and quotas cover a block |
+//! | `pins` | how much memory pins may take, and which blocks no name leads to |
+//! | `pin_schedule` | when the pinned files are listed, and loaded again |
 //! | `entries` | nothing: the table of copies, and its sums |
 //!
 //! Invariants, which `simulation` checks against a model of the shards and devices:
 //! - The granted pages never exceed the memory.
-//! - Blocks that are dirty or in use are not evicted, and pinned ones do not leave the cache.
+//! - Blocks that are dirty or in use are not evicted, and pinned ones do not leave the cache within the limit of pins.
 //! - Every request is answered once. Writers whose blocks fit and drain all finish, however many there are.
 //! - At rest, devices are within their capacity and directories within their quotas, as far as pins allow.
 
@@ -30,11 +33,14 @@ mod entries;
 mod event;
 mod heat;
 mod memory;
+mod pin_schedule;
+mod pins;
 pub mod policy;
 mod preload;
 mod rules;
 #[cfg(test)]
 mod simulation;
+mod spill;
 #[cfg(test)]
 mod tests;
 mod tiers;
@@ -43,13 +49,16 @@ mod writers;
 pub(crate) use event::{
     Arrival, Command, EntryId, Event, FilePath, Key, Purpose, Refusal, Retention, Size, Ticket, WriterId,
 };
+pub use event::{ListedFile, PinListing, PinState};
 pub(crate) use heat::{DeviceRead, Heat};
+pub use pin_schedule::{PinRound, PinSchedule};
 
 use citius_wire::{BlockId, FileKey, RuleUsage};
-use entries::{Class, Entries, Entry, Location, State};
+use entries::{Entries, Entry, FirstVictim, Location, State};
 use memory::Budget;
 use policy::Eviction;
 use preload::Preloaded;
+use spill::Spills;
 use std::sync::Arc;
 use tiers::Tiers;
 use writers::Writers;
@@ -78,6 +87,7 @@ pub(crate) struct Cache {
     entries: Entries,
     budget: Budget,
     writers: Writers,
+    spills: Spills,
     tiers: Tiers,
     preloaded: Preloaded,
     now_ms: u64,
@@ -99,7 +109,7 @@ impl Cache {
     }
 
     pub(crate) fn is_pinned(&self, file: FileKey) -> bool {
-        self.entries.of_file(file).next().is_some_and(|(_, entry)| entry.is_pinned)
+        self.entries.of_file(file).any(|(_, entry)| entry.is_pinned)
     }
 
     /// The bytes and the number of the files on a device.
@@ -120,6 +130,7 @@ impl Cache {
             entries: Entries::new([(config.eviction, config.memory_bytes)].into_iter().chain(devices)),
             budget: Budget::new(config.memory_bytes, config.memfds_max),
             writers: Writers::default(),
+            spills: Spills::default(),
             tiers: Tiers::new(config.devices.iter().map(|device| (device.tier, device.capacity_bytes))),
             preloaded: Preloaded::new(),
             now_ms: 0,
@@ -144,11 +155,19 @@ impl Cache {
             self.enforce_quotas();
             self.grant();
             self.make_room();
-            if self.start_moves() {
+            if self.start_moves() || self.limit_pins() {
                 continue;
             }
-            let Some(ticket) = self.hopeless_request() else { return };
-            self.refuse(ticket);
+            self.spill_for_queued();
+            if let Some(ticket) = self.impossible_request() {
+                self.refuse(ticket);
+            } else if let Some(ticket) = self.request_to_spill() {
+                self.spill_instead(ticket);
+            } else if let Some(ticket) = self.hopeless_write() {
+                self.refuse(ticket);
+            } else {
+                return;
+            }
         }
     }
 
@@ -157,6 +176,7 @@ impl Cache {
             Event::Reserve { ticket, bytes, purpose } => self.reserve(ticket, bytes, purpose),
             Event::Cancel(ticket) => self.withdraw(ticket),
             Event::WriteEnded(writer) => self.writers.end(writer).into_iter().for_each(|ticket| self.refuse(ticket)),
+            Event::NotSpilled { writer, has_failed } => self.cancel_spill(writer, has_failed),
             Event::Freed { bytes } => self.budget.release(bytes),
             Event::Spare { shard, bytes } => self.budget.add_spare(shard, bytes),
             Event::Trimmed { shard } => self.budget.end_trim(shard),
@@ -173,13 +193,7 @@ impl Cache {
                 self.entries.update(id, |entry| entry.has_unstored_bytes = true);
                 self.entries.confirm_version(id);
             }
-            Event::Loaded(id, file) => {
-                if let Some(entry) = self.entries.get(id).filter(|entry| entry.file != file) {
-                    self.entries.rename(entry.block.file, &file);
-                }
-                self.entries.confirm_version(id);
-                self.protect(id);
-            }
+            Event::Loaded(id, file) => self.finish_load(id, &file),
             Event::Read(id) => self.entries.touch(id, self.events),
             Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
             Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
@@ -187,7 +201,7 @@ impl Cache {
             Event::Mapped(id) => self.entries.update(id, |entry| entry.state = State::Mapped),
             Event::Unmapped(id) => {
                 self.entries.update(id, |entry| entry.state = State::Resident);
-                self.entries.evict_first(id, self.events);
+                self.entries.evict_first(id, FirstVictim { unless_used_after: self.events, is_obsolete: false });
             }
             Event::Removed(id) => self.remove(id),
             Event::Rekeyed { from, to } => self.rekey(from, to),
@@ -205,13 +219,21 @@ impl Cache {
             Event::DeviceFailed(device) => self.fail_device(device),
             Event::Rules(rules) => self.entries.set_rules(rules),
             Event::PathFreed(path) => self.free_path(&path),
+            Event::Listed(listing) => self.apply_listing(&listing),
             Event::Tick { now_ms } => {
                 self.now_ms = now_ms;
                 self.tick_budget();
+                self.tick_spills();
                 self.tick_preloaded();
                 self.tick_tiers();
             }
         }
+    }
+
+    fn finish_load(&mut self, id: EntryId, file: &FilePath) {
+        self.entries.confirm_at(id, file);
+        self.entries.set_pinned(id, true);
+        self.protect(id);
     }
 
     fn new_entry(&self, block: BlockId, file: FilePath, location: Location, size: Size) -> Entry {
@@ -227,6 +249,8 @@ impl Cache {
             requests: 0,
             is_held: false,
             is_pinned: false,
+            pinned_at: 0,
+            is_over_pin_limit: false,
             is_preloaded: false,
             key: Key::Final,
             has_unstored_bytes: true,
@@ -256,16 +280,6 @@ impl Cache {
             if is_stored {
                 self.remove_other_files(id);
                 self.record(id);
-            }
-        }
-    }
-
-    /// Drops the clean copies at or below a path. Those that are in use lose their pin, and are evicted in their time.
-    fn free_path(&mut self, path: &FilePath) {
-        for id in self.entries.select(|entry| entry.key == Key::Final && entry.file.is_within(path)) {
-            self.entries.unpin(id);
-            if self.entries.get(id).is_some_and(|entry| entry.class() == Class::Evictable) {
-                self.discard(id);
             }
         }
     }

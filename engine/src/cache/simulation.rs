@@ -87,6 +87,8 @@ struct Writer {
     pages: u64,
     pages_total: u64,
     is_waiting: bool,
+    /// Whether its pages are on disk. It then asks for all of them at once.
+    is_spilled: bool,
 }
 
 struct File {
@@ -111,6 +113,8 @@ struct Model {
     rules: Vec<CacheRule>,
     /// Files that may have lost their pin, because their directory was freed.
     freed: BTreeSet<u64>,
+    /// Blocks that have lost their pin to the limit.
+    over_limit: BTreeSet<EntryId>,
     failed: BTreeSet<usize>,
 }
 
@@ -183,6 +187,7 @@ impl Simulation {
         };
         let commands = self.cache.handle([event]);
         self.cache.validate();
+        self.check_pin_limit();
         commands.hash(&mut self.digest);
         let reactions: Vec<_> = commands.into_iter().filter_map(|command| self.check(command, unwanted)).collect();
         assert!(self.model.pages() * PAGE <= self.config.memory_bytes, "more pages than memory");
@@ -194,11 +199,47 @@ impl Simulation {
         }
     }
 
+    /// Blocks lose their pin only while pins take the room of a writer, which may have to wait beside mapped blocks.
+    fn check_pin_limit(&mut self) {
+        let (model, memory_bytes) = (&mut self.model, self.config.memory_bytes);
+        let over: BTreeSet<_> =
+            model.blocks.keys().copied().filter(|id| self.cache.pin_refusal(*id).is_some()).collect();
+        if !over.is_subset(&model.over_limit) {
+            let pinned = model.blocks.values().filter(|block| model.is_pinned(block.name)).map(|block| block.pages);
+            let reserve = (memory_bytes / 4).max(BLOCK_PAGES * PAGE) + memory_bytes / 4;
+            assert!(pinned.sum::<u64>() * PAGE + reserve > memory_bytes, "a pin is lost within the limit");
+        }
+        model.over_limit.extend(over);
+    }
+
+    /// Moves an unfinished block to disk, or fails to.
+    fn spill(&mut self, id: WriterId) -> Vec<Event> {
+        *self.seen.entry("spill").or_default() += 1;
+        let Some(writer) = self.model.writers.get(&id) else { return Vec::new() };
+        if writer.is_waiting || self.random.one_in(8) {
+            return vec![Event::NotSpilled { writer: id, has_failed: !self.is_gentle && self.random.one_in(4) }];
+        }
+        let (Writer { pages, pages_total, .. }, next) = (self.model.writers.remove(&id).unwrap(), self.number());
+        self.model
+            .writers
+            .insert(WriterId(next), Writer { pages: 0, pages_total, is_waiting: false, is_spilled: true });
+        *self.model.spare.entry(0).or_default() += pages;
+        vec![Event::WriteEnded(id), Event::Spare { shard: 0, bytes: pages * PAGE }]
+    }
+
     fn check(&mut self, command: Command, unwanted: Option<EntryId>) -> Option<Event> {
         let model = &mut self.model;
         let mut count = |kind| *self.seen.entry(kind).or_default() += 1;
         let inbox = match command {
             Command::Grant(ticket) => return self.answer(ticket, true),
+            Command::Refuse(ticket, Refusal::Spill) => {
+                let (Purpose::Write { writer, claim_bytes: 1.., .. }, _) = model.requests.remove(&ticket)? else {
+                    panic!("only a growing block is spilled")
+                };
+                model.writers.get_mut(&writer)?.is_waiting = false;
+                model.inboxes.entry((false, 0)).or_default().push_back(Command::Spill { shard: 0, writer });
+                return None;
+            }
             Command::Refuse(ticket, _) => return self.answer(ticket, false),
             Command::Evict { shard, id } => {
                 count("evict");
@@ -207,10 +248,11 @@ impl Simulation {
                 assert!(matches!(block.usage, Use::Idle | Use::Mapped), "a block in use is evicted");
                 let is_pinned =
                     block.is_filled && model.is_pinned(block.name) && !model.freed.contains(&block.name.file);
-                assert!(!is_pinned || model.is_stored(block.name), "a pinned block leaves the cache");
+                let is_excused = model.is_stored(block.name) || model.over_limit.contains(&id);
+                assert!(!is_pinned || is_excused, "a pinned block leaves the cache");
                 (false, usize::from(shard))
             }
-            Command::Trim { shard } => (false, usize::from(shard)),
+            Command::Trim { shard } | Command::Spill { shard, .. } => (false, usize::from(shard)),
             Command::Store { target, device, memory, file } => {
                 count(if memory.is_some() { "store" } else { "move down" });
                 assert!(!model.failed.contains(&device));
@@ -343,9 +385,12 @@ impl Simulation {
             self.send(Event::WriteEnded(id));
         } else {
             writer.is_waiting = true;
-            match writer.pages == 0 && self.random.one_in(4) {
-                true => self.request(BLOCK_PAGES, Purpose::MapWrite(id)),
-                false => self.request(1, Purpose::Write { writer: id, claim_bytes: BLOCK_PAGES * PAGE }),
+            let (is_new, spilled_pages) = (writer.pages == 0, writer.is_spilled.then_some(writer.pages_total));
+            let write = |claim_bytes| Purpose::Write { shard: 0, writer: id, claim_bytes };
+            match spilled_pages {
+                Some(pages) => self.request(pages, write(0)),
+                None if is_new && self.random.one_in(4) => self.request(BLOCK_PAGES, Purpose::MapWrite(id)),
+                None => self.request(1, write(BLOCK_PAGES * PAGE)),
             }
         }
         Some(())
@@ -399,6 +444,7 @@ impl Simulation {
                 self.send(Event::Freed { bytes: pages * PAGE });
                 self.send(Event::Trimmed { shard });
             }
+            Command::Spill { writer, .. } => self.spill(writer).into_iter().for_each(|event| self.send(event)),
             Command::Store { target, .. } => {
                 let file = self.model.ordered.remove(&target).filter(|_| !self.random.one_in(20));
                 let bytes = file.as_ref().map(|file| file.bytes);
@@ -464,8 +510,8 @@ impl Simulation {
             0..10 => self.read(),
             10..20 => self.finish_fetch()?,
             20..24 if self.model.writers.len() < WRITERS_MAX => {
-                let writer =
-                    Writer { pages: 0, pages_total: (1 + self.random.below(12)).min(BLOCK_PAGES), is_waiting: false };
+                let pages_total = (1 + self.random.below(12)).min(BLOCK_PAGES);
+                let writer = Writer { pages: 0, pages_total, is_waiting: false, is_spilled: false };
                 let id = WriterId(self.number());
                 self.model.writers.insert(id, writer);
             }
@@ -540,7 +586,7 @@ fn random_histories_agree_with_the_model() {
     }
     println!("{events} events in {seed} histories: {seen:?}");
     assert!(
-        seen.len() == 6 && seen.values().all(|count| *count > events / 1000),
+        seen.len() == 7 && seen.values().all(|count| *count > events / 1000),
         "some commands hardly occur: {seen:?}"
     );
 }

@@ -1,6 +1,7 @@
 //! Single decisions of the cache, with shards and devices that obey at once.
 
-use super::writers::TURN_MS;
+use super::spill::WAIT_MS_MAX;
+use super::writers::{STALL_MS, TURN_MS};
 use super::*;
 use citius_wire::{CacheRule, MountId};
 use std::collections::{BTreeMap, VecDeque};
@@ -14,6 +15,9 @@ struct Rig {
     numbers: u64,
     /// The result of moves.
     file_bytes: Option<u64>,
+    /// The pages of each unfinished block, if the disk takes spilled ones.
+    spillable: Option<BTreeMap<WriterId, u64>>,
+    spilled: Vec<u64>,
 }
 
 fn block(key: u8) -> BlockId {
@@ -34,7 +38,18 @@ impl Rig {
         let devices =
             tiers.iter().enumerate().map(|(tier, mib)| DeviceLimits { tier, capacity_bytes: mib * MIB, eviction });
         let config = CacheConfig { memory_bytes: memory * MIB, memfds_max: 100, eviction, devices: devices.collect() };
-        Self { cache: Cache::new(&config), answers: BTreeMap::new(), numbers: 0, file_bytes: Some(BLOCK) }
+        let (cache, answers, spilled) = (Cache::new(&config), BTreeMap::new(), Vec::new());
+        Self { cache, answers, numbers: 0, file_bytes: Some(BLOCK), spillable: None, spilled }
+    }
+
+    fn spilling(memory: u64) -> Self {
+        Self { spillable: Some(BTreeMap::new()), ..Self::new(memory, &[]) }
+    }
+
+    fn spill(&mut self, writer: WriterId) -> Vec<Event> {
+        let Some(blocks) = &mut self.spillable else { return vec![Event::NotSpilled { writer, has_failed: true }] };
+        self.spilled.push(writer.0);
+        vec![Event::WriteEnded(writer), Event::Freed { bytes: blocks.remove(&writer).unwrap() }]
     }
 
     fn send(&mut self, events: impl IntoIterator<Item = Event>) {
@@ -45,6 +60,7 @@ impl Rig {
                 Command::Grant(ticket) => self.answers.extend([(ticket, Ok(()))]),
                 Command::Refuse(ticket, refusal) => self.answers.extend([(ticket, Err(refusal))]),
                 Command::Evict { id, .. } => events.extend([Event::Removed(id), Event::Freed { bytes: BLOCK }]),
+                Command::Spill { writer, .. } => events = self.spill(writer),
                 Command::Trim { shard } => events.push(Event::Trimmed { shard }),
                 Command::Store { target, .. } => events.push(Event::Stored { target, bytes: self.file_bytes }),
                 Command::Record { .. } | Command::Delete(_) => {}
@@ -66,7 +82,10 @@ impl Rig {
     }
 
     fn write(&mut self, writer: u64, mib: u64) -> Option<Result<(), Refusal>> {
-        self.request(mib * MIB, Purpose::Write { writer: WriterId(writer), claim_bytes: BLOCK })
+        if let Some(blocks) = &mut self.spillable {
+            *blocks.entry(WriterId(writer)).or_default() += mib * MIB;
+        }
+        self.request(mib * MIB, Purpose::Write { shard: 0, writer: WriterId(writer), claim_bytes: BLOCK })
     }
 
     /// Loads a file of one block.
@@ -129,11 +148,99 @@ fn one_thread_writes_two_files_into_less_than_a_block() {
 
 #[test]
 fn a_refusal_says_what_holds_the_memory() {
-    let mut rig = Rig::new(64, &[]);
+    let mut rig = Rig::new(256, &[]);
     rig.send([rule("hot", true, None)]);
-    rig.load(1, "hot/a");
-    let message = rig.write(1, 2).unwrap().unwrap_err().to_string();
-    assert!(message.contains("64 MiB are pinned") && message.contains("unpin"), "{message}");
+    (1..4).for_each(|key| rig.load(key, &format!("hot/{key}")));
+    let message = rig.request(2 * BLOCK, Purpose::Load(None)).unwrap().unwrap_err().to_string();
+    assert!(message.contains("192 MiB are pinned") && message.contains("unpin"), "{message}");
+}
+
+/// The hundredth open file once waited for 300 s, and each one before it for a turn.
+#[test]
+fn idle_blocks_are_spilled_for_further_files() {
+    let (mut rig, mut now_ms) = (Rig::spilling(256), 0);
+    for writer in 0..400 {
+        rig.write(writer, 2);
+        while rig.last_answer().is_none() {
+            now_ms += 50;
+            rig.send([Event::Tick { now_ms }]);
+        }
+        assert_eq!(rig.last_answer(), Some(Ok(())));
+    }
+    assert!(now_ms <= 12 * TURN_MS, "{now_ms}");
+    assert!(rig.spilled.iter().copied().eq(0..400 - 97), "the oldest, and only as many as needed: {:?}", rig.spilled);
+    rig.send([Event::Tick { now_ms: now_ms + STALL_MS }]);
+    assert_eq!(rig.cache.memory_usage().writing_bytes, 128 * MIB, "readers get their half back");
+}
+
+#[test]
+fn a_writer_goes_on_on_disk_if_others_keep_it_waiting() {
+    let mut rig = Rig::spilling(64);
+    assert_eq!([rig.write(1, 2), rig.write(2, 2)], [Some(Ok(())), None]);
+    let ticket = Ticket(rig.numbers);
+    for now_ms in (200..=WAIT_MS_MAX).step_by(200) {
+        assert_eq!((rig.answers.get(&ticket).cloned(), rig.write(1, 2)), (None, Some(Ok(()))));
+        rig.send([Event::Tick { now_ms }]);
+    }
+    assert_eq!((&rig.answers[&ticket], rig.spilled.len()), (&Err(Refusal::Spill), 0));
+}
+
+#[test]
+fn without_a_disk_a_writer_does_not_wait_long_for_idle_ones() {
+    let mut rig = Rig::new(64, &[]);
+    assert_eq!([rig.write(1, 64), rig.write(2, 2)], [Some(Ok(())), None]);
+    (1..=10).for_each(|second| rig.send([Event::Tick { now_ms: second * 1_000 }]));
+    let message = rig.last_answer().unwrap().unwrap_err().to_string();
+    assert!(message.contains("64 MiB are being written") && message.contains("--journal"), "{message}");
+}
+
+#[test]
+fn pins_leave_room_for_writers() {
+    let mut rig = Rig::new(256, &[]);
+    rig.send([rule("hot", true, None)]);
+    (1..7).for_each(|key| rig.load(key, &format!("hot/{key}")));
+    assert_eq!(rig.cache.pin_refusal(EntryId(rig.numbers)), Some(Refusal::PinLimit { limit_bytes: 3 * BLOCK }));
+    let losses = rig.cache.pin_state().losses;
+    assert_eq!(rig.write(1, 64), Some(Ok(())));
+    assert_eq!([1, 2, 3, 6].map(|key| rig.locations(key).len()), [1, 1, 1, 0]);
+    assert_eq!(rig.cache.pin_state().losses, losses + 1);
+}
+
+#[test]
+fn pins_in_a_small_memory_yield_to_a_large_block() {
+    let mut rig = Rig::new(96, &[]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot");
+    assert_eq!((rig.write(1, 32), rig.locations(1).len()), (Some(Ok(())), 1));
+    assert_eq!((rig.write(1, 2), rig.locations(1).len()), (Some(Ok(())), 0));
+}
+
+#[test]
+fn blocks_without_a_name_go_first_and_not_to_disk() {
+    let mut rig = Rig::new(5 * 64 + 32, &[1000]);
+    for (key, path) in [(1, "d.txt"), (2, "d/deleted"), (3, "replaced"), (4, "replaced"), (5, "other")] {
+        rig.load(key, path);
+    }
+    rig.send([Event::PathFreed(FilePath::new(MountId(1), "d"))]);
+    rig.scan(10..12);
+    assert_eq!([1, 2, 3, 4].map(|key| rig.locations(key)), [vec![MEMORY], vec![], vec![], vec![MEMORY]]);
+}
+
+#[test]
+fn a_listing_leaves_the_pin_to_the_blocks_that_exist_and_are_owned() {
+    let mut rig = Rig::new(1024, &[]);
+    rig.send([rule("hot", true, None)]);
+    for (key, path) in [(1, "hot/kept"), (2, "hot/deleted"), (3, "hot/moved-away"), (4, "temporary-name")] {
+        rig.load(key, path);
+    }
+    let serial = rig.cache.pin_state().serial;
+    rig.load(5, "hot/newer-than-the-listing");
+    let listed =
+        |(key, path, owned_blocks): (u8, &str, _)| (block(key).file, ListedFile { path: path.into(), owned_blocks });
+    let files = [(1, "hot/kept", vec![0]), (3, "hot/moved-away", vec![]), (4, "hot/renamed", vec![0])].map(listed);
+    let listing = PinListing { mount: MountId(1), path: "hot".into(), serial, files: files.into() };
+    rig.send([Event::Listed(Box::new(listing))]);
+    assert_eq!([1, 2, 3, 4, 5].map(|key| rig.cache.is_pinned(block(key).file)), [true, false, false, true, true]);
 }
 
 #[test]
@@ -205,8 +312,9 @@ fn a_load_displaces_popular_blocks_and_a_scan_does_not() {
         rig.scan(0..20);
         rig.send((0..100).map(|read| Event::Read(EntryId(1 + read % 20))));
         for key in 20..38 {
-            rig.load(key, "new");
-            rig.send(is_load.then(|| Event::Loaded(EntryId(rig.numbers), FilePath::new(MountId(1), "new"))));
+            let path = format!("new/{key}");
+            rig.load(key, &path);
+            rig.send(is_load.then(|| Event::Loaded(EntryId(rig.numbers), FilePath::new(MountId(1), &path))));
         }
         let cached = (20..38).filter(|key| rig.locations(*key) == [MEMORY]).count();
         assert!(if is_load { cached == 18 } else { cached <= 3 }, "{eviction}: {cached}");
@@ -217,14 +325,16 @@ fn a_load_displaces_popular_blocks_and_a_scan_does_not() {
 
 #[test]
 fn a_pinned_block_moves_again_some_time_after_its_move_has_failed() {
-    let mut rig = Rig { file_bytes: None, ..Rig::new(64, &[1000]) };
+    let mut rig = Rig { file_bytes: None, ..Rig::new(96, &[1000]) };
     rig.send([rule("hot", true, None)]);
     rig.load(1, "hot");
-    rig.write(1, 2);
+    assert!(rig.request(BLOCK, Purpose::Load(None)).is_none_or(|answer| answer.is_err()));
     rig.file_bytes = Some(BLOCK);
+    rig.send([Event::Tick { now_ms: 1_000 }]);
     assert_eq!(rig.locations(1), [MEMORY]);
     rig.send([Event::Tick { now_ms: 60_000 }]);
-    assert_eq!((rig.last_answer(), rig.locations(1)), (Some(Ok(())), vec![Location::Device(0)]));
+    rig.load(2, "other");
+    assert_eq!(rig.locations(1), [Location::Device(0)]);
 }
 
 #[test]

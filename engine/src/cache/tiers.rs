@@ -7,7 +7,7 @@
 use super::Cache;
 use super::entries::{Class, Entry, Location, State};
 use super::event::{Command, EntryId, Key, Retention, Size};
-use crate::store::key_hash;
+use crate::index::key_hash;
 use citius_wire::units::SECTOR_BYTES;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -210,6 +210,7 @@ impl Cache {
             requests: 0,
             is_held: false,
             is_preloaded: false,
+            is_over_pin_limit: false,
             has_unstored_bytes: true,
             ..entry
         };

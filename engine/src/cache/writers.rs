@@ -8,6 +8,7 @@
 //!   at once or after others that can.
 //! - **Turns**: a new block reserves its full size, but only for [`TURN_MS`]. Fast writers finish within their turn, so they
 //!   do not spread over all memory and then depend on a slow one. Slow writers keep only what they have written.
+//!   There are no turns while many writers are idle: a program that opens many files would wait a turn for each.
 
 use super::event::{Ticket, WriterId};
 use std::cell::OnceCell;
@@ -15,9 +16,22 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// How long a new block reserves its full size.
 pub(super) const TURN_MS: u64 = 250;
-/// After this time without a request, others no longer leave room for a writer. This matters only where memory is smaller
-/// than two blocks: there, one thread that writes two files would otherwise wait for itself.
-const STALL_MS: u64 = 2_000;
+/// After this time without a request, others no longer leave room for a writer or wait for it.
+pub(super) const STALL_MS: u64 = 2_000;
+/// With more idle writers than this, new blocks need no turn.
+const IDLE_WRITERS_MAX: usize = 4;
+
+/// How a block gets its pages.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Growth {
+    /// All at once, just before it is sealed.
+    #[default]
+    Complete,
+    /// All at once, for a local writer that maps them.
+    Mapped,
+    /// One by one. Only such a block can be spilled.
+    InFrames { shard: u16 },
+}
 
 /// A request for pages.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +50,11 @@ struct Writer {
     held_bytes: u64,
     turn_ends_ms: u64,
     granted_ms: u64,
+    /// When it was last found in use by an order to spill it.
+    spared_ms: u64,
+    growth: Growth,
     is_waiting: bool,
+    is_spilling: bool,
 }
 
 impl Writer {
@@ -45,8 +63,9 @@ impl Writer {
         self.claim_bytes.min(room).saturating_sub(self.held_bytes)
     }
 
-    fn is_stalled(&self, now_ms: u64) -> bool {
-        !self.is_waiting && now_ms >= self.granted_ms + STALL_MS
+    /// Whether it has pages, and has not asked for more within `idle_ms`.
+    fn is_idle(&self, idle_ms: u64, now_ms: u64) -> bool {
+        self.held_bytes > 0 && !self.is_waiting && now_ms >= self.granted_ms + idle_ms
     }
 }
 
@@ -72,14 +91,33 @@ impl Writers {
     }
 
     /// Whether a writer has pages and does not wait, so that it may finish and release them.
-    pub(super) fn is_any_running(&self) -> bool {
+    fn is_any_running(&self) -> bool {
         self.writers.values().any(|writer| writer.held_bytes > 0 && !writer.is_waiting)
     }
 
-    pub(super) fn enqueue(&mut self, request: WriteRequest, claim_bytes: u64) {
+    /// Whether such a writer has also been heard of lately, or is being spilled.
+    pub(super) fn is_any_active(&self, now_ms: u64) -> bool {
+        let mut running = self.writers.values().filter(|writer| writer.held_bytes > 0 && !writer.is_waiting);
+        running.any(|writer| writer.is_spilling || !writer.is_idle(STALL_MS, now_ms))
+    }
+
+    /// The room that lets each queued block go on up to `block_bytes_max`, beside the blocks that local writers map.
+    pub(super) fn room_for_queued(&self, block_bytes_max: u64) -> u64 {
+        let Some(largest) = self.queued.iter().map(|request| self.bytes_after(request)).max() else { return 0 };
+        let mapped = self.writers.values().filter(|writer| writer.growth == Growth::Mapped);
+        largest.min(block_bytes_max) + mapped.map(|writer| writer.held_bytes).sum::<u64>()
+    }
+
+    /// The bytes that other writers must give up, so that any queued one could finish its block.
+    pub(super) fn lacking_bytes(&self, room: u64) -> u64 {
+        let need = self.queued.iter().map(|request| self.writers[&request.writer].need(room)).max();
+        need.map_or(0, |need| (self.held_bytes + need).saturating_sub(room))
+    }
+
+    pub(super) fn enqueue(&mut self, request: WriteRequest, claim_bytes: u64, growth: Growth) {
         let writer = self.writers.entry(request.writer).or_default();
         writer.claim_bytes = claim_bytes.max(writer.held_bytes + request.bytes);
-        writer.is_waiting = true;
+        (writer.growth, writer.is_waiting) = (growth, true);
         self.queued.push_back(request);
     }
 
@@ -101,14 +139,15 @@ impl Writers {
     fn next_to_admit(&self, room: u64, now_ms: u64) -> Option<usize> {
         let available = room.saturating_sub(self.held_bytes);
         // Computed only when memory is tight or a block begins.
-        let (reserved, banks) = (OnceCell::new(), OnceCell::new());
+        let (reserved, idle, banks) = (OnceCell::new(), OnceCell::new(), OnceCell::new());
         let has_turn = |need: u64| {
             let in_turn = || self.writers.values().filter(|writer| now_ms < writer.turn_ends_ms);
             let reserved: u64 = *reserved.get_or_init(|| in_turn().map(|writer| writer.need(room)).sum());
-            reserved == 0 || reserved + need <= available
+            let count_idle = || self.writers.values().filter(|writer| writer.is_idle(TURN_MS, now_ms)).count();
+            reserved == 0 || reserved + need <= available || *idle.get_or_init(count_idle) > IDLE_WRITERS_MAX
         };
         let is_safe = |request: &WriteRequest, writer: &Writer| {
-            let both = || [self.bank(room, |_| false), self.bank(room, |other| other.is_stalled(now_ms))];
+            let both = || [self.bank(room, |_| false), self.bank(room, |other| other.is_idle(STALL_MS, now_ms))];
             writer.need(room) <= available
                 || banks.get_or_init(both).iter().any(|bank| bank.can_finish(request, writer))
         };
@@ -176,6 +215,49 @@ impl Writers {
         assert_eq!(self.held_bytes, self.writers.values().map(|writer| writer.held_bytes).sum::<u64>());
         assert!(self.requests().all(|request| self.writers[&request.writer].is_waiting));
         assert_eq!(self.requests().count(), self.writers.values().filter(|writer| writer.is_waiting).count());
+    }
+}
+
+/// Spilling.
+impl Writers {
+    pub(super) fn is_spilling(&self, id: WriterId) -> bool {
+        self.writers[&id].is_spilling
+    }
+
+    pub(super) fn spillable_requests(&self) -> impl Iterator<Item = &WriteRequest> {
+        self.queued.iter().filter(|request| matches!(self.writers[&request.writer].growth, Growth::InFrames { .. }))
+    }
+
+    /// Chooses the writers that have been idle longest, until `bytes` are being spilled. Returns them with their shards.
+    pub(super) fn begin_spills(&mut self, bytes: u64, idle_ms: u64, now_ms: u64) -> Vec<(u16, WriterId)> {
+        let spilling = self.writers.values().filter(|writer| writer.is_spilling);
+        let mut rest = bytes.saturating_sub(spilling.map(|writer| writer.held_bytes).sum());
+        let is_due = |writer: &Writer| writer.is_idle(idle_ms, now_ms) && now_ms >= writer.spared_ms + idle_ms;
+        let mut idle: Vec<_> = self.writers.iter_mut().filter(|(_, it)| !it.is_spilling && is_due(it)).collect();
+        idle.sort_by_key(|(_, writer)| writer.granted_ms);
+        let mut chosen = Vec::new();
+        for (id, writer) in idle {
+            if rest > 0
+                && let Growth::InFrames { shard } = writer.growth
+            {
+                (writer.is_spilling, rest) = (true, rest.saturating_sub(writer.held_bytes));
+                chosen.push((shard, *id));
+            }
+        }
+        chosen
+    }
+
+    /// Removes a queued request, whose block is spilled instead.
+    pub(super) fn withdraw_to_spill(&mut self, ticket: Ticket) {
+        let id = self.queued.iter().find(|request| request.ticket == ticket).expect("a queued request").writer;
+        self.withdraw(ticket);
+        self.writers.get_mut(&id).expect("a request has a writer").is_spilling = true;
+    }
+
+    pub(super) fn cancel_spill(&mut self, id: WriterId, now_ms: u64) {
+        if let Some(writer) = self.writers.get_mut(&id) {
+            (writer.is_spilling, writer.spared_ms) = (false, now_ms);
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 //! Little endian. The bytes come first, so that they go from their pages to the disk by direct I/O. A file that a crash
 //! has torn needs no recovery: it fails its checks when it is read, and nobody was told that it was synced.
 
-use crate::store::verify_sectors;
+use crate::index::verify_sectors;
 use citius_wire::BlockId;
 use citius_wire::units::SECTOR_BYTES;
 use rustix::fs::{OFlags, fcntl_setfl};
@@ -99,7 +99,7 @@ fn footer(block: BlockId, length: u32) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::sector_crcs;
+    use crate::index::sector_crcs;
     use citius_wire::FileKey;
 
     const BLOCK: BlockId = BlockId { file: FileKey([b'k'; 16]), index: 2 };

@@ -15,8 +15,8 @@ mod block_file;
 pub(crate) mod rescue;
 mod table;
 
-use crate::driver::SharedBlock;
-use crate::store::SectorCrcs;
+use crate::index::SectorCrcs;
+use crate::shard::SharedBlock;
 use bytes::Bytes;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};

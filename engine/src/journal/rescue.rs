@@ -64,7 +64,7 @@ fn list(folders: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::sector_crcs;
+    use crate::index::sector_crcs;
 
     #[test]
     fn blocks_are_joined_from_good_copies_up_to_the_first_gap() {

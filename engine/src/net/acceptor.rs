@@ -1,14 +1,13 @@
-//! Accepts connections: reads the hello of a new connection, and hands the socket to the shard that the hello names.
+//! Accepts connections: runs the handshake of a new connection, and hands the socket to the shard that the hello names.
 //!
 //! The acceptor runs on tokio, so slow or hostile peers cost the shards nothing. The number of unauthenticated
-//! connections is limited. Each may take up to [`HELLO_TIMEOUT`] for its hello, or less if a newer connection needs its
-//! slot. The acceptor reads exactly the hello frame and not one byte more, so the shard's first read starts with the
-//! next frame.
+//! connections is limited. Each may take up to [`HELLO_TIMEOUT`] for its handshake, or less if a newer connection needs
+//! its slot. A handshake leaves no bytes over, so the shard's first read starts with the next frame.
 
-use crate::driver::{ShardInbox, ShardMessage};
+use crate::shard::{ShardInbox, ShardMessage};
 use citius_wire::{
-    Encoder, Failure, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Head, Hello, Kind, PRELUDE_BYTES, Prelude, Status,
-    Token, Welcome, WorkerId,
+    Authenticated, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Nonce, ServerHandshake, Status,
+    Target, Token, Welcome, WorkerId,
 };
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -20,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// How long a peer may take to send its hello.
+/// How long a peer may take for its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept. The usual cause is a lack of descriptors.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,7 +66,7 @@ impl Drop for ConnectionPermit {
 
 /// The state that all handshakes share.
 pub(crate) struct Acceptor {
-    /// The cluster's token. Peers show it, or the client token.
+    /// The cluster's token. Peers prove it, or the client token.
     pub(crate) token: Token,
     pub(crate) worker: WorkerId,
     /// The newest epoch, which is part of the welcome.
@@ -148,32 +147,30 @@ impl Acceptor {
         transport: Transport,
         into_socket: impl FnOnce(S) -> std::io::Result<OwnedFd>,
     ) -> Result<(), Failure> {
-        let hello = timeout(HELLO_TIMEOUT, self.read_hello(&mut stream))
+        let mut nonce = Nonce::default();
+        getrandom::fill(&mut nonce)
+            .map_err(|error| Failure::new(Status::Internal, format!("the kernel gives no random bytes: {error}")))?;
+        let (mut handshake, mut answer) = (ServerHandshake::new(&self.token, nonce), Vec::new());
+        let client = timeout(HELLO_TIMEOUT, authenticate(&mut stream, &mut handshake))
             .await
-            .unwrap_or_else(|_| Err((0, Failure::new(Status::TimedOut, "no hello arrived in time"))));
-        let accepted = hello.and_then(|(request, hello)| match self.reserve(&hello) {
-            Ok((permit, shard)) => Ok((request, permit, shard)),
-            Err(failure) => Err((request, failure)),
-        });
-        let (request, permit, shard) = match accepted {
-            Ok(accepted) => accepted,
-            Err((request, failure)) => {
-                let mut answer = Vec::new();
-                Encoder::default().failure(&mut answer, Kind::Hello, request, &failure);
-                // The refused peer may have disconnected already.
-                let _ = timeout(HELLO_TIMEOUT, stream.write_all(&answer)).await;
-                return Err(failure);
-            }
-        };
+            .unwrap_or_else(|_| Err(Failure::new(Status::Unavailable, "the handshake took too long")));
+        let (client, (permit, shard)) =
+            match client.and_then(|client| self.reserve(client.hello.target).map(|it| (client, it))) {
+                Ok(accepted) => accepted,
+                Err(failure) => {
+                    handshake.refuse(&failure, &mut answer);
+                    // The refused peer may have disconnected already.
+                    let _ = timeout(HELLO_TIMEOUT, stream.write_all(&answer)).await;
+                    return Err(failure);
+                }
+            };
         let welcome = Welcome {
             worker: self.worker,
             epoch: citius_wire::Epoch(self.epoch.load(Ordering::Relaxed)),
             shards: self.shards.len() as u16,
             release: env!("CARGO_PKG_VERSION").to_owned(),
         };
-        let mut answer = Vec::new();
-        Encoder::default().reply::<Hello>(&mut answer, request, &Ok(welcome));
-        let disconnected = |error: std::io::Error| Failure::new(Status::Unavailable, error.to_string());
+        client.welcome(welcome, &[], &mut answer);
         stream.write_all(&answer).await.map_err(disconnected)?;
         let socket = into_socket(stream).map_err(disconnected)?;
         shard
@@ -181,12 +178,16 @@ impl Acceptor {
             .map_err(|_| Failure::new(Status::Busy, "the shard's inbox is full: try again"))
     }
 
-    fn reserve(&self, hello: &Hello) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
-        let shard = self.shards.get(usize::from(hello.shard)).ok_or_else(|| {
+    fn reserve(&self, target: Target) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
+        let Target::Shard(index) = target else {
+            let message = "this is the address of a worker, not of a master: check --master";
+            return Err(Failure::new(Status::Protocol, message));
+        };
+        let shard = self.shards.get(usize::from(index)).ok_or_else(|| {
             Failure::new(
                 // The worker was restarted with fewer shards, and the client needs the new ring.
                 Status::Unavailable,
-                format!("there is no shard {}: this worker has {}", hello.shard, self.shards.len()),
+                format!("there is no shard {index}: this worker has {}", self.shards.len()),
             )
         })?;
         let permit = ConnectionPermit::take(&self.open_connections, self.connections_max).ok_or_else(|| {
@@ -200,32 +201,28 @@ impl Acceptor {
         })?;
         Ok((permit, shard))
     }
+}
 
-    /// Reads one frame, which must be a valid hello. A failure comes with the request id to answer.
-    async fn read_hello<S: AsyncRead + Unpin>(&self, stream: &mut S) -> Result<(u64, Hello), (u64, Failure)> {
-        let truncated = |_| (0, Failure::new(Status::Protocol, "the connection ended before its hello"));
-        let mut prelude = [0; PRELUDE_BYTES];
-        stream.read_exact(&mut prelude).await.map_err(truncated)?;
-        let prelude = Prelude::parse(&prelude).map_err(|error| (0, error.into()))?;
-        let id = prelude.request_id;
-        if prelude.kind != Kind::Hello || prelude.frame_bytes() > HELLO_FRAME_BYTES_MAX || prelude.payload_len > 0 {
-            return Err((id, Failure::new(Status::Protocol, "a connection must start with a hello")));
+async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    handshake: &mut ServerHandshake,
+) -> Result<Authenticated, Failure> {
+    let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
+    loop {
+        let mut output = Vec::new();
+        if let Some(client) = handshake.advance(&mut input, &mut output)? {
+            return Ok(client);
         }
-        let mut header = vec![0; prelude.header_len as usize];
-        stream.read_exact(&mut header).await.map_err(truncated)?;
-        prelude.verify(&header).map_err(|error| (id, error.into()))?;
-        let hello: Hello = Head { prelude, header: &header }.read().map_err(|error| (id, error.into()))?;
-        if self.token.role_of(&hello.token).is_none() {
-            return Err((
-                id,
-                Failure::new(
-                    Status::Unauthenticated,
-                    "the token is not this cluster's: pass --token-file with the file <home>/token of the master",
-                ),
-            ));
+        stream.write_all(&output).await.map_err(disconnected)?;
+        match stream.read(input.spare()).await.map_err(disconnected)? {
+            0 => return Err(Failure::new(Status::Protocol, "the connection ended during its handshake")),
+            count => input.filled(count),
         }
-        Ok((id, hello))
     }
+}
+
+fn disconnected(error: impl std::error::Error) -> Failure {
+    Failure::new(Status::Unavailable, error.to_string())
 }
 
 /// Makes the kernel close a connection whose peer has vanished, so that its slot is released.

@@ -9,18 +9,18 @@
 //! fetched, and [`QUEUED_DESCRIPTORS_MAX`] descriptors may be queued. At any of these limits the connection stops
 //! reading requests, so a client that does not receive its replies costs a bounded amount of memory.
 
-use crate::driver::{Shard, WarmRead};
 use crate::executor::{catch_panic, catch_panic_sync};
 use crate::net::acceptor::{Accepted, Transport};
 use crate::net::outbox::{Outbox, Progress};
 use crate::net::stream::Stream;
 use crate::shard::{AttachedFile, Handles};
+use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, Failure,
-    FrameBuffer, FrameError, Free, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, Publish,
-    Published, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
+    FrameBuffer, FrameError, Free, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX,
+    Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -42,7 +42,7 @@ const WARM_READS_MAX: usize = 64;
 /// A warm read of this length or more is answered at once, because batching saves little beside the cost of sending it.
 /// With [`WARM_READS_MAX`] this limits a batch to 4 MiB that no other limit counts.
 const BATCHED_READ_BYTES_MAX: u32 = 64 << 10;
-/// Longest header of a request to a shard: a capability and its surroundings.
+/// Longest header of a request to a shard: a capability and its surroundings, and the content of a `Put`.
 const HEADER_BYTES_MAX: usize = 2 * CAPABILITY_BYTES_MAX;
 /// Size of the receive buffer.
 const RECEIVE_BYTES: usize = 64 << 10;
@@ -136,21 +136,20 @@ impl Connection {
             };
             let prelude = head.prelude;
             match prelude.kind {
-                Kind::Write => {
-                    let write = match head.read::<Write>() {
-                        Ok(write) => write,
-                        Err(error) => {
-                            return self
-                                .close_with_error(shard, prelude.request_id, Kind::Write, &error.to_string())
-                                .map(|()| true);
-                        }
-                    };
+                Kind::Write | Kind::Unknown(_) => {
+                    let write = (prelude.kind == Kind::Write).then(|| head.read::<Write>().ok()).flatten();
+                    let (id, length) = (prelude.request_id, prelude.payload_len as usize);
                     // Earlier replies must not wait for this payload.
                     self.send(shard);
-                    let result = self.write(shard, stream, input, write, prelude.payload_len as usize).await?;
-                    self.answer::<Write>(shard, prelude.request_id, &result);
+                    if let Some(write) = write {
+                        let result = self.write(shard, stream, input, write, length).await?;
+                        self.answer::<Write>(shard, id, &result);
+                    } else {
+                        discard(stream, input, length).await?;
+                        self.fail(shard, prelude.kind, id, &Failure::unknown_request(prelude.kind));
+                    }
                 }
-                kind if head.header.len() > HEADER_BYTES_MAX => {
+                kind if head.header.len() > HEADER_BYTES_MAX + if kind == Kind::Put { PUT_BYTES_MAX } else { 0 } => {
                     return self
                         .close_with_error(shard, prelude.request_id, kind, "the header of the request is too long")
                         .map(|()| true);
@@ -165,26 +164,23 @@ impl Connection {
                         )
                         .map(|()| true);
                 }
-                _ => self.dispatch(shard, &head)?,
+                _ => self.dispatch(shard, &head),
             }
         }
         Ok(false)
     }
 
     /// Answers a request at once, or starts a task if it has to wait. A panic fails only this request.
-    fn dispatch(self: &Rc<Self>, shard: &Rc<Shard>, head: &Head<'_>) -> io::Result<()> {
+    fn dispatch(self: &Rc<Self>, shard: &Rc<Shard>, head: &Head<'_>) {
         let (kind, id) = (head.prelude.kind, head.prelude.request_id);
         let outcome = catch_panic_sync(|| match kind {
             Kind::Read => self.read(shard, id, head),
             _ => self.dispatch_other(shard, id, head),
         });
         match outcome {
-            Some(Ok(())) => Ok(()),
-            Some(Err(error)) => self.close_with_error(shard, id, kind, &error.to_string()),
-            None => {
-                self.fail(shard, kind, id, &internal_error());
-                Ok(())
-            }
+            Some(Ok(())) => {}
+            Some(Err(_)) => self.fail(shard, kind, id, &Failure::unknown_request(kind)),
+            None => self.fail(shard, kind, id, &internal_error()),
         }
     }
 
@@ -298,6 +294,7 @@ impl Connection {
                     shard.publish(&file, request.length).await.map(|file| Published { file })
                 },
             ),
+            Kind::Put => self.put(shard, id, head.read()?),
             Kind::Load => self.spawn_request(
                 shard,
                 id,
@@ -347,6 +344,15 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    fn put(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Put) {
+        let held = ExpectedReply::new(self, request.content.len());
+        self.spawn_task(shard, Kind::Put, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+            let result = shard.put(request).await.map(|file| Published { file });
+            drop(held);
+            this.answer::<Put>(&shard, id, &result);
+        });
     }
 
     fn map(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Map) {
@@ -482,7 +488,7 @@ impl Connection {
             }
         };
         receive_into(stream, input, pending.bytes_mut()).await?;
-        Ok(shard.finish_write(&file, pending).map(|()| Done {}))
+        Ok(shard.finish_write(&file, pending).await.map(|()| Done {}))
     }
 
     fn answer<R: Request>(&self, shard: &Shard, id: u64, result: &Result<R::Reply, Failure>) {
@@ -592,7 +598,7 @@ impl Connection {
     }
 }
 
-/// Counts the bytes of a future reply against the limit of its connection, until dropped.
+/// Counts the bytes of a future reply, or of a waiting request, against the limit of its connection, until dropped.
 struct ExpectedReply {
     connection: Rc<Connection>,
     bytes: usize,

@@ -1,16 +1,396 @@
-//! Decisions of a shard that need no clock, no randomness and no I/O.
+//! A shard: its event loop, and all reads, writes, fetches and maps of its blocks.
+//!
+//! The shard does the I/O; [`crate::cache`], [`crate::index`] and the files marked as pure make the decisions.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `handles` | capability handles: what a connection may do, and the byte range of a request |
-//! | `readahead` | how far ahead of a sequential reader to fetch |
-//! | `in_flight` | which readers wait for which fetch |
+//! | `message` | messages from other threads to a shard |
+//! | `handles` | capability handles: what a connection may do, and the byte range of a request (pure) |
+//! | `readahead` | how far ahead of a sequential reader to fetch (pure) |
+//! | `in_flight` | which readers wait for which fetch (pure) |
+//! | `read` | serves warm and cold reads |
+//! | `fetch` | fetches missing grains into pages |
+//! | `relay` | fetches through other workers while this one cannot use an under-store, and does so for them |
+//! | `shared_cache` | the cache of the worker, and the delivery of its commands |
+//! | `cached_block` | tells the cache what happens to a block |
+//! | `memory` | gets pages from the cache, and gives them back |
+//! | `evict` | takes blocks out of memory, and recalls those that clients map |
+//! | `compact` | moves small blocks together to free their pages |
+//! | `disk` | reads from disk tiers, and lends them blocks to write |
+//! | `kept` | records blocks for the next worker, and verifies those of the previous one |
+//! | `write` | receives blocks of files being written, and hands them to the publisher |
+//! | `put` | all steps of a write at once, for a small file |
+//! | `spill` | keeps unfinished blocks on disk while memory is short |
+//! | `backlog` | journals and fetches blocks of `async-through` files |
+//! | `map` | exports complete blocks to local clients |
+//! | `files` | open files of local under-stores |
+//! | `shared_block` | complete blocks that the publisher is reading |
 //!
-//! [`crate::store`] decides which bytes are cached and which are evicted.
+//! Only the shard's own thread touches its state. `RefCell` borrows never live across an await.
 
+mod backlog;
+mod cached_block;
+mod compact;
+mod disk;
+mod evict;
+mod fetch;
+mod files;
 mod handles;
 mod in_flight;
+mod kept;
+mod map;
+mod memory;
+mod message;
+mod put;
+mod read;
 mod readahead;
+mod relay;
+mod shared_block;
+mod shared_cache;
+mod spill;
+mod write;
 
 pub(crate) use handles::{AttachedFile, BlockRange, Handles};
-pub(crate) use in_flight::InFlight;
+pub(crate) use message::{ShardInbox, ShardMessage};
+pub(crate) use read::WarmRead;
+pub(crate) use shared_block::SharedBlock;
+pub(crate) use shared_cache::SharedCache;
+pub(crate) use write::keeps_blocks;
+
+use crate::agent::{Node, View};
+use crate::error::{Error, Result};
+use crate::executor::{Executor, catch_panic_sync, clear_eventfd, new_eventfd, spawn_shard};
+use crate::inbox::Inbox;
+use crate::index::BlockIndex;
+use crate::net::connection;
+use crate::tier::mem::{Changes, Grant, Limits, Loans, PagePool, Slab};
+use crate::uring::{Uring, UringHandle};
+use cached_block::{CacheLink, CachedBlock};
+use citius_understore::{Bridge, UnderStore};
+use citius_wire::{Counters, Failure, MountId, Status};
+use disk::DiskFiles;
+use files::OpenFiles;
+use futures::FutureExt;
+use in_flight::InFlight;
+use kept::KeptBlocks;
+use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use write::BlockWrites;
+
+/// Turns of the task queue between two reaps of completions while tasks stay busy.
+const TURNS_PER_REAP: u32 = 4;
+/// Submission entries of a shard's io_uring.
+const URING_ENTRIES: u32 = 512;
+/// Blocks that a shard may keep open for each open file of a local under-store, and for each of a disk tier.
+const BLOCKS_PER_OPEN_FILE: usize = 4;
+/// How long a stopping shard waits for operations in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct ShardConfig {
+    pub(crate) number: u16,
+    pub(crate) shards: u16,
+    pub(crate) core: Option<usize>,
+    pub(crate) grant: Grant,
+    pub(crate) cache: Arc<SharedCache>,
+    pub(crate) bridge: Bridge,
+}
+
+/// Counters of a shard. Only its own thread writes them.
+#[derive(Default)]
+pub(crate) struct ShardCounters {
+    pub(crate) connections: Cell<u64>,
+    pub(crate) requests: Cell<u64>,
+    pub(crate) failures: Cell<u64>,
+    pub(crate) wrong_epochs: Cell<u64>,
+    hits: Cell<u64>,
+    disk_hits: Cell<u64>,
+    promoted_bytes: Cell<u64>,
+    misses: Cell<u64>,
+    read_bytes: Cell<u64>,
+    written_bytes: Cell<u64>,
+    fetched_bytes: Cell<u64>,
+    moved_bytes: Cell<u64>,
+    evictions: Cell<u64>,
+    refetched_sectors: Cell<u64>,
+    maps: Cell<u64>,
+}
+
+fn add(count: &Cell<u64>, more: u64) {
+    count.set(count.get() + more);
+}
+
+/// The state of a shard. It lives on the shard's thread.
+pub(crate) struct Shard {
+    pub(crate) executor: Executor,
+    pub(crate) uring: UringHandle,
+    pub(crate) counters: ShardCounters,
+    number: u16,
+    inbox: Arc<ShardInbox>,
+    /// Set by the first message, before the first connection.
+    node: OnceCell<Arc<Node>>,
+    view: RefCell<Arc<View>>,
+    bridge: Bridge,
+    pool: PagePool,
+    slab: Slab,
+    loans: Loans,
+    shared_blocks: SharedBlocks,
+    cache: Rc<CacheLink>,
+    /// Notified when the slab may have a free slot.
+    slots_changed: Changes,
+    blocks: RefCell<BlockIndex<CachedBlock>>,
+    disk: DiskFiles,
+    kept: KeptBlocks,
+    in_flight: InFlight,
+    writes: BlockWrites,
+    files: OpenFiles,
+    is_stopping: Cell<bool>,
+}
+
+/// Starts a shard on a thread of its own, and sends its inbox through `started`.
+pub(crate) fn start(
+    config: ShardConfig,
+    started: SyncSender<Result<Arc<ShardInbox>>>,
+) -> Result<crate::executor::ShardThread> {
+    spawn_shard(config.number, config.core, move || async move {
+        match Shard::new(&config) {
+            Ok((shard, uring, eventfd)) => {
+                // If the receiver is gone, nobody needs this shard any more.
+                if started.send(Ok(Arc::clone(&shard.inbox))).is_ok() {
+                    shard.run(&uring, eventfd).await;
+                }
+            }
+            Err(error) => drop(started.send(Err(error))),
+        }
+    })
+}
+
+impl Shard {
+    fn new(config: &ShardConfig) -> Result<(Rc<Self>, Uring, OwnedFd)> {
+        let failed = |reason: String| Error::Shard {
+            shard: config.number,
+            reason,
+            advice: "Check that io_uring is allowed (sysctl kernel.io_uring_disabled=0) and `ulimit -l`, `ulimit -n`",
+        };
+        let uring = Uring::new(URING_ENTRIES).map_err(|error| failed(error.to_string()))?;
+        let pool = PagePool::new(uring.handle(), &config.grant);
+        let eventfd = new_eventfd().map_err(|error| failed(error.to_string()))?;
+        let duplicate = || eventfd.try_clone().map_err(|error| failed(error.to_string()));
+        let (inbox_eventfd, executor) = (duplicate()?, Executor::new(duplicate()?));
+        let blocks_max = Limits::of_process().blocks_max(u32::from(config.shards));
+        let shard = Self {
+            executor,
+            uring: uring.handle(),
+            counters: ShardCounters::default(),
+            number: config.number,
+            inbox: Inbox::new(inbox_eventfd),
+            node: OnceCell::new(),
+            view: RefCell::default(),
+            bridge: config.bridge.clone(),
+            slab: Slab::new(pool.clone()),
+            pool,
+            loans: Loans::default(),
+            shared_blocks: SharedBlocks::new(SHARED_BLOCKS_MAX, duplicate()?),
+            cache: CacheLink::new(Arc::clone(&config.cache), config.number),
+            slots_changed: Changes::default(),
+            blocks: RefCell::new(BlockIndex::default()),
+            // The cache limits the blocks that are being moved.
+            disk: DiskFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE, SharedBlocks::new(usize::MAX, duplicate()?)),
+            kept: KeptBlocks::default(),
+            in_flight: InFlight::default(),
+            writes: BlockWrites::default(),
+            files: OpenFiles::new(blocks_max / BLOCKS_PER_OPEN_FILE),
+            is_stopping: Cell::new(false),
+        };
+        config.cache.add_shard(Arc::clone(&shard.inbox));
+        Ok((Rc::new(shard), uring, eventfd))
+    }
+
+    /// The event loop. It sleeps in io_uring when no task is ready, and returns after [`ShardMessage::Stop`].
+    ///
+    /// No wake-up is lost. A reap may make a task ready or complete the poll of the eventfd, so after each reap the
+    /// loop checks the eventfd and runs the task queue until no task is ready, and only then sleeps again.
+    async fn run(self: &Rc<Self>, uring: &Uring, eventfd: OwnedFd) {
+        let eventfd = Rc::new(eventfd);
+        let mut wakeup = uring.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
+        let mut turns = 0_u32;
+        while !self.is_stopping.get() {
+            let has_run = self.executor.run_ready_tasks().await;
+            turns = if catch_panic_sync(|| self.return_pages()) == Some(true) || has_run { turns + 1 } else { 0 };
+            match turns {
+                0 => uring.submit_and_wait(None),
+                // Busy tasks must not delay new completions.
+                TURNS_PER_REAP => self.submit_queued(),
+                _ => continue,
+            }
+            turns = 0;
+            // Without the catch, a panic here would stop the shard and lose everything it holds. With it, one message
+            // is lost.
+            catch_panic_sync(|| uring.reap());
+            if let Some(polled) = (&mut wakeup).now_or_never() {
+                if let Err(error) = polled {
+                    tracing::error!(%error, "a shard cannot poll its eventfd");
+                }
+                clear_eventfd(&*eventfd);
+                wakeup = uring.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
+                self.executor.deliver_remote_wakes();
+                catch_panic_sync(|| self.release_returned());
+                for message in self.inbox.take() {
+                    catch_panic_sync(|| self.handle_message(message));
+                }
+            }
+        }
+        if !uring.drain(DRAIN_TIMEOUT) {
+            tracing::warn!(shard = self.number, "a shard stopped with operations in flight");
+        }
+        self.leave_to_keeper();
+    }
+
+    /// Releases memory that other threads have returned.
+    fn release_returned(&self) {
+        self.shared_blocks.release_returned();
+        self.disk.lent.release_returned();
+        self.loans.release_returned();
+    }
+
+    fn handle_message(self: &Rc<Self>, message: ShardMessage) {
+        match message {
+            ShardMessage::Node(node) => drop(self.node.set(node)),
+            ShardMessage::Adopt(share) => self.adopt(share),
+            ShardMessage::Connection(accepted) => {
+                self.executor.spawn(connection::serve(Rc::clone(self), accepted));
+            }
+            ShardMessage::ViewChanged => self.update_view(),
+            ShardMessage::Rekey { from, to } => self.rekey(from, to),
+            ShardMessage::Drop { file } => self.drop_file(file),
+            // Replies to a receiver that stopped waiting are dropped.
+            ShardMessage::Staged { block, keep } => self.mark_staged(block, keep),
+            ShardMessage::ShareBlock { block, reply } => drop(reply.send(self.share_block(block))),
+            ShardMessage::Counters { reply } => {
+                // This comes with every heartbeat, which is often enough for a shard that only serves warm reads.
+                self.cache.send_reads();
+                self.pool.reserve_again();
+                let _ = reply.send(self.snapshot_counters());
+            }
+            ShardMessage::Evict(id) => self.evict(id),
+            ShardMessage::Demote(id, to) => self.demote(id, to),
+            ShardMessage::Spill(writer) => {
+                let this = Rc::clone(self);
+                self.executor.spawn(async move { this.spill_idle(writer).await });
+            }
+            ShardMessage::Trim => {
+                let this = Rc::clone(self);
+                self.executor.spawn(async move { this.trim().await });
+            }
+            ShardMessage::Dirty { age, reply } => drop(reply.send(self.writes.older_than(age, self.now_ms()))),
+            ShardMessage::MemoryOnly { reply } => drop(reply.send(self.writes.memory_only_files())),
+            ShardMessage::Stop => self.is_stopping.set(true),
+        }
+    }
+
+    /// The newest view of the cluster that this shard has.
+    pub(crate) fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    /// The master's clock; see [`Node::clock`]. 0 before this worker has registered.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.node.get().map_or(0, |node| node.clock.now_ms())
+    }
+
+    /// Submits queued operations without sleeping.
+    fn submit_queued(&self) {
+        if let Err(error) = self.uring.submit() {
+            tracing::error!(%error, "cannot submit queued io_uring operations");
+        }
+    }
+
+    fn node(&self) -> Result<&Arc<Node>, Failure> {
+        self.node.get().ok_or_else(|| Failure::new(Status::Unavailable, "the worker is starting"))
+    }
+
+    /// The under-store of a mount. An unknown mount may be newer than this worker's view, so the view is refreshed
+    /// first.
+    async fn store(&self, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
+        match self.view().store(mount) {
+            Err(failure) if failure.status == Status::NotFound => {}
+            known => return known.cloned(),
+        }
+        self.refresh().await?;
+        self.view().store(mount).cloned()
+    }
+
+    /// Refuses a block of an under-store file that belongs to another shard.
+    async fn check_owner(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
+        if !file.has_source() || self.owns(file, index)? {
+            return Ok(());
+        }
+        // The client may use a newer ring than this worker.
+        self.refresh().await?;
+        if self.owns(file, index)? { Ok(()) } else { Err(Failure::wrong_epoch(self.view().ring.clone())) }
+    }
+
+    fn owns(&self, file: &AttachedFile, index: u32) -> Result<bool, Failure> {
+        let worker = self.node()?.worker;
+        let view = self.view();
+        let owner = view.ring.owner(file.right.place, index);
+        Ok(owner.is_some_and(|owner| view.ring.members[owner.member].worker == worker && owner.shard == self.number))
+    }
+
+    /// Fetches the newest view of the cluster from the master.
+    async fn refresh(&self) -> Result<(), Failure> {
+        let node = Arc::clone(self.node()?);
+        let (sender, receiver) = oneshot::channel();
+        let asking = Arc::clone(&node);
+        node.runtime.spawn(async move { drop(sender.send(asking.refresh().await)) });
+        receiver.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))??;
+        self.update_view();
+        Ok(())
+    }
+
+    /// Takes the newest view from the node. The message carries no view, so an older view can never replace a newer
+    /// one.
+    fn update_view(&self) {
+        let Some(node) = self.node.get() else { return };
+        let old = self.view.replace(node.view());
+        // Dropping the last reference to a view closes the under-stores that only this view uses.
+        drop(old);
+    }
+
+    /// The counters and gauges of this shard. Shard 0 adds those of the whole worker.
+    pub(crate) fn snapshot_counters(&self) -> Counters {
+        let page = citius_wire::units::PAGE_BYTES as u64;
+        let of_worker = || self.cache.shared.ask(|cache| (cache.memory_usage(), cache.waiting_writers()));
+        let (memory, waiting_writers) = (self.number == 0).then(of_worker).unwrap_or_default();
+        let pool = self.pool.usage();
+        let totals = &self.counters;
+        Counters {
+            memory_capacity_bytes: memory.capacity_bytes,
+            memory_used_bytes: u64::from(pool.pages_used - pool.pages_recycled) * page,
+            memory_pinned_bytes: memory.written_bytes() + memory.pinned_bytes,
+            memory_mapped_bytes: memory.mapped_bytes,
+            blocks: self.blocks.borrow().len() as u64,
+            connections: totals.connections.get(),
+            requests: totals.requests.get(),
+            failures: totals.failures.get(),
+            hits: totals.hits.get(),
+            disk_hits: totals.disk_hits.get(),
+            promoted_bytes: totals.promoted_bytes.get(),
+            waiting_writers: waiting_writers as u64,
+            misses: totals.misses.get(),
+            read_bytes: totals.read_bytes.get(),
+            written_bytes: totals.written_bytes.get(),
+            fetched_bytes: totals.fetched_bytes.get(),
+            moved_bytes: totals.moved_bytes.get(),
+            evictions: totals.evictions.get(),
+            wrong_epochs: totals.wrong_epochs.get(),
+            refetched_sectors: totals.refetched_sectors.get(),
+            maps: totals.maps.get(),
+        }
+    }
+}

@@ -14,7 +14,7 @@
 //! | `catalog` | where each block is, and its checksums |
 //! | `takeover` | chooses the blocks that stay, and their shards |
 //!
-//! `tier/mem/kept.rs` turns the memfds into blocks again, and `driver/kept.rs` verifies them. An orderly stop saves nothing, so
+//! `tier/mem/kept.rs` turns the memfds into blocks again, and `shard/kept.rs` verifies them. An orderly stop saves nothing, so
 //! it takes the same path as a crash. A shard never blocks on the keeper.
 
 mod catalog;

@@ -6,8 +6,8 @@ use citius_engine::{Worker, WorkerConfig};
 use citius_understore::{FOLDERS, MountSpec, Registry, StorePath};
 use citius_wire::{
     Access, ClusterView, Counters, CountersRequest, Encoder, Epoch, FileKey, FrameBuffer, Heartbeat, HeartbeatReply,
-    Hello, Incarnation, Kind, MacKey, Member, MountId, MountSecret, Origin, Place, Register, Registered, Right, Ring,
-    Task, Token, Welcome, Work, WorkerId, WriteType,
+    Incarnation, Kind, MacKey, Member, MountId, MountSecret, Operation, Origin, Outcome, Place, Register, Registered,
+    Right, Ring, ServerHandshake, Task, Token, Welcome, Work, WorkerId, WriteType,
 };
 use rustix::time::{ClockId, clock_gettime};
 use std::io::{Read, Write};
@@ -104,6 +104,8 @@ impl Cluster {
             shards: 1,
             cores: Vec::new(),
             memory_bytes: MEMORY_BYTES,
+            // Tests that run at the same time would take hugepages from each other.
+            backing: citius_engine::tier::mem::BackingChoice::OutsidePool,
             eviction: Eviction::Lru,
             tiers: Vec::new(),
             under_stores: Registry::new(&[FOLDERS]),
@@ -254,6 +256,9 @@ fn crc_of(bytes: &[u8]) -> u64 {
 }
 
 fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
+    if ServerHandshake::new(&TOKEN, [1; 32]).run(&mut stream, |_| Ok((Welcome::default(), Vec::new()))).is_err() {
+        return;
+    }
     let mut input = FrameBuffer::new(64 << 10);
     let mut encoder = Encoder::default();
     loop {
@@ -266,10 +271,6 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
             let id = head.prelude.request_id;
             let mut state = state.lock().unwrap();
             match head.prelude.kind {
-                Kind::Hello => {
-                    let welcome = Welcome { worker: WorkerId(0), epoch: Epoch(1), shards: 0, release: "test".into() };
-                    encoder.reply::<Hello>(&mut out, id, &Ok(welcome));
-                }
                 Kind::Register => {
                     let member: Member = head.read::<Register>().unwrap().member;
                     assert_eq!((member.worker, member.incarnation), (WORKER, Incarnation(1)));
@@ -289,8 +290,12 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                 }
                 Kind::Batch => {
                     let batch: citius_wire::Batch = head.read().unwrap();
-                    assert!(matches!(batch.operations[..], [citius_wire::Operation::WallClock { .. }]));
-                    let reply = citius_wire::BatchReply { results: vec![Ok(citius_wire::Outcome::Done)] };
+                    let outcome = match &batch.operations[..] {
+                        [Operation::WallClock { .. } | Operation::ReportAccess(_)] => Outcome::Done,
+                        [Operation::CompareFolder(it)] => Outcome::SameFolder(Some(Box::new(it.folder))),
+                        other => panic!("the test's master does not support {other:?}"),
+                    };
+                    let reply = citius_wire::BatchReply { results: vec![Ok(outcome)] };
                     encoder.reply::<citius_wire::Batch>(&mut out, id, &Ok(reply));
                 }
                 kind => panic!("the test's master does not support {kind:?}"),

@@ -164,7 +164,7 @@ fn damaged_files_are_misses() {
     let handle = peer.attach(&rig.files[0].0);
     peer.send(&Read { handle, offset: 4096, length: 4096, mode: ReadMode::Cache });
     let answer = peer.receive().unwrap();
-    assert!(citius_engine::store::verify_sectors(&answer.payload, &answer.read::<Read>().unwrap().crcs).is_err());
+    assert!(citius_engine::index::verify_sectors(&answer.payload, &answer.read::<Read>().unwrap().crcs).is_err());
     let modes = [ReadMode::Refetch, ReadMode::Promote, ReadMode::Cache, ReadMode::Cache, ReadMode::Cache];
     assert!(modes.into_iter().enumerate().all(|(file, mode)| rig.read(file, mode) > 0));
     assert_eq!((rig.read(5, ReadMode::Cache), &rig.cluster.devices()[0].failure), (0, &None));

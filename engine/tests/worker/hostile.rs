@@ -4,29 +4,32 @@ use crate::cluster::{Cluster, TOKEN, noise};
 use crate::peer::Peer;
 use citius_wire::{
     ClientId, CountersRequest, Detach, Encoder, Handle, Hello, Kind, MAGIC, PRELUDE_BYTES, Read, ReadMode, Resident,
-    Status, TRANSFER_BYTES_MAX, Token,
+    Status, TRANSFER_BYTES_MAX, Target, Token,
 };
 use std::net::TcpStream;
 
-fn hello(token: Token, shard: u16) -> Hello {
-    Hello { token, client: ClientId([2; 16]), shard }
+fn hello() -> Hello {
+    Hello { nonce: [7; 32], client: ClientId([2; 16]), user: String::new(), target: Target::Master }
 }
 
 #[test]
 fn refuses_peers_without_the_token() {
     let cluster = Cluster::start();
     let address = cluster.data_address();
-    for (hello, status) in [(hello(Token([0; 32]), 0), Status::Unauthenticated), (hello(TOKEN, 9), Status::Unavailable)]
-    {
+    for (token, target, status) in [
+        (Token([0; 32]), Target::Shard(0), Status::Unauthenticated),
+        (TOKEN, Target::Shard(9), Status::Unavailable),
+        (TOKEN, Target::Master, Status::Protocol),
+    ] {
         let mut peer = Peer::without_hello(TcpStream::connect(address).unwrap());
-        assert_eq!(peer.ask(&hello).unwrap_err().status, status);
+        assert_eq!(peer.greet(token, target).unwrap_err().status, status);
         assert!(peer.receive().is_none());
     }
     let mut peer = Peer::without_hello(TcpStream::connect(address).unwrap());
     peer.send(&CountersRequest {});
     assert_eq!(
-        peer.receive().unwrap().read::<Hello>().unwrap_err().status,
-        Status::Protocol,
+        peer.receive().unwrap().failure().status,
+        Status::Unauthenticated,
         "no request is served before a hello"
     );
     assert!(peer.receive().is_none());
@@ -57,7 +60,7 @@ fn garbage_closes_only_its_own_connection() {
     let handle = good.attach(&right);
     let frame = |kind: Kind, payload_len: usize| {
         let mut bytes = Vec::new();
-        Encoder::default().encode(&mut bytes, kind, citius_wire::Flags::default(), 3, &hello(TOKEN, 0), payload_len);
+        Encoder::default().encode(&mut bytes, kind, citius_wire::Flags::default(), 3, &hello(), payload_len);
         bytes
     };
     let mut damaged = frame(Kind::Read, 0);
@@ -66,9 +69,6 @@ fn garbage_closes_only_its_own_connection() {
     long_header[8..12].copy_from_slice(&(64_u32 << 20).to_le_bytes());
     let mut long_payload = frame(Kind::Write, 0);
     long_payload[16..24].copy_from_slice(&(1_u64 << 60).to_le_bytes());
-    let mut short_header = Vec::new();
-    let detach = Detach { handle: Handle(0) };
-    Encoder::default().encode(&mut short_header, Kind::Read, citius_wire::Flags::default(), 3, &detach, 0);
     let long_request = {
         let mut bytes = Vec::new();
         let attach = citius_wire::Attach { capability: vec![0; 200_000] };
@@ -83,7 +83,6 @@ fn garbage_closes_only_its_own_connection() {
         long_payload,
         long_request,
         frame(Kind::Read, 100),
-        short_header,
     ] {
         let mut peer = cluster.tcp();
         peer.send_bytes(&garbage);
@@ -94,11 +93,16 @@ fn garbage_closes_only_its_own_connection() {
         }
         assert!(good.read(handle, 0, 4096).unwrap() == noise(4096, 1));
     }
-    // A shard refuses other kinds of requests, and the connection continues.
+    // A shard refuses requests of other kinds or of a later release, and the connection continues.
     let mut peer = cluster.tcp();
-    for kind in [Kind::Hello, Kind::Batch, Kind::Register] {
-        peer.send_bytes(&frame(kind, 0));
-        peer.receive().unwrap();
+    let mut unknown = [Kind::Hello, Kind::Batch, Kind::Register].map(|kind| frame(kind, 0)).to_vec();
+    unknown.push([frame(Kind::Unknown(200), 100_000), vec![0xff; 100_000]].concat());
+    unknown.push(Vec::new());
+    let detach = Detach { handle: Handle(0) };
+    Encoder::default().encode(&mut unknown[4], Kind::Read, citius_wire::Flags::default(), 3, &detach, 0);
+    for request in unknown {
+        peer.send_bytes(&request);
+        assert_eq!(peer.receive().unwrap().failure().status, Status::Unsupported);
     }
     peer.ask(&CountersRequest {}).unwrap();
     crate::cluster::wait_until("the bad connections are closed", || cluster.worker_counters().connections <= 2);

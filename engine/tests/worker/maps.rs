@@ -4,7 +4,7 @@
 
 use crate::cluster::{BLOCK_BYTES, Cluster, HOUR_MS, KEY, MEMORY_BYTES, noise};
 use crate::peer::Peer;
-use citius_engine::store::verify_sectors;
+use citius_engine::index::verify_sectors;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
 use citius_wire::{Free, Handle, Load, Map, MapMode, MapWrite, Resident, Right, Seal, Status, Warm, Work, WriteType};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};

@@ -1,10 +1,10 @@
 //! A client that sends single frames, over TCP or a Unix socket.
 
 use crate::cluster::{KEY, TOKEN};
-use citius_engine::store::verify_sectors;
+use citius_engine::index::verify_sectors;
 use citius_wire::{
-    Attach, ClientId, Done, Encoder, Failure, Flags, FrameBuffer, Handle, Head, Hello, Prelude, Read, ReadMode,
-    Request, Right, Write,
+    Attach, ClientHandshake, ClientId, Credentials, Done, Encoder, Failure, Flags, FrameBuffer, Handle, Head, Prelude,
+    Read, ReadMode, Request, Right, Target, Token, Write,
 };
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -56,9 +56,16 @@ impl Peer {
     }
 
     pub(crate) fn connect(socket: impl Into<OwnedFd>) -> Self {
-        let mut peer = Self::without_hello(socket);
-        peer.ask(&Hello { token: TOKEN, client: ClientId([1; 16]), shard: 0 }).unwrap();
+        let peer = Self::without_hello(socket);
+        peer.greet(TOKEN, Target::Shard(0)).unwrap();
         peer
+    }
+
+    /// Runs the handshake.
+    pub(crate) fn greet(&self, token: Token, target: Target) -> Result<(), Failure> {
+        let credentials = Credentials { token, client: ClientId([1; 16]), user: String::new(), target };
+        let mut stream = std::fs::File::from(self.socket.try_clone().unwrap());
+        ClientHandshake::new(&credentials, [2; 32]).run(&mut stream).map(drop)
     }
 
     pub(crate) fn send_bytes(&mut self, mut bytes: &[u8]) {

@@ -1,7 +1,7 @@
 //! Reads, warm and cold, over TCP.
 
 use crate::cluster::{BLOCK_BYTES, Cluster, KEY, LATE_MOUNT, MEMORY_BYTES, noise, unique_noise};
-use citius_engine::store::verify_sectors;
+use citius_engine::index::verify_sectors;
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{
     Detach, Done, Free, Handle, MacKey, Place, Read, ReadMode, Resident, Right, Status, TRANSFER_BYTES_MAX, Warm,

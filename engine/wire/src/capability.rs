@@ -3,7 +3,7 @@
 //! The master signs it at `open` or `create`. A worker checks it once per connection and can then serve the file
 //! without asking the master, cache misses included: the capability names the file's path in the under-store and the
 //! version that its bytes must have. Anyone who holds it can use it, so it is sent only over connections that have
-//! shown the token.
+//! proven the token.
 //!
 //! ```text
 //! +----------------------+-----------------------------------------------+

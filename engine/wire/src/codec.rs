@@ -4,45 +4,36 @@
 //! Archives consist of unaligned primitives, so a header can be read in place wherever its frame starts in the receive
 //! buffer.
 
+use crate::added::{ArchiveError, Deserializer, Serialized, Serializer, TableReader};
 use crate::frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     Prelude, has_valid_checksum, write_checksum,
 };
 use crate::stat::SingleStat;
 use crate::status::{Failure, Status};
-use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
+use rkyv::api::high::HighValidator;
 use rkyv::bytecheck::CheckBytes;
-use rkyv::rancor;
-use rkyv::ser::allocator::ArenaHandle;
-use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
-
-/// The error type of rkyv without a trace, so that validating hostile bytes allocates nothing.
-type ArchiveError = rancor::Failure;
-type Scratch = AlignedVec<16>;
 
 /// A type that can be sent and received as the header of a frame. Every archivable type implements it.
 pub trait Message:
-    Archive<
-        Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>>
-                      + Deserialize<Self, HighDeserializer<ArchiveError>>,
-    > + Encode
+    Archive<Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<Self, Deserializer<'a>>>
+    + Encode
     + Sized
 {
 }
 
 impl<T> Message for T where
     T: Archive<
-            Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>>
-                          + Deserialize<T, HighDeserializer<ArchiveError>>,
+            Archived: for<'a> CheckBytes<HighValidator<'a, ArchiveError>> + for<'a> Deserialize<T, Deserializer<'a>>,
         > + Encode
 {
 }
 
 /// A type that can be sent as the header of a frame. Unlike [`Message`], it may borrow its data.
-pub trait Encode: for<'a> Serialize<HighSerializer<Scratch, ArenaHandle<'a>, ArchiveError>> {}
+pub trait Encode: for<'a> Serialize<Serializer<'a>> {}
 
-impl<T> Encode for T where T: for<'a> Serialize<HighSerializer<Scratch, ArenaHandle<'a>, ArchiveError>> {}
+impl<T> Encode for T where T: for<'a> Serialize<Serializer<'a>> {}
 
 /// A request message, with its frame kind and its reply message.
 pub trait Request: Message {
@@ -59,7 +50,7 @@ const SCRATCH_BYTES_MAX: usize = 256 << 10;
 /// Encodes frames into a byte buffer. It reuses its scratch memory, so in steady state it allocates nothing.
 #[derive(Default)]
 pub struct Encoder {
-    scratch: Scratch,
+    scratch: Serialized,
 }
 
 impl Encoder {
@@ -98,11 +89,11 @@ impl Encoder {
         if payload_len > PAYLOAD_BYTES_MAX {
             return Err(FrameError::PayloadLength(payload_len as u64));
         }
-        let mut scratch = std::mem::take(&mut self.scratch);
-        scratch.clear();
-        let scratch = rkyv::api::high::to_bytes_in::<_, ArchiveError>(header, scratch)
-            .expect("serializing into memory fails only when memory runs out");
-        let header_len = scratch.len().next_multiple_of(HEADER_ALIGN);
+        let mut scratch = std::mem::take(&mut self.scratch).with(header);
+        let (flags, table) =
+            if scratch.needs_table() { (flags.with(Flags::ADDED), scratch.take_table()) } else { (flags, Vec::new()) };
+        let archive = &scratch.archive;
+        let header_len = (table.len() + archive.len()).next_multiple_of(HEADER_ALIGN);
         if header_len > HEADER_BYTES_MAX {
             return Err(FrameError::HeaderLength(u32::try_from(header_len).unwrap_or(u32::MAX)));
         }
@@ -117,12 +108,15 @@ impl Encoder {
         };
         let start = out.len();
         out.extend_from_slice(&prelude.to_bytes());
+        if !table.is_empty() {
+            out.extend_from_slice(&table);
+        }
         // A copy of constant length is one instruction; one of the padding's length would call `memset`.
         out.extend_from_slice(&[0; HEADER_ALIGN]);
-        out.truncate(start + PRELUDE_BYTES + header_len - scratch.len());
-        out.extend_from_slice(&scratch);
+        out.truncate(start + PRELUDE_BYTES + header_len - archive.len());
+        out.extend_from_slice(archive);
         write_checksum(&mut out[start..]);
-        if scratch.capacity() <= SCRATCH_BYTES_MAX {
+        if archive.capacity() <= SCRATCH_BYTES_MAX {
             self.scratch = scratch;
         }
         Ok(())
@@ -186,7 +180,7 @@ pub struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
-    /// Validates the header as an archived message, without copying.
+    /// Validates the header as an archived message, without copying. It lacks the [`Added`](crate::Added) fields.
     ///
     /// # Errors
     /// [`FrameError::Archive`] if it is not a valid `T`.
@@ -199,7 +193,9 @@ impl<'a> Head<'a> {
     /// # Errors
     /// [`FrameError::Archive`] if it is not a valid `T`.
     pub fn read<T: Message>(&self) -> Result<T, FrameError> {
-        rkyv::deserialize::<T, ArchiveError>(self.access::<T>()?).map_err(|_| FrameError::Archive(self.prelude.kind))
+        let has_table = self.prelude.flags.has(Flags::ADDED);
+        let table = if has_table { TableReader::at_start_of(self.header) } else { Ok(TableReader::default()) };
+        table.and_then(|table| table.read(self.header)).map_err(|_| FrameError::Archive(self.prelude.kind))
     }
 
     /// Deserializes the reply to a request of type `R`.
@@ -242,9 +238,8 @@ impl FrameBuffer {
         Self { bytes: vec![0; capacity.max(PRELUDE_BYTES)], start: 0, end: 0, frame_bytes_max: FRAME_BYTES_MAX }
     }
 
-    /// Sets the longest frame that is accepted from now on, which is also the largest size of the buffer. A server
-    /// starts with `HELLO_FRAME_BYTES_MAX`, so that a peer without the token cannot use up memory, and raises the limit
-    /// to `FRAME_BYTES_MAX` after the handshake.
+    /// Sets the longest frame that is accepted from now on, which is also the largest size of the buffer. A handshake
+    /// lowers it, so that a peer without the token cannot use up memory, and raises it to `FRAME_BYTES_MAX` at its end.
     pub fn limit_frames(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max.clamp(PRELUDE_BYTES, FRAME_BYTES_MAX);
     }

@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! client                                shard
-//!   Hello{token, shard}          ->              the acceptor passes the socket to the shard in the message
-//!                                <-     Welcome
+//!   handshake                    <->             the acceptor passes the socket to the shard in the hello
 //!   Attach{capability}           ->
 //!                                <-     Attached{handle}
 //!   Read{handle, offset, length} ->              any number in flight, answered in any order
@@ -17,45 +16,17 @@ use crate::capability::Redacted;
 use crate::cluster::Counters as CountersReply;
 use crate::codec::Request;
 use crate::frame::Kind;
-use crate::ids::{ClientId, Epoch, FileKey, Handle, WorkerId};
-use crate::token::Token;
+use crate::ids::{FileKey, Handle, Incarnation};
 use core::fmt;
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The most bytes in one read or write.
 pub const TRANSFER_BYTES_MAX: u32 = 4 << 20;
+/// The most bytes of a small file: one that a [`Put`] writes.
+pub const PUT_BYTES_MAX: usize = 256 << 10;
 
 const _: () = assert!(TRANSFER_BYTES_MAX as usize + crate::units::SECTOR_BYTES * 2 <= crate::frame::PAYLOAD_BYTES_MAX);
-
-/// Opens a connection to a shard or a master.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub struct Hello {
-    /// The cluster's shared secret.
-    pub token: Token,
-    /// The client that connects.
-    pub client: ClientId,
-    /// The shard to connect to; a master knows only [`MASTER_PEER_SHARD`](crate::MASTER_PEER_SHARD).
-    pub shard: u16,
-}
-
-/// Answers [`Hello`] with the identity of the server.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Welcome {
-    /// The worker; 0 for a master.
-    pub worker: WorkerId,
-    /// The newest ring epoch that it knows.
-    pub epoch: Epoch,
-    /// Number of its shards.
-    pub shards: u16,
-    /// Its Citius release, for error messages.
-    pub release: String,
-}
-
-impl Request for Hello {
-    const KIND: Kind = Kind::Hello;
-    type Reply = Welcome;
-}
 
 /// Attaches a capability to this connection.
 #[derive(Archive, Serialize, Deserialize, Clone)]
@@ -249,7 +220,7 @@ impl Request for Staged {
 pub struct Publish {
     /// The file.
     pub handle: Handle,
-    /// The length of the file. All its blocks must be staged.
+    /// The length of the file. All its blocks must be staged; that of a small file need only be sealed.
     pub length: u64,
 }
 
@@ -262,6 +233,32 @@ pub struct Published {
 
 impl Request for Publish {
     const KIND: Kind = Kind::Publish;
+    type Reply = Published;
+}
+
+/// Writes all of a small file. It stands for [`Attach`], [`Write`] and [`Seal`], and then for [`Publish`] or [`Commit`] if the
+/// write type needs one. The reply has a new key only if the file was published. It can be repeated.
+#[derive(Archive, Serialize, Deserialize, Clone)]
+pub struct Put {
+    /// The capability from `create`.
+    pub capability: Vec<u8>,
+    /// The run of the worker in the ring of the file. A later one refuses the request: it cannot know whether this one has
+    /// published the file.
+    pub incarnation: Incarnation,
+    /// As [`Commit::must_sync`].
+    pub must_sync: bool,
+    /// At most [`PUT_BYTES_MAX`].
+    pub content: Vec<u8>,
+}
+
+impl fmt::Debug for Put {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Put({} bytes)", self.content.len())
+    }
+}
+
+impl Request for Put {
+    const KIND: Kind = Kind::Put;
     type Reply = Published;
 }
 

@@ -6,7 +6,7 @@
 //!  | magic | version| kind  | flags  | header_len | header_crc | payload_len      | request_id     |
 //!  | u32   | u8     | u8    | u16    | u32        | u32        | u64              | u64            |
 //!  +-------+--------+-------+--------+------------+------------+------------------+----------------+
-//!  | header: zeros up to a multiple of 16, then an rkyv archive, whose root is at the end          |
+//!  | header: added fields if any, zeros up to a multiple of 16, an rkyv archive (root at the end)  |
 //!  +-----------------------------------------------------------------------------------------------+
 //!  | payload: raw bytes, payload_len of them, never copied into the archive                        |
 //!  +-----------------------------------------------------------------------------------------------+
@@ -27,7 +27,7 @@ pub const PRELUDE_BYTES: usize = 32;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"CTIU");
 /// The version of the frame format and of all messages. A peer with another version is refused with an error that names
 /// both.
-pub const PROTOCOL_VERSION: u8 = 6;
+pub const PROTOCOL_VERSION: u8 = 7;
 /// Headers are padded to a multiple of this.
 pub const HEADER_ALIGN: usize = 16;
 /// The longest header; listing pages and batches of operations are the longest ones.
@@ -36,14 +36,44 @@ pub const HEADER_BYTES_MAX: usize = 4 << 20;
 pub const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// The longest frame.
 pub const FRAME_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX + PAYLOAD_BYTES_MAX;
-/// The longest frame that is accepted from a peer before it has shown its token: a hello, with room for more fields.
-pub const HELLO_FRAME_BYTES_MAX: usize = 1 << 10;
 
-/// The kind of message in a frame. A reply has the kind of its request, and [`Flags::REPLY`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(u8)]
-pub enum Kind {
-    /// Authenticates a new connection with the token; always its first frame.
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $name:ident = $byte:literal,)*) => {
+        /// The kind of message in a frame. A reply has the kind of its request, and [`Flags::REPLY`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[repr(u8)]
+        pub enum Kind {
+            $($(#[$doc])* $name = $byte,)*
+            /// A kind of a later release, with its byte. Servers answer it with [`Failure::unknown_request`].
+            Unknown(u8) = 0,
+        }
+
+        impl Kind {
+            /// Every known kind, for tests and tables.
+            pub const ALL: [Self; [$($byte),*].len()] = [$(Self::$name),*];
+
+            /// Its byte in the prelude.
+            #[inline]
+            pub const fn to_byte(self) -> u8 {
+                match self {
+                    $(Self::$name => $byte,)*
+                    Self::Unknown(byte) => byte,
+                }
+            }
+
+            #[inline]
+            const fn from_byte(byte: u8) -> Self {
+                match byte {
+                    $($byte => Self::$name,)*
+                    _ => Self::Unknown(byte),
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// Begins the handshake; always the first frame of a connection.
     Hello = 1,
     /// Runs a batch of namespace operations.
     Batch = 2,
@@ -53,6 +83,8 @@ pub enum Kind {
     Register = 4,
     /// Reports that a worker is alive, with its counters.
     Heartbeat = 5,
+    /// Proves the token; always the second frame of a connection.
+    Proof = 6,
     /// Attaches a capability to this connection and returns a handle.
     Attach = 16,
     /// Releases a handle.
@@ -89,47 +121,8 @@ pub enum Kind {
     Recall = 32,
     /// Has a worker commit to its blocks of an `async-through` file.
     Commit = 33,
-}
-
-impl Kind {
-    /// Every kind, for tests and tables.
-    pub const ALL: [Self; 23] = [
-        Self::Hello,
-        Self::Batch,
-        Self::List,
-        Self::Register,
-        Self::Heartbeat,
-        Self::Attach,
-        Self::Detach,
-        Self::Read,
-        Self::Write,
-        Self::Seal,
-        Self::Stage,
-        Self::Publish,
-        Self::Load,
-        Self::Free,
-        Self::Resident,
-        Self::Map,
-        Self::MapWrite,
-        Self::Staged,
-        Self::Counters,
-        Self::Warm,
-        Self::StageCopy,
-        Self::Recall,
-        Self::Commit,
-    ];
-
-    #[inline]
-    const fn from_byte(byte: u8) -> Option<Self> {
-        let mut i = 0;
-        while i < Self::ALL.len() {
-            if Self::ALL[i] as u8 == byte {
-                return Some(Self::ALL[i]);
-            }
-            i += 1;
-        }
-        None
-    }
+    /// Writes all of a small file.
+    Put = 40,
 }
 
 /// Flag bits of a frame.
@@ -145,8 +138,10 @@ impl Flags {
     pub const MORE: Self = Self(1 << 2);
     /// A file descriptor is sent with the first byte of this frame (Unix socket only).
     pub const DESCRIPTOR: Self = Self(1 << 3);
+    /// The header begins with the values of [`Added`](crate::Added) fields. The encoder sets it.
+    pub const ADDED: Self = Self(1 << 4);
 
-    const KNOWN: u16 = 0b1111;
+    const KNOWN: u16 = 0b1_1111;
 
     /// Whether all bits of `other` are set.
     pub const fn has(self, other: Self) -> bool {
@@ -177,7 +172,7 @@ pub struct Prelude {
     pub request_id: u64,
 }
 
-/// An error in received bytes. Each is fatal for its connection, because nothing after it can be trusted.
+/// An error in received bytes. Each but `Archive` is fatal for its connection, because nothing after it can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -185,8 +180,6 @@ pub enum FrameError {
     Magic(u32),
     /// The peer uses another protocol version.
     Version(u8),
-    /// Unknown kind.
-    Kind(u8),
     /// Unknown flag bits.
     Flags(u16),
     /// The header is longer than [`HEADER_BYTES_MAX`], or not padded to [`HEADER_ALIGN`].
@@ -207,7 +200,7 @@ pub enum FrameError {
         /// The checksum computed from its bytes.
         found: u32,
     },
-    /// The header is not a valid message of this kind.
+    /// The header is undamaged, but no message of this kind that this release knows.
     Archive(Kind),
 }
 
@@ -221,7 +214,6 @@ impl fmt::Display for FrameError {
                     "the peer uses protocol version {version}, this side uses {PROTOCOL_VERSION}: run the same release on both"
                 )
             }
-            Self::Kind(kind) => write!(f, "frame with unknown kind {kind}"),
             Self::Flags(flags) => write!(f, "frame with unknown flags {flags:#06x}"),
             Self::HeaderLength(length) => {
                 write!(
@@ -266,7 +258,7 @@ impl Prelude {
         if bytes[4] != PROTOCOL_VERSION {
             return Err(FrameError::Version(bytes[4]));
         }
-        let kind = Kind::from_byte(bytes[5]).ok_or(FrameError::Kind(bytes[5]))?;
+        let kind = Kind::from_byte(bytes[5]);
         let flags = u16::from_le_bytes([bytes[6], bytes[7]]);
         if flags & !Flags::KNOWN != 0 {
             return Err(FrameError::Flags(flags));
@@ -288,7 +280,7 @@ impl Prelude {
         let mut bytes = [0; PRELUDE_BYTES];
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[4] = PROTOCOL_VERSION;
-        bytes[5] = self.kind as u8;
+        bytes[5] = self.kind.to_byte();
         bytes[6..8].copy_from_slice(&self.flags.0.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.header_len.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.header_crc.to_le_bytes());
@@ -357,7 +349,7 @@ mod tests {
     #[test]
     fn encodes_golden_bytes() {
         let expected: [u8; 32] = [
-            b'C', b'T', b'I', b'U', 6, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
+            b'C', b'T', b'I', b'U', 7, 18, 1, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2,
             1,
         ];
         let mut found = prelude().to_bytes();

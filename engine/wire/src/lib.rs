@@ -9,7 +9,9 @@
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `frame` | the frame around every message: 32-byte prelude, limits, checksum |
 //! | `codec` | encoder from messages to frames, and decoder from received bytes to frames |
+//! | `added` | fields that messages gain without a new protocol version |
 //! | `status` | error classes and exit codes |
+//! | `hello` | the handshake, in which both sides prove the token |
 //! | `handshake` | limit on connections that have not completed their handshake |
 //! | `token` | the shared secret that lets a connection in |
 //! | `capability` | signed permissions to read or write a file |
@@ -32,6 +34,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod added;
 mod attributes;
 mod backlog;
 mod cache;
@@ -42,6 +45,7 @@ mod codec;
 mod data;
 mod frame;
 mod handshake;
+mod hello;
 mod hex;
 mod ids;
 mod jobs;
@@ -59,6 +63,7 @@ pub mod units;
 mod workers;
 
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
+pub use added::Added;
 pub use attributes::Attributes;
 pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
 pub use cache::{
@@ -72,15 +77,19 @@ pub use cluster::{
 };
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
-    Attach, Attached, Commit, CountersRequest, Detach, Done, Free, Freed, Hello, Load, Map, MapMode, MapWrite, Mapped,
-    Publish, Published, Read, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock,
-    ResidentReply, Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Welcome, Write,
+    Attach, Attached, Commit, CountersRequest, Detach, Done, Free, Freed, Load, Map, MapMode, MapWrite, Mapped,
+    PUT_BYTES_MAX, Publish, Published, Put, Read, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident,
+    ResidentBlock, ResidentReply, Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Write,
 };
 pub use frame::{
-    FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, HELLO_FRAME_BYTES_MAX, Kind, MAGIC,
-    PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PROTOCOL_VERSION, Prelude,
+    FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, MAGIC, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
+    PROTOCOL_VERSION, Prelude,
 };
 pub use handshake::{HandshakeLimiter, HandshakeSlot};
+pub use hello::{
+    Admission, Authenticated, Challenge, ClientHandshake, Credentials, HELLO_FRAME_BYTES_MAX, Hello, Nonce, Proof,
+    ServerHandshake, Target, USER_BYTES_MAX, Welcome,
+};
 pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, WorkerId,
 };
@@ -93,12 +102,12 @@ pub use lineage::{
     LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,
 };
 pub use masters::{
-    ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTER_PEER_SHARD, MASTERS_MAX, MasterHealth,
-    MasterInfo, MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
+    ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTERS_MAX, MasterHealth, MasterInfo,
+    MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
     Batch, BatchReply, ClusterInfo, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo,
-    OPERATIONS_MAX, Opened, Operation, Outcome, PUT_BYTES_MAX, Persistence, WRITERS_LISTED_MAX, WorkerInfo, WriterInfo,
+    OPERATIONS_MAX, Opened, Operation, Outcome, Persistence, WRITERS_LISTED_MAX, WorkerInfo, WriterInfo,
 };
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};

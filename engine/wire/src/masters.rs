@@ -2,7 +2,7 @@
 //!
 //! A master sends a [`LeaderHint`] as the payload of its [`Welcome`](crate::Welcome), and closes all connections when
 //! leader or members change. So a connection is either to the leader or about to break, and no request needs to know about
-//! leaders. Earlier releases skip the payload.
+//! leaders.
 //!
 //! The hint also names the cluster. A process stays with the first one that it meets: an address at which anything else
 //! answers later is unreachable.
@@ -18,8 +18,6 @@ pub const MASTERS_MAX: usize = 9;
 pub const ADDRESS_BYTES_MAX: usize = 260;
 /// With several masters: how long one may be silent before the others are asked who leads.
 pub const LEADER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The [`Hello::shard`](crate::Hello::shard) of a master that connects to another, to send messages of the log.
-pub const MASTER_PEER_SHARD: u16 = u16::MAX;
 
 /// An operation on the masters. All are idempotent. Followers answer `List`, `Digest` and `Probe`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -137,7 +135,7 @@ pub struct LeaderHint {
     pub leader: Option<String>,
     /// The addresses of all masters.
     pub masters: Vec<String>,
-    /// The cluster. Followers and earlier releases do not name it.
+    /// The cluster. Followers do not name it.
     pub cluster: Option<ClusterId>,
 }
 
@@ -272,7 +270,6 @@ mod tests {
         let hint = LeaderHint { is_leader: false, leader: None, masters, cluster: None };
         assert_eq!(hint.encode(), b"follower\n\na:1,[::1]:2");
         assert_eq!(LeaderHint::decode(b"follower\n\na:1,nonsense,[::1]:2\nlater additions"), hint);
-        assert!(LeaderHint::decode(b"").is_leader, "as the master of an earlier release");
     }
 
     #[test]
@@ -286,8 +283,8 @@ mod tests {
         known.learn("a:1", &leader(1, &["a:1", "b:1"])).unwrap();
         assert_eq!(known.learn("a:1", &leader(2, &["a:1", "x:1"])).unwrap_err().status, Status::Unavailable);
         assert_eq!(known.addresses(), ["b:1", "a:1"]);
-        known.learn("b:1", b"").unwrap();
-        assert_eq!(known.cluster(), Some(ClusterId([1; 16])), "an earlier release does not make it forgotten");
+        known.learn("b:1", b"follower").unwrap_err();
+        assert_eq!(known.cluster(), Some(ClusterId([1; 16])), "a follower does not make it forgotten");
     }
 
     #[test]

@@ -27,8 +27,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The most operations in one batch.
 pub const OPERATIONS_MAX: usize = 4096;
-/// Largest file that [`Operation::Put`] writes. Larger ones are written through workers, which are made for bytes.
-pub const PUT_BYTES_MAX: usize = 256 << 10;
 /// The most entries in one page of a listing.
 pub const LIST_PAGE_ENTRIES_MAX: usize = 1000;
 /// The most files in [`Outcome::Writers`].
@@ -272,7 +270,7 @@ pub enum Operation {
     /// An operation on lineage records.
     Lineage(Box<LineageOperation>),
     /// Asks what a [`crate::PersistJob`] may replace. Returns [`Outcome::Intent`], or [`Outcome::Done`] if it may replace
-    /// anything. Workers of earlier releases do not ask, and accept no condition in the reply to their intent.
+    /// anything.
     PersistCondition {
         /// The id of the attempt.
         attempt: FileKey,
@@ -284,10 +282,11 @@ pub enum Operation {
         /// Milliseconds since 1970.
         time_ms: u64,
     },
-    /// Asks why a request is not answered. Fails with `Busy` and the reason if an operation waits for the lock on its path,
-    /// and otherwise returns [`Outcome::Done`].
+    /// Asks why a request is not answered. Returns [`Outcome::Progressing`] if the operation of this client that has the same
+    /// serial has just made progress. Otherwise fails with `Busy` and the reason if an operation waits for the lock on its path,
+    /// or returns [`Outcome::Done`].
     WaitReason {
-        /// The first path of that request.
+        /// The first path of that operation.
         path: String,
     },
     /// Lists, drains or removes workers, or copies their files. Returns [`Outcome::Workers`].
@@ -461,6 +460,8 @@ pub enum Outcome {
     Workers(Box<WorkersOutcome>),
     /// The master's folder, if it is proven to be the worker's.
     SameFolder(Option<Box<FolderId>>),
+    /// The under-store is working through a long delete or rename.
+    Progressing,
 }
 
 /// The type of a directory entry.

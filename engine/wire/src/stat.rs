@@ -74,7 +74,19 @@ impl<'a> SingleStat<'a> {
 
     #[inline]
     fn reply_directly(&self, out: &mut Vec<u8>, info: &FileInfo) {
-        let FileInfo { kind, length, modified_ms, version, persistence, block_bytes, mount, is_mount, .. } = info;
+        // All fields are named, so that an added one is not left out by mistake.
+        let FileInfo {
+            path: _,
+            kind,
+            length,
+            modified_ms,
+            version,
+            persistence,
+            block_bytes,
+            mount,
+            is_mount,
+            attributes: _,
+        } = info;
         let header_len = (self.path.len() + RESULT_BYTES + POINTER_BYTES).next_multiple_of(HEADER_ALIGN);
         let start = out.len();
         out.resize(start + PRELUDE_BYTES + header_len, 0);

@@ -1,5 +1,6 @@
 //! Error classes that all parts share. The status decides the exit code, and whether a retry can help.
 
+use crate::frame::Kind;
 use crate::ring::Ring;
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -136,6 +137,16 @@ impl Failure {
     /// A failure without a ring.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), ring: None }
+    }
+
+    /// The refusal of an undamaged request whose kind, operation or value this release does not know. Nothing of it was
+    /// executed, and the connection goes on.
+    pub fn unknown_request(kind: Kind) -> Self {
+        let message = format!(
+            "this server does not understand a request of kind {kind:?}, which may be of a later release: upgrade masters and \
+             workers before their clients"
+        );
+        Self::new(Status::Unsupported, message)
     }
 
     /// The refusal of a worker that does not own what it was asked for.

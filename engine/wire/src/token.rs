@@ -1,8 +1,8 @@
-//! Tokens: every connection shows one first. The cluster's token gives all rights; it is stored in `<home>/token`, readable by
-//! its owner only. The client token is derived from it, for machines whose programs only read and write files.
+//! Tokens: both sides of a connection prove one first. The cluster's token gives all rights; it is stored in `<home>/token`,
+//! readable by its owner only. The client token is derived from it, for machines whose programs only read and write
+//! files.
 
 use core::fmt;
-use rkyv::{Archive, Deserialize, Serialize};
 
 /// The rights that a token gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,8 +13,8 @@ pub enum Role {
     Administrator,
 }
 
-/// 32 random bytes, written to a file as 64 hexadecimal digits. Its `Debug` output hides them.
-#[derive(Archive, Serialize, Deserialize, Clone)]
+/// 32 random bytes, written to a file as 64 hexadecimal digits. Its `Debug` output hides them, and no message can contain it.
+#[derive(Clone)]
 pub struct Token(pub [u8; 32]);
 
 impl Token {

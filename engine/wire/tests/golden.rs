@@ -1,16 +1,15 @@
-//! Golden bytes: this release must encode every message to the same bytes as earlier releases, and decode theirs. If
-//! they change, the protocol has changed and needs another `PROTOCOL_VERSION`. A new kind of message, or a variant at the end of an
-//! enum, changes no bytes of the others: it gets a sample of its own.
+//! Golden bytes: all builds with one `PROTOCOL_VERSION` must encode every message to the same bytes. If they change, the
+//! protocol has changed and needs another version. A new kind of message, a variant at the end of an enum, or an `Added` field
+//! changes no bytes of the others: it gets a sample of its own.
 //!
 //! The four most important messages are written out below; a sample of every message is a file in `tests/golden`. To
-//! write these files again, run `CITIUS_WRITE_GOLDEN=1 cargo test -p citius-wire --test golden`. The folders
-//! `version-*` contain frames of earlier protocol versions that this version would misread.
+//! write these files again, run `CITIUS_WRITE_GOLDEN=1 cargo test -p citius-wire --test golden`.
 
 #![allow(clippy::unwrap_used)]
 
 mod every_message;
 
-use citius_wire::{Batch, Encoder, Flags, FrameError, Hello, Kind, Read, ReadReply};
+use citius_wire::{Batch, Encoder, Flags, FrameError, Hello, Kind, PROTOCOL_VERSION, Read, ReadReply};
 use every_message::received;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -31,7 +30,7 @@ fn request<R: citius_wire::Request>(request: &R) -> Vec<u8> {
 }
 
 const READ: &str = "
-43544955061200002000000047ab4dff
+4354495507120000200000001c0ff68a
 00000000000000008877665544332211
 00000000000000000000000000000003
 00000000100000080706050403020101
@@ -47,7 +46,7 @@ fn read_request_has_golden_bytes() {
 }
 
 const READ_REPLY: &str = "
-435449550612010020000000ec42e64c
+435449550712010020000000b7e65d39
 00300000000000008877665544332211
 00000000222211114444333366665555
 0020000000000000ecffffff03000000
@@ -66,12 +65,13 @@ fn read_reply_has_golden_bytes() {
 }
 
 const HELLO: &str = "
-4354495506010000400000008e13958c
+435449550701000050000000b5c50833
 00000000000000008877665544332211
-00000000000000000000000000000001
-02030405060708090a0b0c0d0e0f1011
-12131415161718191a1b1c1d1e1fc1c1
-c1c1c1c1c1c1c1c1c1c1c1c1c1c10200
+00000000000000000000000000000000
+0102030405060708090a0b0c0d0e0f10
+1112131415161718191a1b1c1d1e1fc1
+c1c1c1c1c1c1c1c1c1c1c1c1c1c1c161
+6461ffffffffff010200000000000000
 ";
 
 #[test]
@@ -79,11 +79,11 @@ fn hello_has_golden_bytes() {
     let sent = every_message::hello();
     assert_eq!(hex(&request(&sent)), HELLO.trim_start());
     let hello = received(&unhex(HELLO)).next_head().unwrap().unwrap().read::<Hello>().unwrap();
-    assert!(hello.token.matches(&sent.token) && hello.client == sent.client && hello.shard == sent.shard);
+    assert_eq!(hello, sent);
 }
 
 const BATCH: &str = "
-4354495506020000c00000001c7edd55
+4354495507020000c00000007e0aeff8
 00000000000000008877665544332211
 00000000000000002f646174612f6120
 622fc3bc2f646174612f6e6577008c00
@@ -131,19 +131,12 @@ fn every_message_matches_its_golden_file() {
     assert_eq!(found, names);
 }
 
-/// The steps of a mount check had another layout in version 1. For a while their version did not differ, so such a
-/// reply was reported as malformed, or misread. The `Map` message of version 2 and the answer to `Register` of version 3 had
-/// one field less. The `Map` message of version 4 had a flag instead of a mode, and the heartbeat of version 5 no disk tiers.
-/// All are now refused by their version, with an error that says what to do.
 #[test]
-fn refuses_frames_of_earlier_versions() {
-    let reply = include_bytes!("golden/version-1/batch.answer.frame").as_slice();
-    let map = include_bytes!("golden/version-2/map.ask.frame").as_slice();
-    let registered = include_bytes!("golden/version-3/register.answer.frame").as_slice();
-    let map_with_flag = include_bytes!("golden/version-4/map.ask.frame").as_slice();
-    let heartbeat = include_bytes!("golden/version-5/heartbeat.ask.frame").as_slice();
-    for (version, old) in [(1, reply), (2, map), (3, registered), (4, map_with_flag), (5, heartbeat)] {
-        let error = received(old).next_head().unwrap_err();
+fn refuses_frames_of_other_versions() {
+    for version in [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1] {
+        let mut frame = unhex(HELLO);
+        frame[4] = version;
+        let error = received(&frame).next_head().unwrap_err();
         assert_eq!(error, FrameError::Version(version));
         assert!(error.to_string().contains("run the same release on both"), "{error}");
     }

@@ -8,20 +8,20 @@ use citius_wire::*;
 use every_message::{decode, received, samples};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 #[test]
 fn every_kind_has_samples_of_request_and_reply() {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     for (name, frame) in samples() {
         let mut buffer = received(&frame);
         let (head, _) = buffer.next_frame().unwrap().unwrap();
         decode(&head).unwrap_or_else(|e| panic!("{name}: {e}"));
-        seen.insert((head.prelude.kind as u8, head.prelude.flags.has(Flags::REPLY)));
+        seen.insert((head.prelude.kind, head.prelude.flags.has(Flags::REPLY)));
         assert_eq!(buffer.buffered(), 0);
     }
     for kind in Kind::ALL {
-        assert!(seen.contains(&(kind as u8, false)) && seen.contains(&(kind as u8, true)), "{kind:?}");
+        assert!(seen.contains(&(kind, false)) && seen.contains(&(kind, true)), "{kind:?}");
     }
 }
 
@@ -113,7 +113,7 @@ fn result() -> impl Strategy<Value = Result<Outcome, Failure>> {
 
 /// Frames with a valid prelude and checksum, but any kind, flags and header.
 fn garbage_frame() -> impl Strategy<Value = Vec<u8>> {
-    (prop::sample::select(&Kind::ALL), 0..16_u16, vec(any::<[u8; HEADER_ALIGN]>(), 0..12)).prop_map(
+    (prop::sample::select(&Kind::ALL), 0..32_u16, vec(any::<[u8; HEADER_ALIGN]>(), 0..12)).prop_map(
         |(kind, flags, blocks)| {
             let header = blocks.concat();
             let mut prelude = Prelude {

@@ -13,12 +13,12 @@ pub const CITIUS_QUEUE_ENTRIES_MAX: u32 = 65536;
 /// Threads that a queue may have at most.
 pub const CITIUS_QUEUE_THREADS_MAX: u32 = 256;
 /// Threads of a queue that asks for 0.
-const THREADS_DEFAULT: u32 = 8;
+const THREADS_DEFAULT: u32 = 4;
 
 /// A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the completions.
 ///
-/// Behind it is a fixed number of threads, each of which executes one read at a time. Bytes that have to be fetched keep a
-/// thread busy until they arrive. Bytes that are already mapped into this process are faster read by citius_pread(): the
+/// All submitted reads are in flight at once, and none waits for another. A fixed number of threads copy their
+/// bytes. Bytes that are already mapped into this process are faster read by citius_pread(): the
 /// queue adds the time to wake a thread.
 pub struct CitiusQueue(ReadQueue<LentBuffer>);
 
@@ -65,7 +65,7 @@ impl AsMut<[u8]> for LentBuffer {
 }
 
 /// Creates a queue for up to entries reads, from their submission until their completions are taken. threads is the number
-/// of reads that are executed at the same time, 0 for 8.
+/// of threads that copy bytes, 0 for 4.
 ///
 /// Errors: -EAGAIN or -EMFILE if the system has no thread or descriptor left.
 ///
@@ -176,7 +176,7 @@ pub unsafe extern "C" fn citius_queue_eventfd(queue: *const CitiusQueue) -> c_in
     })
 }
 
-/// Frees a queue. Discards reads that have not started, and waits for those that have, so that no buffer is written to
+/// Frees a queue. Cancels its reads: no buffer is written to
 /// afterwards. NULL is ignored.
 ///
 /// # Safety

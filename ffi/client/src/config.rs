@@ -1,11 +1,11 @@
 //! The configuration of a client, and internal limits that programs cannot change.
 
-use crate::wait::WaitObserver;
+use crate::cluster::wait::WaitObserver;
+use citius_rpc::{Runtime, System};
 use citius_wire::ReadType;
 use core::time::Duration;
 
-/// Requests in flight on one connection. Their frames together fit any socket buffer, so client and worker never wait
-/// for each other to receive.
+/// Requests that one call has in flight to a shard.
 pub(crate) const PIPELINE_MAX: usize = 64;
 /// How long a worker may be silent before the master is asked whether it is still in the ring, and the interval between
 /// such calls. A worker that hangs is soon removed from the ring, and others own its blocks.
@@ -19,20 +19,15 @@ pub(crate) const WRITE_PIECE_BYTES: usize = 1 << 20;
 pub(crate) const WRITE_WINDOW: usize = 4;
 /// Sealed blocks that the publisher may have left to stage before the writer waits.
 pub(crate) const STAGES_OUTSTANDING_MAX: usize = 4;
-/// Shorter files are copied by reading and writing them: the store needs as many requests either way, and cached data
-/// need not be read from it.
-pub(crate) const STORE_COPY_BYTES_MIN: u64 = 8 << 20;
 /// Blocks of one file that can be mapped, which is 64 TiB with the default block size. Later blocks are read through
 /// the socket.
 pub(crate) const MAPPED_INDEX_MAX: u32 = 1 << 20;
-/// Threads that map the blocks of one file: enough to keep a remote under-store busy.
-pub(crate) const MAP_THREADS_MAX: u32 = 8;
+/// Blocks of one file that are mapped at the same time: enough to keep a remote under-store busy.
+pub(crate) const MAPS_IN_FLIGHT_MAX: usize = 8;
 /// Versions that an open file switches between before its first byte is returned, if the file keeps being replaced.
 pub(crate) const VERSIONS_MAX: usize = 8;
 /// Rings of past epochs kept for reading unpersisted files.
 pub(crate) const RINGS_MAX: usize = 16;
-/// Capabilities attached to one connection at the same time.
-pub(crate) const HANDLES_MAX: usize = 1024;
 /// Time limit for telling the master that a writer was dropped.
 pub(crate) const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -55,7 +50,8 @@ pub enum Local {
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Time limit of a call, including its retries. Default: 30 s. A call with many parts, such as a read of many
-    /// blocks, gets the full time again whenever a part completes.
+    /// blocks, gets the full time again whenever a part completes. So does the delete or rename of a directory, while its
+    /// under-store makes progress.
     pub timeout: Duration,
     /// Time limit of calls that wait for whole blocks to reach or leave an under-store: mapping or loading a block,
     /// writing, closing a writer. Default: 600 s. The larger of this and [`Config::timeout`] applies.
@@ -80,9 +76,12 @@ pub struct Config {
     pub mapped_blocks_max: usize,
     /// Number of blocks to map ahead of a sequential reader. Default: 3.
     pub readahead_blocks: u32,
-    /// Number of connections that concurrent calls may use to each shard and to the master; further calls wait for a
-    /// free one. Default: 64; at least 1. Writers and listings have connections of their own, which do not count.
+    /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
+    /// them. Default: 64; at least 1. Writers and listings have connections of their own, which do not count.
     pub connections_max: usize,
+    /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program, whether it
+    /// has an async runtime or not.
+    pub runtime: &'static dyn Runtime,
 }
 
 impl Default for Config {
@@ -99,6 +98,7 @@ impl Default for Config {
             mapped_blocks_max: 256,
             readahead_blocks: 3,
             connections_max: 64,
+            runtime: &System,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The error type: status, message, and the path and address concerned.
 
-use crate::connection::Fault;
+use citius_rpc::Fault;
 use citius_wire::{ExitCode, Failure, Status};
 use core::fmt;
 use rustix::io::Errno;
@@ -37,20 +37,7 @@ impl Error {
 
     /// The error for a failure on the connection to `address`.
     pub(crate) fn from_fault(fault: Fault, address: &str) -> Self {
-        let status = fault.status();
-        let message = match &fault {
-            Fault::Failed(failure) => failure.message.clone(),
-            Fault::Refused(error) => {
-                format!("cannot connect to {address}: {error}; check the address, and that Citius is running there")
-            }
-            Fault::Broken(error) => format!("the connection to {address} was lost: {error}"),
-            Fault::TimedOut(allowed) => format!("{address} did not answer within {}", round_to_ms(*allowed)),
-            Fault::Frame(error) => format!("{address} violated the protocol: {error}"),
-            Fault::Unexpected(what) => format!("{address} violated the protocol: {what}"),
-            Fault::Corrupt { offset } => {
-                format!("data from {address} does not match its checksum at offset {offset}")
-            }
-        };
+        let (status, message) = (fault.status(), fault.describe(address));
         Self(Arc::new(Detail {
             status,
             message,

@@ -1,7 +1,7 @@
 //! The Rust client of Citius.
 //!
-//! It needs no async runtime: every call blocks the calling thread, which may be any thread, until the call succeeds,
-//! fails or times out (see [`Config::timeout`]).
+//! [`AsyncClient`] works with every async runtime. [`Client`] is the same client for code that has none: every call blocks the
+//! calling thread, which may be any thread, until the call succeeds, fails or times out (see [`Config::timeout`]).
 //!
 //! ```no_run
 //! use citius_client::{Client, Config, CreateOptions, Endpoint};
@@ -18,93 +18,51 @@
 //! # Ok(()) }
 //! ```
 //!
-//! | file | contents |
+//! | folder or file | contents |
 //! |---|---|
-//! | `client` | [`Client`], the state that its parts share, calls to the master |
+//! | `client` | [`AsyncClient`], and the state that its parts share |
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
-//! | `namespace`, `listing` | stat, mkdir, delete, rename, mounts, batches; directory listings, page by page |
-//! | `cache_rules` | pins and quotas |
-//! | `jobs` | jobs and TTLs |
-//! | `lineage` | commands whose outputs are recomputed when they are lost |
-//! | `file`, `version` | an open file; one version of it, with the capability to read it |
-//! | `file_map` | a whole file as one piece of memory |
-//! | `mapped_reads`, `mapping`, `copy`, `blocks`, `view` | reads through shared memory: when to map, the mapping, copying out of it, the cache of mapped blocks, zero-copy views |
-//! | `access_pattern` | chooses how to read a block that is not mapped |
-//! | `readahead` | maps blocks ahead of sequential readers |
-//! | `recall` | unmaps blocks when their worker needs the memory |
-//! | `dispatch`, `shard_requests` | sends requests to the owners of blocks, pipelined and with retries; the requests |
-//! | `read_queue`, `job_pool` | asynchronous reads; the bounded queue and its threads |
-//! | `loader` | loads many files into worker memory from one thread |
-//! | `small_reads` | reads many small files with a few round trips |
-//! | `routes`, `peer` | hash rings and which workers are local; connection pools |
-//! | `writer`, `block_writer`, `publisher`, `lease` | a file being written; one block of it; publication in the under-store; lease renewal |
-//! | `connection`, `stream`, `checksum` | one connection; its socket; checksum verification of received data |
-//! | `retry`, `deadline`, `wait` | whether to retry, and until when; why a call waits |
-//! | `stale_versions` | versions that workers reported as gone from their under-store |
+//! | `cluster/` | calls to the master, routes to workers, retries, and why a call waits |
+//! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches |
+//! | `read/` | open files, and their requests to the owners of blocks |
+//! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
+//! | `write/` | files being written |
+//! | `transfer/` | loads, persists and reads of many files |
+//! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
+//! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
 //! | `error`, `stats` | the error type; the counters of a client |
-//!
-//! Only `mapping` contains unsafe code.
 
-mod access_pattern;
-mod block_writer;
-mod blocks;
-mod cache_rules;
-mod checksum;
+mod admin;
+mod blocking;
 mod client;
+mod cluster;
 mod config;
-mod connection;
-mod copy;
-mod deadline;
-mod dispatch;
 mod endpoint;
 mod error;
-mod file;
-mod file_map;
-mod job_pool;
-mod jobs;
-mod lease;
-mod lineage;
-mod listing;
-mod loader;
-mod mapped_reads;
-mod mapping;
-mod masters;
+mod mapped;
 mod namespace;
-mod peer;
-mod persist;
-mod publisher;
-mod read_queue;
-mod readahead;
-mod recall;
-mod replication;
-mod retry;
-mod routes;
-mod shard_requests;
-mod small_reads;
-mod stale_versions;
+mod read;
 mod stats;
-mod stream;
-mod version;
-mod view;
-mod wait;
-mod walk;
-mod workers;
-mod writer;
+mod transfer;
+mod write;
 
-pub use client::Client;
+pub use blocking::{
+    Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer, interruptible,
+    is_interrupted,
+};
+pub use client::AsyncClient;
+pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
 pub use endpoint::{Endpoint, Location};
 pub use error::Error;
-pub use file::{BlockLocation, BlockResidence, File};
-pub use file_map::FileMap;
-pub use listing::Listing;
+pub use mapped::file_map::FileMap;
+pub use mapped::view::View;
 pub use namespace::MountOptions;
-pub use read_queue::{QueuedRead, ReadQueue};
+pub use namespace::listing::AsyncListing;
+pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
 pub use stats::ClientStats;
-pub use view::{View, Views};
-pub use wait::WaitObserver;
-pub use walk::{Walk, WalkEntry, WalkError};
-pub use writer::{CreateOptions, Writer, Written};
+pub use transfer::residency::{Cached, EvictionMark};
+pub use write::writer::{AsyncWriter, CreateOptions, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
@@ -118,8 +76,7 @@ pub use citius_wire::{
 
 /// Single connections, for tools that measure or probe a worker or the master.
 pub mod raw {
-    pub use crate::connection::{Connection, Fault};
-    pub use crate::deadline::Deadline;
-    pub use crate::stream::Address;
+    pub use crate::blocking::raw::Connection;
+    pub use citius_rpc::{Address, Deadline, Fault};
     pub use citius_wire as wire;
 }

@@ -8,6 +8,8 @@ macro_rules! stats {
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct ClientStats {
+            /// Connections made.
+            pub connects: u64,
             $($(#[$doc])* pub $name: u64,)*
         }
 
@@ -19,22 +21,20 @@ macro_rules! stats {
 
         impl Stats {
             pub(crate) fn snapshot(&self) -> ClientStats {
-                ClientStats { $($name: self.$name.load(Ordering::Relaxed),)* }
+                ClientStats { connects: 0, $($name: self.$name.load(Ordering::Relaxed),)* }
             }
         }
 
         impl ClientStats {
             /// Names and values of all counters, in declaration order, for metrics and tables.
             pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-                [$((stringify!($name), self.$name),)*].into_iter()
+                [("connects", self.connects), $((stringify!($name), self.$name),)*].into_iter()
             }
         }
     };
 }
 
 stats! {
-    /// Connections made.
-    connects,
     /// Retries of failed attempts, in calls of any kind.
     retries,
     /// Requests rejected by a worker that knew a newer ring.

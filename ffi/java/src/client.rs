@@ -2,12 +2,14 @@
 
 use crate::error::{Failure, call};
 use crate::handles;
-use citius_client::{Client, Config, Location};
-use jni::objects::{JClass, JString};
+use citius_client::{Client, Config, Location, WaitObserver};
+use core::time::Duration;
+use jni::objects::{JClass, JLongArray, JString};
 use jni::{Env, EnvUnowned, jni_mangle};
+use std::io::Write;
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 4;
+const VERSION: i32 = 5;
 
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn version<'local>(_env: EnvUnowned<'local>, _class: JClass<'local>) -> i32 {
@@ -21,6 +23,7 @@ pub fn connect<'local>(
     master: JString<'local>,
     home: JString<'local>,
     token_file: JString<'local>,
+    timeouts_ms: JLongArray<'local>,
 ) -> i64 {
     call(env, &class, |env| {
         let location = Location {
@@ -30,7 +33,20 @@ pub fn connect<'local>(
             token: None,
         };
         let endpoint = location.or_environment().endpoint()?;
-        Ok(handles::keep(Client::connect(endpoint, Config::default())?))
+        let mut given_ms = [0; 3];
+        timeouts_ms.get_region(env, 0, &mut given_ms)?;
+        let [timeout, transfer_timeout, connect_timeout] =
+            given_ms.map(|ms| u64::try_from(ms).ok().map(Duration::from_millis));
+        let default = Config::default();
+        let config = Config {
+            timeout: timeout.unwrap_or(default.timeout),
+            transfer_timeout: transfer_timeout.unwrap_or(default.transfer_timeout),
+            connect_timeout: connect_timeout.unwrap_or(default.connect_timeout),
+            // Spark, Flink and YARN keep standard error with the logs of a task.
+            on_wait: Some(WaitObserver::reporting(|line| drop(writeln!(std::io::stderr(), "citius: {line}")))),
+            ..default
+        };
+        Ok(handles::keep(Client::connect(endpoint, config)?))
     })
 }
 

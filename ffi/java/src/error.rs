@@ -41,6 +41,14 @@ pub(crate) fn placing(error: Error) -> Failure {
     }
 }
 
+/// The failure of a call that looks for a path. Nothing exists below a file, and `exists` expects to hear just that.
+pub(crate) fn finding(error: Error) -> Failure {
+    match error.status() {
+        Status::NotADirectory => Failure::new(Exception::FileNotFound, error.to_string()),
+        _ => error.into(),
+    }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exception = match error.status() {

@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `client` | connecting to a cluster |
-//! | `namespace` | stat, listings, mkdirs, delete, rename |
+//! | `namespace` | stat, listings, mkdirs, delete, rename, mounts |
 //! | `file` | open files: reads, block locations |
 //! | `writer` | files being written |
 //! | `lineage` | lineage records |

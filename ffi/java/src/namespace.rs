@@ -1,7 +1,7 @@
 //! Operations on the namespace.
 
 use crate::client::optional_text;
-use crate::error::{call, placing};
+use crate::error::{call, finding, placing};
 use crate::{handles, record};
 use citius_client::{Attributes, Client, Listing, Status};
 use jni::objects::{JByteArray, JClass, JString};
@@ -19,7 +19,7 @@ pub fn stat<'local>(
     path: JString<'local>,
 ) -> JByteArray<'local> {
     call(env, &class, |env| {
-        let info = handles::get::<Client>(client)?.stat(&path.try_to_string(env)?)?;
+        let info = handles::get::<Client>(client)?.stat(&path.try_to_string(env)?).map_err(finding)?;
         let mut bytes = Vec::new();
         record::put_entry(&mut bytes, &info);
         Ok(env.byte_array_from_slice(&bytes)?)
@@ -41,6 +41,17 @@ pub fn next_page<'local>(env: EnvUnowned<'local>, class: JClass<'local>, listing
         let mut bytes = Vec::new();
         for entry in listing.lock().by_ref().take(PAGE_ENTRIES_MAX) {
             record::put_entry(&mut bytes, &entry?);
+        }
+        Ok(env.byte_array_from_slice(&bytes)?)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn mounts<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> JByteArray<'local> {
+    call(env, &class, |env| {
+        let mut bytes = Vec::new();
+        for mount in handles::get::<Client>(client)?.mounts()? {
+            record::put_mount(&mut bytes, &mount);
         }
         Ok(env.byte_array_from_slice(&bytes)?)
     })

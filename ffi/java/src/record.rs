@@ -3,13 +3,15 @@
 //! ```text
 //! entry     kind u8 (1 file, 2 directory) | length i64 | modified i64, ms since 1970 | block size i32 | name
 //!           | accessed i64, 0 if unset | mode i32, -1 if unset | name of owner | name of group, both empty if unset
+//!           | version, 16 bytes, zeros if there is none
 //! location  offset i64 | length i64 | name HOST | name HOST:PORT
+//! mount     name of the mount point | read-only u8
 //! name      bytes u16 | UTF-8
 //! ```
 //!
 //! Numbers are big-endian.
 
-use citius_client::{BlockLocation, EntryKind, FileInfo};
+use citius_client::{BlockLocation, EntryKind, FileInfo, MountInfo};
 
 pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.push(match info.kind {
@@ -25,6 +27,12 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.extend(attributes.mode.map_or(-1, u32::cast_signed).to_be_bytes());
     put_name(out, &attributes.owner.unwrap_or_default());
     put_name(out, &attributes.group.unwrap_or_default());
+    out.extend(info.version.0);
+}
+
+pub(crate) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
+    put_name(out, &mount.path);
+    out.push(mount.read_only.into());
 }
 
 pub(crate) fn put_location(out: &mut Vec<u8>, location: &BlockLocation) {

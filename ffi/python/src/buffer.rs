@@ -8,6 +8,10 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::slice;
 
+/// From this length on, `bytes` objects come from `calloc`. It leaves fresh pages untouched, whereas zeroing gigabytes would
+/// hold the interpreter's lock, and delay signals, for seconds.
+const CALLOC_BYTES_MIN: usize = 1 << 20;
+
 /// The memory of an object that supports the buffer protocol. The object cannot resize or free it while this lives.
 pub(crate) struct Buffer(PyUntypedBuffer);
 
@@ -54,7 +58,11 @@ pub(crate) fn new_bytes<'py>(
     let mut short = Vec::new();
     let mut objects = Vec::new();
     for length in lengths {
-        let object = if length > 1 { Some(PyBytes::new_with(py, length, |_| Ok(()))?) } else { None };
+        let object = match length {
+            0 | 1 => None,
+            CALLOC_BYTES_MIN.. => Some(py.get_type::<PyBytes>().call1((length,))?.cast_into::<PyBytes>()?),
+            _ => Some(PyBytes::new_with(py, length, |_| Ok(()))?),
+        };
         short.push([0; 1]);
         objects.push((length, object));
     }

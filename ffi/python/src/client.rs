@@ -1,40 +1,42 @@
 //! `Client`: the namespace, and opening files.
 
-use crate::call::call;
+use crate::call::{call, errno, log_warning, os_error};
 use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use crate::lineage::{Lineage, duration_ms};
+use crate::path::{PathText, strings};
 use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
-    Attributes, Config, CreateOptions, EntryKind, Error, LineageId, LineageSpec, Location, NamespacePath, Status,
-    Token, WriteType,
+    Attributes, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageSpec,
+    Location, NamespacePath, Status, Token, WaitObserver, WriteType,
 };
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Blocks that `load` requests at the same time.
 const LOAD_BLOCKS_MAX: usize = 64;
 /// Bytes of each read when a file is copied by this process.
 const COPY_BYTES: usize = 4 << 20;
-/// How often a call that waits for a command lets Python handle signals.
-const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the master may hold back its answer about a job that has not ended.
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection to a Citius cluster, for any number of threads. A forked process connects by itself.
 #[pyclass(frozen, subclass, module = "citius._citius")]
 pub(crate) struct Client(Arc<Connection>);
 
 #[pymethods]
+#[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot lend lists and converted arguments")]
 impl Client {
     /// Connects to a master.
     #[new]
     #[pyo3(signature = (address=None, token=None, *, timeout=None))]
     fn new(py: Python<'_>, address: Option<&str>, token: Option<&str>, timeout: Option<f64>) -> PyResult<Self> {
-        let mut config = Config::default();
+        let mut config = Config { on_wait: Some(WaitObserver::reporting(log_warning)), ..Config::default() };
         if let Some(seconds) = timeout {
             config.timeout = Duration::try_from_secs_f64(seconds)
                 .map_err(|error| PyValueError::new_err(format!("timeout {seconds}: {error}")))?;
@@ -55,67 +57,89 @@ impl Client {
     }
 
     /// Metadata of a file or directory.
-    fn stat(&self, py: Python<'_>, path: &str) -> PyResult<FileInfo> {
-        let info = self.call(py, |client| client.stat(path))?;
+    fn stat(&self, py: Python<'_>, path: PathText) -> PyResult<FileInfo> {
+        let info = self.call(py, |client| client.stat(&path))?;
         Ok(FileInfo::new(info.path.clone(), &info))
     }
 
     /// The entries of a directory, in the order of their names.
-    fn list(&self, py: Python<'_>, path: &str) -> PyResult<Vec<FileInfo>> {
+    fn list(&self, py: Python<'_>, path: PathText) -> PyResult<Vec<FileInfo>> {
         self.call(py, |client| {
-            let entries = client.list(path)?;
-            entries.map(|entry| entry.map(|entry| FileInfo::new(join(path, &entry.path), &entry))).collect()
+            let entries = client.list(&path)?;
+            entries.map(|entry| entry.map(|entry| FileInfo::new(join(&path, &entry.path), &entry))).collect()
         })
     }
 
     /// Creates a directory.
     #[pyo3(signature = (path, parents=false))]
-    fn mkdir(&self, py: Python<'_>, path: &str, parents: bool) -> PyResult<()> {
-        self.call(py, |client| client.mkdir(path, parents))
+    fn mkdir(&self, py: Python<'_>, path: PathText, parents: bool) -> PyResult<()> {
+        self.call(py, |client| client.mkdir(&path, parents))
     }
 
     /// Renames a file or directory atomically.
     #[pyo3(signature = (source, target, overwrite=false))]
-    fn rename(&self, py: Python<'_>, source: &str, target: &str, overwrite: bool) -> PyResult<()> {
-        self.call(py, |client| client.rename(source, target, overwrite))
+    fn rename(&self, py: Python<'_>, source: PathText, target: PathText, overwrite: bool) -> PyResult<()> {
+        self.call(py, |client| client.rename(&source, &target, overwrite))
+    }
+
+    /// Renames a file or directory, or has the workers move it to another mount.
+    #[pyo3(name = "move", signature = (source, target, overwrite=false))]
+    fn move_path(&self, py: Python<'_>, source: PathText, target: PathText, overwrite: bool) -> PyResult<()> {
+        let job = self.call(py, |client| match client.rename(&source, &target, overwrite) {
+            Err(error) if error.status() == Status::CrossMount => {
+                let spec = JobSpec::new(JobKind::Move, vec![source.to_string()]);
+                run_job(client, JobSpec { targets: vec![target.to_string()], overwrite, ..spec }).map(Some)
+            }
+            renamed => renamed.map(|()| None),
+        })?;
+        let Some(JobInfo { id, lacks_worker, tally, .. }) = job.filter(|job| job.state != JobState::Succeeded) else {
+            return Ok(());
+        };
+        let (number, reason) = match tally.errors.into_iter().next().map(Error::from) {
+            Some(error) => (errno(&error), error.to_string()),
+            None if lacks_worker => (libc::ECONNREFUSED, "no worker is running".to_owned()),
+            None => (libc::ECANCELED, "its job was cancelled".to_owned()),
+        };
+        Err(os_error(number, format!("{} was not moved completely: {reason}; see `citius job show {id}`", &*source)))
     }
 
     /// Deletes a file or directory.
     #[pyo3(signature = (path, recursive=false))]
-    fn delete(&self, py: Python<'_>, path: &str, recursive: bool) -> PyResult<()> {
-        self.call(py, |client| client.delete(path, recursive))
+    fn delete(&self, py: Python<'_>, path: PathText, recursive: bool) -> PyResult<()> {
+        self.call(py, |client| client.delete(&path, recursive))
     }
 
     /// Sets the permission bits.
-    fn chmod(&self, py: Python<'_>, path: &str, mode: u32) -> PyResult<()> {
-        self.call(py, |client| client.set_attributes(path, Attributes { mode: Some(mode), ..Attributes::default() }))
+    fn chmod(&self, py: Python<'_>, path: PathText, mode: u32) -> PyResult<()> {
+        self.call(py, |client| client.set_attributes(&path, Attributes { mode: Some(mode), ..Attributes::default() }))
     }
 
     /// Sets the owner, the group, or both.
     #[pyo3(signature = (path, owner=None, group=None))]
-    fn chown(&self, py: Python<'_>, path: &str, owner: Option<String>, group: Option<String>) -> PyResult<()> {
-        self.call(py, |client| client.set_attributes(path, Attributes { owner, group, ..Attributes::default() }))
+    fn chown(&self, py: Python<'_>, path: PathText, owner: Option<String>, group: Option<String>) -> PyResult<()> {
+        self.call(py, |client| client.set_attributes(&path, Attributes { owner, group, ..Attributes::default() }))
     }
 
     /// Sets the times of access and modification, in seconds since 1970.
-    fn utime(&self, py: Python<'_>, path: &str, times: (f64, f64)) -> PyResult<()> {
+    fn utime(&self, py: Python<'_>, path: PathText, times: (f64, f64)) -> PyResult<()> {
         let (accessed_ms, modified_ms) = (Some(time_ms(times.0)?), Some(time_ms(times.1)?));
         self.call(py, |client| {
-            client.set_attributes(path, Attributes { accessed_ms, modified_ms, ..Attributes::default() })
+            client.set_attributes(&path, Attributes { accessed_ms, modified_ms, ..Attributes::default() })
         })
     }
 
     /// Copies a file, in the under-store if that can copy.
     #[pyo3(signature = (source, target, overwrite=false))]
-    fn copy(&self, py: Python<'_>, source: &str, target: &str, overwrite: bool) -> PyResult<()> {
+    fn copy(&self, py: Python<'_>, source: PathText, target: PathText, overwrite: bool) -> PyResult<()> {
         let options = CreateOptions { overwrite, parents: true, ..CreateOptions::default() };
-        self.call(py, |client| copy(client, source, target, options))
+        self.call(py, |client| copy(client, &source, &target, options))
     }
 
-    /// Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes.
-    fn load(&self, py: Python<'_>, path: &str) -> PyResult<u64> {
+    /// Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes that stayed in the cache.
+    fn load(&self, py: Python<'_>, path: PathText) -> PyResult<u64> {
         self.call(py, |client| {
-            let mut files = files_below(client, path)?.into_iter();
+            let (paths, before) = (files_below(client, &path)?, client.eviction_mark());
+            let mut files = paths.iter();
             let (mut bytes, mut failure) = (0, None);
             client.load_all(
                 LOAD_BLOCKS_MAX,
@@ -125,18 +149,19 @@ impl Client {
                     Err(error) => drop(failure.get_or_insert(error)),
                 },
             );
-            failure.map_or(Ok(bytes), Err)
+            failure.map_or(Ok(()), Err)?;
+            if client.has_evicted_since(before) { Ok(client.cached(paths.iter())?.bytes) } else { Ok(bytes) }
         })
     }
 
     /// Drops the cached blocks of a file, or of all files below a directory. Returns the number of bytes.
-    fn free(&self, py: Python<'_>, path: &str) -> PyResult<u64> {
-        self.call(py, |client| files_below(client, path)?.iter().map(|file| client.open(file)?.free()).sum())
+    fn free(&self, py: Python<'_>, path: PathText) -> PyResult<u64> {
+        self.call(py, |client| files_below(client, &path)?.iter().map(|file| client.open(file)?.free()).sum())
     }
 
     /// Persists the must-cache files at and below a path, and waits for them and for the async-through files there.
-    fn persist(&self, py: Python<'_>, path: &str) -> PyResult<()> {
-        self.call(py, |client| client.persist(path))
+    fn persist(&self, py: Python<'_>, path: PathText) -> PyResult<()> {
+        self.call(py, |client| client.persist(&path))
     }
 
     /// Has a worker run a command whose outputs are recomputed when they are lost, and waits for them.
@@ -146,9 +171,9 @@ impl Client {
     fn lineage_create(
         &self,
         py: Python<'_>,
-        command: Vec<String>,
-        outputs: Vec<String>,
-        inputs: Option<Vec<String>>,
+        command: Vec<PathText>,
+        outputs: Vec<PathText>,
+        inputs: Option<Vec<PathText>>,
         env: Option<BTreeMap<String, String>>,
         runner: Option<String>,
         deterministic: bool,
@@ -158,17 +183,17 @@ impl Client {
     ) -> PyResult<Lineage> {
         let default = LineageSpec::default();
         let spec = LineageSpec {
-            command,
+            command: strings(&command),
             environment: env.into_iter().flatten().collect(),
-            inputs: inputs.unwrap_or_default(),
-            outputs,
+            inputs: strings(&inputs.unwrap_or_default()),
+            outputs: strings(&outputs),
             runner: runner.unwrap_or(default.runner),
             is_deterministic: deterministic,
             recovery_bound_ms: duration_ms(recovery_bound, default.recovery_bound_ms)?,
             time_limit_ms: duration_ms(time_limit, default.time_limit_ms)?,
             checkpoint_delay_ms: duration_ms(checkpoint_delay, default.checkpoint_delay_ms)?,
         };
-        self.wait_for_outputs(py, self.call(py, |client| client.lineage_submit(&spec))?.id)
+        self.call(py, |client| client.lineage_create(&spec)).map(Lineage::from)
     }
 
     /// A lineage record.
@@ -184,7 +209,7 @@ impl Client {
     /// Recomputes the lost outputs of a record, and waits for them.
     fn lineage_recompute(&self, py: Python<'_>, id: u64) -> PyResult<Lineage> {
         self.call(py, |client| client.lineage_start_recompute(LineageId(id)))?;
-        self.wait_for_outputs(py, LineageId(id))
+        self.call(py, |client| client.lineage_wait(LineageId(id))).map(Lineage::from)
     }
 
     /// Removes a lineage record.
@@ -193,38 +218,28 @@ impl Client {
     }
 
     /// The contents of whole files, which share their round trips.
-    #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot borrow a list")]
-    fn read_files<'py>(&self, py: Python<'py>, paths: Vec<String>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+    fn read_files<'py>(&self, py: Python<'py>, paths: Vec<PathText>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
         let contents: Vec<Vec<u8>> = self.call(py, |client| client.read_files(&paths).into_iter().collect())?;
         Ok(contents.into_iter().map(|content| PyBytes::new(py, &content)).collect())
     }
 
     /// Opens a file for reading.
-    fn open_reader(&self, py: Python<'_>, path: String) -> PyResult<Reader> {
-        Reader::open(py, Arc::clone(&self.0), path)
+    fn open_reader(&self, py: Python<'_>, path: PathText) -> PyResult<Reader> {
+        Reader::open(py, Arc::clone(&self.0), path.to_string())
     }
 
     /// Creates a file, and its parent directories.
     #[pyo3(signature = (path, overwrite, write_type=None))]
-    fn create(&self, py: Python<'_>, path: &str, overwrite: bool, write_type: Option<&str>) -> PyResult<Writer> {
+    fn create(&self, py: Python<'_>, path: PathText, overwrite: bool, write_type: Option<&str>) -> PyResult<Writer> {
         let write_type = write_type
             .map_or(Ok(WriteType::default()), str::parse)
             .map_err(|error| PyValueError::new_err(error.message))?;
         let options = CreateOptions { overwrite, parents: true, write_type, ..CreateOptions::default() };
-        self.call(py, |client| client.create(path, options)).map(Writer::new)
+        self.call(py, |client| client.create(&path, options)).map(Writer::new)
     }
 }
 
 impl Client {
-    fn wait_for_outputs(&self, py: Python<'_>, id: LineageId) -> PyResult<Lineage> {
-        loop {
-            if let Some(record) = self.call(py, |client| client.lineage_wait_for(id, SIGNAL_INTERVAL))? {
-                return Ok(record.into());
-            }
-            py.check_signals()?;
-        }
-    }
-
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -232,6 +247,23 @@ impl Client {
     ) -> PyResult<T> {
         let client = self.0.client(py)?;
         call(py, || action(&client))
+    }
+}
+
+/// Submits a job, and waits for its end. Cancels it if no worker is there for the time limit of a call.
+fn run_job(client: &citius_client::Client, spec: JobSpec) -> Result<JobInfo, Error> {
+    let id = client.submit_job(spec)?;
+    let mut had_worker_at = Instant::now();
+    loop {
+        let job = client.job(id, JOB_POLL_INTERVAL)?;
+        if matches!(job.state, JobState::Succeeded | JobState::Failed | JobState::Cancelled) {
+            return Ok(job);
+        }
+        if !job.lacks_worker {
+            had_worker_at = Instant::now();
+        } else if had_worker_at.elapsed() > client.config().timeout {
+            return client.cancel_job(id).map(|()| job);
+        }
     }
 }
 

@@ -12,8 +12,9 @@
 //! | `lineage` | `Lineage`: a lineage record |
 //! | `connection` | the connection of a `Client`, which is made anew in a forked process |
 //! | `process` | values that only the process may use that created them |
+//! | `path` | paths as arguments: `str` or `os.PathLike` |
 //! | `buffer` | the bytes of Python objects as slices |
-//! | `call` | calls without the interpreter's lock; errors as Python exceptions |
+//! | `call` | calls without the interpreter's lock; signals; errors as Python exceptions |
 //!
 //! Only `buffer` and `memory` contain unsafe code.
 
@@ -24,6 +25,7 @@ mod connection;
 mod file_info;
 mod lineage;
 mod memory;
+mod path;
 mod process;
 mod reader;
 mod writer;

@@ -10,7 +10,7 @@ use citius_client::{Error, File, FileKey, Status};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Times that the first read opens a file again because it was replaced.
 const REOPENS_MAX: usize = 8;
@@ -20,9 +20,9 @@ const REOPENS_MAX: usize = 8;
 pub(crate) struct Reader {
     connection: Arc<Connection>,
     path: String,
-    /// The version that was read, which a forked process must read too.
-    version: OnceLock<FileKey>,
-    /// Locked like the client of a [`Connection`].
+    /// The version that was read, whose bytes a forked process must read too. Like `file`, it is locked like the client of a
+    /// [`Connection`].
+    version: Mutex<Option<FileKey>>,
     file: Mutex<ProcessOwned<File>>,
 }
 
@@ -31,7 +31,7 @@ impl Reader {
     pub(crate) fn open(py: Python<'_>, connection: Arc<Connection>, path: String) -> PyResult<Self> {
         let client = connection.client(py)?;
         let file = call(py, || client.open(&path))?;
-        Ok(Self { connection, path, version: OnceLock::new(), file: Mutex::new(ProcessOwned::new(file)) })
+        Ok(Self { connection, path, version: Mutex::new(None), file: Mutex::new(ProcessOwned::new(file)) })
     }
 
     /// Runs `action` on the file of this process. Afterwards the version is fixed.
@@ -40,7 +40,7 @@ impl Reader {
         self.fix_version(py, &file, action)
     }
 
-    /// Runs `action`, and fails if another version than that of `file` was read before.
+    /// Runs `action`, and fails if other content than that of `file` was read before.
     fn fix_version<T: Send>(
         &self,
         py: Python<'_>,
@@ -48,9 +48,13 @@ impl Reader {
         action: impl FnOnce(&File) -> Result<T, Error> + Send,
     ) -> PyResult<T> {
         let (result, version) = call(py, || Ok((action(file)?, file.info().version)))?;
-        if *self.version.get_or_init(|| version) != version {
-            let message = format!("{} was replaced after it was opened: open it again", self.path);
-            return Err(os_error(libc::ESTALE, message));
+        let earlier = *self.version.lock().get_or_insert(version);
+        if earlier != version {
+            if !call(py, || Ok(file.has_content_of(earlier)))? {
+                let message = format!("{} was replaced after it was opened: open it again", self.path);
+                return Err(os_error(libc::ESTALE, message));
+            }
+            *self.version.lock() = Some(version);
         }
         Ok(result)
     }
@@ -105,7 +109,7 @@ impl Reader {
                         .inspect_err(|error| is_replaced = error.status() == Status::VersionChanged)
                 })
             });
-            if !is_replaced || self.version.get().is_some() || reopens == REOPENS_MAX {
+            if !is_replaced || self.version.lock().is_some() || reopens == REOPENS_MAX {
                 return contents;
             }
             (file, reopens) = (self.reopen(py)?, reopens + 1);

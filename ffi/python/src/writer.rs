@@ -3,23 +3,53 @@
 use crate::buffer::Buffer;
 use crate::call::{call, os_error};
 use crate::process::ProcessOwned;
-use citius_client::Error;
-use parking_lot::Mutex;
-use pyo3::exceptions::PyValueError;
+use citius_client::{Error, is_interrupted};
+use parking_lot::ReentrantMutex;
+use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// How often a thread that waits for the write of another one lets Python handle signals.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The writer, or its failure. `None` after it was closed or discarded.
+type State = Option<Result<citius_client::Writer, Error>>;
 
 /// Writes a file from start to end. Readers see it when it is closed.
 #[pyclass(frozen, module = "citius._citius")]
 pub(crate) struct Writer {
-    /// `None` after it was closed or discarded. Locked only by threads that are detached from the interpreter, because writes
-    /// block. A forked process does not touch the lock.
-    writer: ProcessOwned<Mutex<Option<citius_client::Writer>>>,
+    /// Locked only by threads that are detached from the interpreter, because writes block. A forked process does not touch the
+    /// lock. A signal handler runs within a write, and gets an error instead of a deadlock if it uses the same file.
+    state: ProcessOwned<ReentrantMutex<RefCell<State>>>,
 }
 
 impl Writer {
     /// Makes a writer accessible to Python.
     pub(crate) fn new(writer: citius_client::Writer) -> Self {
-        Self { writer: ProcessOwned::new(Mutex::new(Some(writer))) }
+        Self { state: ProcessOwned::new(ReentrantMutex::new(RefCell::new(Some(Ok(writer))))) }
+    }
+
+    /// Runs `action` on the state. Returns `None` in a forked process.
+    fn with_state<T: Send>(
+        &self,
+        py: Python<'_>,
+        action: impl FnOnce(&mut State) -> Result<T, Error> + Send,
+    ) -> PyResult<Option<T>> {
+        let Some(lock) = self.state.get() else { return Ok(None) };
+        let result = call(py, || {
+            let guard = loop {
+                match lock.try_lock_for(SIGNAL_INTERVAL) {
+                    Some(guard) => break guard,
+                    None if is_interrupted() => return Ok(None),
+                    None => {}
+                }
+            };
+            guard.try_borrow_mut().ok().map(|mut state| action(&mut state)).transpose()
+        })?;
+        result
+            .map(Some)
+            .ok_or_else(|| PyRuntimeError::new_err("a signal handler cannot use the file whose call it interrupts"))
     }
 }
 
@@ -29,40 +59,28 @@ impl Writer {
     fn write(&self, py: Python<'_>, buffer: &Bound<'_, PyAny>) -> PyResult<usize> {
         let buffer = Buffer::new(buffer)?;
         let bytes = buffer.bytes();
-        let Some(writer) = self.writer.get() else {
-            return Err(os_error(libc::EBADF, "the file is being written by the parent of this process"));
-        };
-        let is_open = call(py, || match &mut *writer.lock() {
-            Some(writer) => writer.append(bytes).map(|()| true),
-            None => Ok(false),
+        let is_open = self.with_state(py, |state| {
+            let Some(writer) = state else { return Ok(false) };
+            let appended = writer.as_mut().map_err(|error| error.clone())?.append(bytes);
+            // Discards the file within this call. After Ctrl-C, a later one would wait for a silent master again.
+            appended.map(|()| true).inspect_err(|error| *writer = Err(error.clone()))
         })?;
-        if is_open { Ok(bytes.len()) } else { Err(PyValueError::new_err("write to closed file")) }
+        match is_open {
+            Some(true) => Ok(bytes.len()),
+            Some(false) => Err(PyValueError::new_err("write to closed file")),
+            None => Err(os_error(libc::EBADF, "the file is being written by the parent of this process")),
+        }
     }
 
     /// Completes the file. Does nothing if it was closed or discarded before, or if the parent process is writing it.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.finish(py, |writer| writer.close().map(drop))
+        self.with_state(py, |state| state.take().map(|writer| writer?.close()).transpose()).map(drop)
     }
 
-    /// Discards the file. Does nothing in the same cases as `close`.
-    fn discard(&self, py: Python<'_>) -> PyResult<()> {
-        self.finish(py, |writer| {
-            writer.abort();
-            Ok(())
-        })
-    }
-}
-
-impl Writer {
-    fn finish(
-        &self,
-        py: Python<'_>,
-        action: impl FnOnce(citius_client::Writer) -> Result<(), Error> + Send,
-    ) -> PyResult<()> {
-        let Some(writer) = self.writer.get() else { return Ok(()) };
-        call(py, || match writer.lock().take() {
-            Some(writer) => action(writer),
-            None => Ok(()),
-        })
+    /// Discards the file, in the cases in which `close` would complete it. Returns whether it did.
+    fn discard(&self, py: Python<'_>) -> PyResult<bool> {
+        let discard =
+            |state: &mut State| Ok(state.take().and_then(Result::ok).map(citius_client::Writer::abort).is_some());
+        Ok(self.with_state(py, discard)?.unwrap_or(false))
     }
 }

@@ -17,15 +17,19 @@ class Server:
     def __init__(self, directory):
         self.home = directory / "home"
         self.log = directory / "log"
+        # The folder of a second mount, at /other and again at /alias.
+        self.other = directory / "other"
+        self.other.mkdir()
         self.process = None
 
-    def start(self, address="127.0.0.1:0"):
+    def start(self, address="127.0.0.1:0", *flags):
         arguments = ["--listen", address, "--memory", "512MiB", "--shards", "1", "--keep-memory", "0", "--home", self.home]
         # Beside a fixed port, these would take their default ports.
-        arguments += ["--data-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]
+        arguments += ["--data-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--mount", f"/other={self.other}"]
+        arguments += ["--mount", f"/alias={self.other}"]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
-                [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                [os.environ["CITIUS_BIN"], "local", "--runner=local", *arguments, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         deadline = time.monotonic() + START_TIMEOUT
         while not self._is_ready():

@@ -1,6 +1,7 @@
 """`citius.Client`: the namespace, connecting, and errors."""
 
 import errno
+import pathlib
 import pickle
 import time
 
@@ -37,6 +38,27 @@ def test_namespace(client, folder):
     assert "/tests" in [entry.path for entry in client.list("/")]
 
 
+def test_paths_may_be_path_like(client, folder):
+    a, b, c, d = (pathlib.PurePosixPath(folder, "directory", name) for name in "abcé")
+    client.mkdir(a.parent)
+    put(client, a, b"1")
+    client.copy(a, b)
+    client.rename(b, c)
+    client.move(c, d)
+    client.chmod(d, 0o600)
+    client.chown(d, "ada")
+    client.utime(d, (1, 2))
+    client.persist(d)
+    client.free(d)
+    assert client.load(d) == client.stat(d).size == 1
+    assert client.read_files([a, d]) == [b"1", b"1"]
+    assert client.open(a).name == str(a)
+    client.delete(a)
+    assert [entry.path for entry in client.list(a.parent)] == [str(d)]
+    with pytest.raises(TypeError, match="PathLike"):
+        client.stat(7)
+
+
 def test_load_and_free(client, folder):
     for name in ["a", "b/c", "b/d/e"]:
         put(client, f"{folder}/{name}", b"x" * 100_000)
@@ -48,6 +70,7 @@ def test_load_and_free(client, folder):
         client.load(f"{folder}/missing")
 
 
+@pytest.mark.filterwarnings("ignore:.*never closed")
 def test_errors_are_those_of_python(client, folder):
     put(client, f"{folder}/x")
     client.mkdir(f"{folder}/d")
@@ -105,6 +128,8 @@ def test_failed_connections_say_why(server, monkeypatch, tmp_path):
         citius.connect("127.0.0.1:1")
     with pytest.raises(OSError, match="expected HOST:PORT"):
         citius.connect("nonsense")
+    with pytest.raises(ValueError, match="citius://elsewhere:7700"):
+        citius.connect("citius://elsewhere")
     with pytest.raises(ValueError, match="64 hexadecimal digits"):
         citius.connect(server.address, "short")
     with pytest.raises(ValueError, match="timeout"):

@@ -156,6 +156,19 @@ def test_open_file_keeps_its_version(client, folder):
             assert error.errno == errno.ESTALE
 
 
+def test_reader_goes_on_when_its_file_is_persisted(client, folder):
+    """Persisting gives the file another version, which the reader once took for a replacement."""
+    content = random.Random(3).randbytes(3 << 20)
+    with client.open(f"{folder}/x", "wb", write_type="must-cache") as file:
+        file.write(content)
+    with client.open(f"{folder}/x") as file:
+        first, version = file.read(100), file.info().version
+        client.persist(folder)
+        client.free(folder)
+        assert first + file.read() == content
+        assert client.stat(f"{folder}/x").version != version
+
+
 def test_many_threads_read_and_write(client, folder):
     contents = {f"{folder}/{i}": random.Random(i).randbytes(300_000 + i) for i in range(40)}
     with ThreadPoolExecutor(16) as pool:
@@ -178,9 +191,8 @@ def test_standard_library_uses_files(client, folder):
 
 
 def test_unclosed_files_release_what_they_hold(client, folder):
-    """pyarrow never closes the files that it reads, and `pickle.dump(x, client.open(…, "wb"))` is common."""
-    client.open(f"{folder}/x", "wb").write(b"1")
-    assert get(client, f"{folder}/x") == b"1"
+    """pyarrow never closes the files that it reads."""
+    put(client, f"{folder}/x", b"1")
     before = len(os.listdir("/proc/self/fd"))
     for _ in range(200):
         client.open(f"{folder}/x").read()

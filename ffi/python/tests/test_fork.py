@@ -91,6 +91,19 @@ def test_forked_process_reads_the_same_version_or_fails(client, folder):
     in_fork(child)
 
 
+def test_forked_process_reads_on_when_the_file_is_persisted(client, folder):
+    with client.open(f"{folder}/x", "wb", write_type="must-cache") as file:
+        file.write(b"old")
+    file = client.open(f"{folder}/x")
+    assert file.read(1) == b"o"
+    client.persist(folder)
+
+    def child():
+        assert (file.read(1), file.read(1)) == (b"l", b"d")
+
+    in_fork(child)
+
+
 def test_file_being_written_belongs_to_the_parent(client, folder):
     file = client.open(f"{folder}/x", "wb")
     file.write(b"parent")

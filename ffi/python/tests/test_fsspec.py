@@ -1,12 +1,15 @@
 """The fsspec file system: fsspec's own suites, and what they leave out."""
 
 import os
+import pathlib
 import posixpath
 from datetime import datetime, timedelta, timezone
 
 import fsspec
 import pytest
 from fsspec.tests import abstract
+
+import citius.safetensors
 
 
 class Fixtures(abstract.AbstractFixtures):
@@ -57,9 +60,65 @@ def test_urls(server, fs, folder):
         found, path = fsspec.url_to_fs(url)
         assert path == f"{folder}/x"
         assert found.unstrip_protocol(path) == url
-    assert fsspec.url_to_fs(f"citius:/{folder}/x")[1] == f"{folder}/x"
     assert fs._strip_protocol("citius://") == "/"
     assert fs._strip_protocol(["a/", "citius:///b"]) == ["/a", "/b"]
+
+
+@pytest.mark.parametrize("url", ["citius://localhost/x", "citius:/localhost/x", pathlib.Path("citius:///localhost/x")])
+def test_host_without_port_could_be_a_directory(fs, url):
+    fs.makedirs("/localhost", exist_ok=True)
+    with pytest.raises(ValueError, match="citius://localhost:7700/x if localhost is the server, or citius:///localhost/x if it"):
+        fs.pipe_file(url, b"")
+    with pytest.raises(ValueError, match="ambiguous"):
+        fsspec.open("citius://localhost/x", "wb")
+
+
+def test_name_of_no_host_must_be_a_directory(fs, folder, monkeypatch):
+    """The streaming of Hugging Face datasets makes such URLs."""
+    monkeypatch.setattr("citius.url._is_host", lambda name: False)
+    fs.pipe_file(f"{folder}/x", b"1")
+    with fsspec.open(f"citius:/{folder}/x") as file:
+        assert file.read() == fs.cat(f"citius:/{folder}/x") == b"1"
+    for action in [fs.touch, fsspec.url_to_fs]:
+        with pytest.raises(ValueError, match="citius://mistyped:7700/.* or citius:///mistyped/"):
+            action("citius://mistyped/x")
+
+
+def test_address_is_never_dropped_or_taken_for_a_directory(server, client, fs, folder, tmp_path):
+    path = f"{folder}/x"
+    fs.pipe_file(path, b"mine")
+    own, foreign = f"citius://{server.address}{path}", f"citius://127.0.0.1:9{path}"
+    assert fs.cat(own.replace("127.0.0.1", "localhost")) == b"mine"
+    (tmp_path / "local").write_bytes(b"local")
+    for message, action in [
+        ("another server", lambda: fs.rm(foreign)),
+        ("another server", lambda: fs.pipe({foreign: b""})),
+        ("another server", lambda: fs.mv(path, f"{foreign}2")),
+        ("another server", lambda: fs.put([tmp_path / "local"], [foreign])),
+        ("another server", lambda: fs.get_mapper(foreign)),
+        ("another server", lambda: fsspec.open_files([f"{own}2", foreign], "wb")),
+        ("another server", lambda: citius.safetensors.load(foreign, client)),
+        ("ambiguous", lambda: fs.touch(pathlib.Path(own))),
+        ("ambiguous", lambda: fs.touch(own.removeprefix("citius://"))),
+        ("not a URL of Citius", lambda: fs.touch("s3://bucket/x")),
+        ("not a local path", lambda: fs.get(path, own)),
+    ]:
+        with pytest.raises(ValueError, match=message):
+            action()
+    assert fs.cat(f"{folder}/*") == {path: b"mine"}
+
+
+def test_paths_may_be_path_like(fs, folder, tmp_path):
+    a, b, c, d = (pathlib.Path(folder, name) for name in "abcd")
+    fs.pipe(a, b"1")
+    fs.copy(a, b)
+    fs.mv(b, c)
+    fs.get(c, tmp_path)
+    fs.put(tmp_path / "c", d)
+    fs.rm(a)
+    assert fs.glob(a.with_name("*")) == fs.find(a.parent) == [str(c), str(d)]
+    assert fs.cat(d) == fs.get_mapper(a.parent)["d"] == b"1"
+    assert fs.tree(a.parent).endswith("d")
 
 
 def test_metadata(fs, folder):
@@ -140,8 +199,12 @@ def test_transactions_publish_at_their_end(fs, folder):
         fs.open(f"{folder}/x", "wb").close()
         with fs.open(f"{folder}/y", "wb") as file:
             file.write(b"1")
+        fs.pipe_file(f"{folder}/z", b"")
         assert fs.ls(folder) == []
     assert fs.cat_file(f"{folder}/y") == b"1"
+    with pytest.raises(ValueError, match="still open"), fs.transaction:
+        text = fs.open(f"{folder}/y", "w")
+        text.write("in the buffer of the wrapper")
     with pytest.raises(ZeroDivisionError), fs.transaction:
         with fs.open(f"{folder}/y", "wb") as file:
             file.write(b"2")

@@ -43,3 +43,18 @@ def test_calls_end_at_their_time_limit_and_name_the_server(own_server):
         with pytest.raises((ConnectionRefusedError, TimeoutError), match=address):
             action()
     assert bytes(memory) == b"content"
+
+
+def test_a_writer_that_waits_logs_why(tmp_path, caplog):
+    server = Server(tmp_path)
+    # Nothing is persisted, because a file has the name of the folder for temporary files.
+    (server.other / ".citius-staging").touch()
+    server.start("127.0.0.1:0", "--backlog-limit=5")
+    try:
+        with citius.connect(server.address, server.token).open("/other/first", "wb", write_type="async-through") as file:
+            file.write(b"first")
+        with pytest.raises(OSError, match="backlog"):
+            citius.connect(server.address, server.token, timeout=6).open("/other/second", "wb", write_type="async-through")
+    finally:
+        server.kill()
+    assert "waiting: cannot write /other/second yet: the backlog of /other is full" in caplog.text

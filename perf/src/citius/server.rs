@@ -6,7 +6,7 @@ use crate::memory::word_at;
 use anyhow::{Context as _, Result, bail, ensure};
 use citius_client::raw::{Address, Connection, Deadline};
 use citius_client::{Client, Config, CreateOptions, Endpoint, File, Operation, Outcome, WriteType};
-use citius_wire::{Access, ClientId, Handle, Hello};
+use citius_wire::{Access, ClientId, Credentials, Handle, Target};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -224,7 +224,11 @@ impl Citius {
     pub(crate) fn master(&self) -> Result<Connection> {
         // The endpoint may list other masters too.
         let leader = self.client(Config::default())?.cluster()?.rpc_address;
-        Ok(Connection::connect(&Address::Tcp(leader), &self.hello()?, Deadline::after(CALL_TIMEOUT))?)
+        Ok(Connection::connect(
+            &Address::Tcp(leader),
+            &self.credentials(Target::Master)?,
+            Deadline::after(CALL_TIMEOUT),
+        )?)
     }
 
     /// Connects to the shard over TCP, and attaches a file for reading.
@@ -236,14 +240,15 @@ impl Citius {
             Outcome::Opened(opened) => opened,
             other => bail!("opening a file returned {other:?}"),
         };
-        let mut connection = Connection::connect(&Address::Tcp(place.address), &self.hello()?, deadline)?;
+        let mut connection =
+            Connection::connect(&Address::Tcp(place.address), &self.credentials(Target::Shard(0))?, deadline)?;
         let handle = connection.attach(opened.info.version, Access::Read, &opened.capability, deadline)?;
         Ok((connection, handle))
     }
 
-    /// The first request on each connection, which authenticates it.
-    pub(crate) fn hello(&self) -> Result<Hello> {
-        Ok(Hello { token: self.endpoint()?.token, client: CLIENT, shard: 0 })
+    /// The credentials of a connection of its own.
+    pub(crate) fn credentials(&self, target: Target) -> Result<Credentials> {
+        Ok(Credentials { token: self.endpoint()?.token, client: CLIENT, user: String::new(), target })
     }
 }
 

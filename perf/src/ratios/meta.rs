@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use citius_client::raw::Deadline;
 use citius_client::{Config, MountOptions};
 use citius_wire::{
-    Batch, BatchReply, Encoder, EntryKind, FileInfo, FileKey, MountId, Operation, Outcome, Persistence, Serial,
+    Batch, BatchReply, Encoder, EntryKind, FileInfo, FileKey, MountId, Operation, Outcome, Persistence, Serial, Target,
 };
 use std::net::ToSocketAddrs as _;
 use std::time::Duration;
@@ -112,11 +112,9 @@ pub(crate) fn stats(context: &Context, workload: Workload, metric: Metric) -> Re
         reply.frame_bytes(),
         exchange.sizes.reply_bytes
     );
-    let mut hello = Vec::new();
-    Encoder::default().request(&mut hello, 0, &citius.hello()?, 0);
     let master = citius.endpoint()?.master;
     let address = master.to_socket_addrs()?.next().context("the master has no address")?;
-    let exchange = Exchange { hello: Some(hello), ..exchange };
+    let exchange = Exchange { credentials: Some(citius.credentials(Target::Master)?), ..exchange };
     let time = Box::new(move || {
         let _lives_as_long = &folder;
         citius.cpu_time()
@@ -149,5 +147,5 @@ fn exchange(depth: usize) -> Exchange {
     };
     encoder.reply::<Batch>(&mut reply, 1, &Ok(BatchReply { results: vec![Ok(Outcome::Info(info))] }));
     let sizes = Sizes { request_bytes: requests.len() / depth, reply_bytes: reply.len() };
-    Exchange { hello: None, requests, sizes }
+    Exchange { credentials: None, requests, sizes }
 }

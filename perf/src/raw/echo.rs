@@ -6,7 +6,7 @@
 
 use crate::measure::Side;
 use anyhow::{Context as _, Result, ensure};
-use citius_wire::{Flags, PRELUDE_BYTES, Prelude};
+use citius_wire::{ClientHandshake, Credentials, Nonce, PRELUDE_BYTES};
 use futures::future::try_join_all;
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
@@ -86,8 +86,8 @@ pub(crate) struct Workload {
 /// client does the same work.
 #[derive(Clone, Debug)]
 pub(crate) struct Exchange {
-    /// First request on each connection, whose reply is a frame of any length.
-    pub(crate) hello: Option<Vec<u8>>,
+    /// The credentials for the handshake of each connection, if the server is a master.
+    pub(crate) credentials: Option<Credentials>,
     /// As many encoded requests as are in flight at the same time, each with its own tag.
     pub(crate) requests: Vec<u8>,
     /// Sizes of a request and its reply.
@@ -99,15 +99,17 @@ impl Exchange {
         self.requests.chunks_exact(self.sizes.request_bytes).map(tag_of).collect()
     }
 
-    async fn send_hello(&self, stream: &mut TcpStream) -> Result<()> {
-        let Some(hello) = &self.hello else { return Ok(()) };
-        stream.write_all(hello).await?;
-        let mut prelude = [0; PRELUDE_BYTES];
-        stream.read_exact(&mut prelude).await?;
-        let prelude = Prelude::parse(&prelude)?;
-        ensure!(!prelude.flags.has(Flags::FAILED), "the server rejected the connection");
-        stream.read_exact(&mut vec![0; prelude.frame_bytes() - PRELUDE_BYTES]).await?;
-        Ok(())
+    /// Blocks until the connection is ready. It must be called within a runtime.
+    fn connect(&self, address: SocketAddr) -> Result<TcpStream> {
+        let mut stream = std::net::TcpStream::connect(address)?;
+        stream.set_nodelay(true)?;
+        if let Some(credentials) = &self.credentials {
+            let mut nonce = Nonce::default();
+            getrandom::fill(&mut nonce)?;
+            ClientHandshake::new(credentials, nonce).run(&mut stream)?;
+        }
+        stream.set_nonblocking(true)?;
+        Ok(TcpStream::from_std(stream)?)
     }
 }
 
@@ -189,10 +191,7 @@ impl EchoClient {
         let streams = runtime.block_on(async {
             let mut streams = Vec::with_capacity(workload.connections);
             for _ in 0..workload.connections {
-                let mut stream = TcpStream::connect(address).await?;
-                stream.set_nodelay(true)?;
-                exchange.send_hello(&mut stream).await?;
-                streams.push(stream);
+                streams.push(exchange.connect(address)?);
             }
             Result::<_>::Ok(streams)
         });
@@ -249,7 +248,7 @@ mod tests {
                     request[TAG_AT..TAG_END].copy_from_slice(&tag.to_le_bytes());
                     request
                 };
-                let exchange = Exchange { hello: None, requests: (0..depth).flat_map(tagged).collect(), sizes };
+                let exchange = Exchange { credentials: None, requests: (0..depth).flat_map(tagged).collect(), sizes };
                 let idle: CpuTime = Box::new(|| Ok(Duration::ZERO));
                 let mut echoes = EchoClient::connect(address, exchange, workload, Metric::PerSecond, idle).unwrap();
                 for round in 0..2 {

@@ -13,6 +13,27 @@ pub(super) async fn mkdir_and_empty_directories(fixture: &Fixture) -> PointResul
     fixture.put(&fixture.path("d/f"), &body(1, 1)).await?;
     fixture.store.delete_file(&fixture.path("d/f")).await?;
     ensure!(fixture.names(&fixture.dir).await? == ["d/", "f"], "the directory vanished with its last file");
+    if fixture.store.capabilities().real_directories { Ok(()) } else { emptied_prefixes_stay(fixture).await }
+}
+
+/// Other programs write files without making their directories.
+async fn emptied_prefixes_stay(fixture: &Fixture) -> PointResult {
+    let (store, path) = (&fixture.store, |name| fixture.path(name));
+    for name in ["p/a/f", "p/b/f", "p/c/sub/f", "p/d/sub/f"] {
+        fixture.put(&path(name), &body(1, 1)).await?;
+    }
+    store.delete_file(&path("p/a/f")).await?;
+    store.rename(&path("p/b/f"), &path("moved"), &Condition::MustNotExist).await?;
+    store.delete_dir(&path("p/c/sub"), Depth::Recursive).await?;
+    store.rename(&path("p/d/sub"), &path("sub"), &Condition::MustNotExist).await?;
+    let left = fixture.names(&path("p")).await?;
+    ensure!(left == ["a/", "b/", "c/", "d/"], "directories vanished with their last entries: {left:?}");
+    for name in ["p/a", "p/b", "p/c", "p/d"] {
+        store.delete_dir(&path(name), Depth::Empty).await?;
+    }
+    for name in ["p/a", "p/b"] {
+        ensure_err!(store.stat(&path(name)).await, Error::NotFound { .. });
+    }
     Ok(())
 }
 

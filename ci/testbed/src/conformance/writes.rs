@@ -3,19 +3,14 @@
 use super::*;
 
 pub(super) async fn copy_within_the_store(fixture: &Fixture) -> PointResult {
+    const NOT_NATIVE: NotPassed = NotPassed::Skip("the store does not copy these files by itself");
     let (from, to) = (fixture.path("from"), fixture.path("to"));
     for len in [LARGE_BYTES, 10, 0] {
         let first = fixture.put(&from, &body(len, 1)).await?;
         let copied = match copy(fixture, &from, &first, len, &to, &Condition::MustNotExist).await {
-            Err(Error::NotSupported { .. }) => {
-                return Err(NotPassed::Skip("the store does not copy these files by itself"));
-            }
+            Err(Error::NotSupported { .. }) => return Err(NOT_NATIVE),
             copied => copied?,
         };
-        ensure!(
-            fixture.store.capabilities().native_copy,
-            "the store copied a file although it declares that it cannot"
-        );
         ensure!(fixture.store.stat(&to).await?.token == copied, "the target has another version ({len} bytes)");
         ensure!(fixture.get(&to).await? == body(len, 1), "the copy has other content ({len} bytes)");
         ensure_err!(
@@ -32,7 +27,8 @@ pub(super) async fn copy_within_the_store(fixture: &Fixture) -> PointResult {
         fixture.store.delete_file(&to).await?;
     }
     ensure!(fixture.names(&fixture.dir).await?.is_empty(), "the directory is not empty");
-    Ok(())
+    // The adapter of an object store has read and written the bytes instead.
+    if fixture.store.capabilities().native_copy { Ok(()) } else { Err(NOT_NATIVE) }
 }
 
 /// Copies a version within the store. A failed copy is cleaned up.

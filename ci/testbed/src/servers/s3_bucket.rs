@@ -10,7 +10,7 @@ use bytes::Bytes;
 use chrono::Utc;
 use citius_object_stores::signature::{AWS4, AccessKeys, Scope};
 use citius_understore::{Condition, FileId, MountSpec, Secret, StorePath};
-use http::Request;
+use http::{Method, Request, Response};
 
 use super::http::call;
 
@@ -64,22 +64,30 @@ impl S3Bucket {
     /// If the server rejects the request.
     pub async fn enable_versioning(&self) -> io::Result<()> {
         let document = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-        self.put_bucket("?versioning=", document).await
+        self.send(Method::PUT, "?versioning=", &[], document.into()).await.map(drop)
     }
 
-    /// Sends a signed `PUT` request for the bucket itself.
-    async fn put_bucket(&self, query: &str, document: &'static str) -> io::Result<()> {
-        let content = [Bytes::from_static(document.as_bytes())];
-        let request = Request::put(format!("{}/{NAME}{query}", self.endpoint));
-        let mut request = request.body(content[0].clone().into()).map_err(io::Error::other)?;
+    /// Sends a signed request as another program would. `target` follows the name of the bucket in the URL.
+    ///
+    /// # Errors
+    /// If the server does not answer, or rejects the request.
+    pub async fn send(
+        &self,
+        method: Method,
+        target: &str,
+        headers: &[(&str, &str)],
+        content: Bytes,
+    ) -> io::Result<Response<Bytes>> {
+        let request = Request::builder().method(method).uri(format!("{}/{NAME}{target}", self.endpoint));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let mut request = request.body(content.clone().into()).map_err(io::Error::other)?;
         let keys = AccessKeys { id: Secret::new(&self.key), secret: Secret::new(&self.secret), token: None };
         let scope = Scope { scheme: &AWS4, region: self.region, root: "" };
-        scope.sign(&mut request, &keys, Some(&content), Utc::now()).map_err(io::Error::other)?;
-        let [content] = content;
+        scope.sign(&mut request, &keys, Some(std::slice::from_ref(&content)), Utc::now()).map_err(io::Error::other)?;
         let answer = call(request.map(|_| content)).await?;
         let words = String::from_utf8_lossy(answer.body());
         match answer.status().is_success() || words.contains("BucketAlreadyOwnedByYou") {
-            true => Ok(()),
+            true => Ok(answer),
             false => Err(io::Error::other(format!("{}: {words}", answer.status()))),
         }
     }
@@ -97,7 +105,7 @@ impl S3Bucket {
     }
 
     async fn try_create(&self) -> io::Result<()> {
-        self.put_bucket("", "").await?;
+        self.send(Method::PUT, "", &[], Bytes::new()).await?;
         self.write_and_delete().await.map_err(io::Error::other)
     }
 

@@ -60,7 +60,7 @@ impl TlsProxy {
     /// may share it, each with its own runtime.
     ///
     /// # Errors
-    /// If a port, a thread, or `openssl` or `faketime`, which create the certificates, are not available.
+    /// If a port, a thread, or `openssl`, which creates the certificates with libfaketime, are not available.
     pub fn start(upstream: &str, kind: ServerCertificate) -> io::Result<Self> {
         let folder = setup::temp_folder("tls")?;
         let (certificate, key) = create_certificate(folder.path(), kind)?;
@@ -119,8 +119,9 @@ impl TlsProxy {
 fn create_certificate(folder: &Path, kind: ServerCertificate) -> io::Result<(PathBuf, PathBuf)> {
     let new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
     let openssl = |clock: &str, arguments: &[&str]| {
-        let mut command = Command::new("faketime");
-        setup::run_command(command.args(["-f", clock, "openssl"]).args(arguments).current_dir(folder))
+        // The command `faketime` fails if a killed process with the same id has left its semaphore behind. Its library does not.
+        let clock = [("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"), ("FAKETIME", clock)];
+        setup::run_command(Command::new("openssl").envs(clock).args(arguments).current_dir(folder))
     };
     let (clock, alternative) = match kind {
         ServerCertificate::Expired => ("-3d", "subjectAltName=IP:127.0.0.1"),

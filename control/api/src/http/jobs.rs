@@ -117,7 +117,7 @@ async fn list_ttls(caller: Caller) -> Reply<Json<Vec<PathTtl>>> {
     caller.query(jobs::ttls).await
 }
 
-/// Sets or replaces the TTL of a file or directory.
+/// Sets the TTL of a file or directory. One with the other action must be removed first.
 #[utoipa::path(put, path = "/ttls", tag = "jobs", request_body = NewTtl, responses((status = NO_CONTENT)))]
 async fn set_ttl(caller: Caller, Body(NewTtl { path, ttl_ms, action }): Body<NewTtl>) -> Reply<StatusCode> {
     caller.change(move |client| client.set_ttl(&path, Some(Ttl { duration_ms: ttl_ms, action: action.into() }))).await

@@ -103,9 +103,10 @@ pub(crate) enum JobCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum TtlCommand {
-    /// Set or replace the TTL of a file or directory.
+    /// Set the TTL of a file or directory, or change its time.
     ///
-    /// It counts from now, and acts once, on everything that is then at or below the path in the same mount.
+    /// It counts from now, and acts once, on everything that is then at or below the path in the same mount. To change the
+    /// action of a TTL, remove it first.
     #[command(before_help = "Examples:
   citius ttl set /data/train 7d
   citius ttl set /data/scratch 12h --action delete")]

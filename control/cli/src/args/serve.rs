@@ -98,6 +98,9 @@ pub(crate) struct WorkerFlags {
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, env = "CITIUS_SHARDS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
+    /// Take memory from the system's hugepage pool, if it has one; false leaves the pool to other programs.
+    #[arg(long, env = "CITIUS_HUGEPAGE_POOL", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    pub(crate) hugepage_pool: bool,
     /// How long cached data stays in memory after the worker has stopped or crashed; 0 frees it at once.
     ///
     /// A background process, `citius keeper`, holds the memory. A worker that starts in the same home within this time takes it

@@ -9,7 +9,7 @@ use crate::serve::mounts::{absolute_uri, parse_options};
 use crate::under_stores::UNDER_STORES;
 use citius_client::raw::wire::Failure;
 use citius_client::{Client, Status};
-use citius_control::{BackupObject, RecoveredState, redact, verify_backup};
+use citius_control::{BackupObject, RecoveredState, real_path, redact, verify_backup};
 use serde_json::json;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Seek, Write};
@@ -25,8 +25,10 @@ pub(super) fn take(
 ) -> Result<(), CliError> {
     let uri = absolute_uri(&location.file)?;
     let shown = redact(&uri);
-    let is_above =
-        |mount: &str| Path::new(local_path(&shown).unwrap_or(&shown)).starts_with(local_path(mount).unwrap_or(mount));
+    let is_above = |mount: &str| match local_path(&shown).zip(local_path(mount)) {
+        Some((file, folder)) => real_path(Path::new(file)).starts_with(real_path(Path::new(folder))),
+        None => Path::new(&shown).starts_with(mount),
+    };
     if let Some(mount) = client.mounts()?.iter().find(|mount| !allow_mounted && is_above(&mount.uri)) {
         return Err(CliError::usage(format!(
             "{shown} lies in the mount at {}, where every client could read the secrets of all mounts: choose another \

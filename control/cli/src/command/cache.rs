@@ -1,6 +1,7 @@
 //! `citius load`, `free`, `pin` and `unpin`.
 
 use super::job;
+use super::pattern::{Matches, expand};
 use super::progress::Progress;
 use crate::args::{FreeArgs, GlobalArgs, LoadArgs, PinArgs, TtlActionFlag, UnpinArgs};
 use crate::error::CliError;
@@ -11,14 +12,16 @@ use citius_client::{Client, JobKind, JobSpec};
 
 /// Loads files into memory.
 pub(crate) fn load(client: &Client, global: &GlobalArgs, args: &LoadArgs) -> Result<(), CliError> {
+    let paths = expand(client, global, &args.paths, Matches::Outermost)?;
     let ttl = args.ttl.map(|duration| TtlActionFlag::Free.after(duration));
-    let spec = JobSpec { parallelism: args.jobs, ttl, ..JobSpec::new(JobKind::Load, args.paths.clone()) };
+    let spec = JobSpec { parallelism: args.jobs, ttl, ..JobSpec::new(JobKind::Load, paths) };
     job::submit(client, global, &args.job, spec)
 }
 
 /// Evicts the clean cached blocks of files.
 pub(crate) fn free(client: &Client, global: &GlobalArgs, args: &FreeArgs) -> Result<(), CliError> {
-    job::submit(client, global, &args.job, JobSpec::new(JobKind::Free, args.paths.clone()))
+    let paths = expand(client, global, &args.paths, Matches::Outermost)?;
+    job::submit(client, global, &args.job, JobSpec::new(JobKind::Free, paths))
 }
 
 /// Pins files and loads them, or lists the pins.
@@ -29,14 +32,16 @@ pub(crate) fn pin(client: &Client, global: &GlobalArgs, args: &PinArgs) -> Resul
             table(&["path", ">used"], pins.iter().map(row))
         })?);
     }
+    let paths = expand(client, global, &args.paths, Matches::Outermost)?;
     let progress = Progress::new(global, "loading");
-    let report = cache::pin(client, &args.paths, args.jobs, &progress);
+    let report = cache::pin(client, &paths, args.jobs, &progress);
     progress.clear();
     job::finish(global, "pinned", report?)
 }
 
 /// Removes pins.
-pub(crate) fn unpin(client: &Client, args: &UnpinArgs) -> Result<(), CliError> {
-    let results = cache::set_pinned(client, &args.paths, false)?;
+pub(crate) fn unpin(client: &Client, global: &GlobalArgs, args: &UnpinArgs) -> Result<(), CliError> {
+    let pinned = || Ok(citius_api::pins(client)?.into_iter().map(|pin| pin.path).collect());
+    let results = cache::set_pinned(client, &expand(client, global, &args.paths, Matches::Among(&pinned))?, false)?;
     super::combine(results.len(), results.into_iter().map(|result| Ok(result?)))
 }

@@ -1,22 +1,22 @@
 //! `citius cp`: copies files into the namespace and out of it, and submits a job for copies within it.
 
-use super::copy_path::{CopyPath, local_error};
+use super::copy_path::{self, CopyPath, Targets, local_error};
 use super::interrupt::Interrupt;
 use super::job;
+use super::local_mounts::is_into_itself;
+use super::pattern::Matches;
 use super::pool::{self, Summary, TaskSender};
 use super::progress::Progress;
 use crate::args::{CpArgs, GlobalArgs, WriteTypeFlag};
 use crate::error::CliError;
-use crate::output::eprint_line;
 use citius_api::cache::Progress as _;
 use citius_client::{
-    Client, CreateOptions, EntryKind, JobKind, JobSpec, NamespacePath, Operation, PUT_BYTES_MAX, TtlAction, Walk,
-    WriteType,
+    Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, Operation, PUT_BYTES_MAX, TtlAction,
+    Walk, WriteType,
 };
 use citius_jobs::{read_chunks, with_buffer};
 use std::fs;
 use std::io::{Read, Write};
-use std::net::ToSocketAddrs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,26 +81,21 @@ impl<Origin, Target> SmallFiles<Origin, Target> {
 
 /// Copies files and directories.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result<(), CliError> {
-    let (sources, destination) = args.paths()?;
-    let to = CopyPath::parse(destination);
-    let to_is_dir = to.is_dir(client)?;
-    if sources.len() > 1 && to_is_dir != Some(true) {
-        return Err(CliError::usage(format!("cannot copy several sources to {to}: choose an existing directory")));
-    }
-    if destination.ends_with('/') && to_is_dir != Some(true) && !args.recursive {
-        return Err(CliError::not_found(format!(
-            "{to} is not a directory: create it first, or omit the slash at the end"
-        )));
-    }
-    if args.job.detach && !sources.iter().all(|from| from.starts_with('/') && destination.starts_with('/')) {
+    let matches = Matches::for_command(args.recursive);
+    let (sources, to) = copy_path::parse_arguments(client, global, &args.paths, JobKind::Copy, matches)?;
+    let targets = Targets::new(client, &args.paths, &sources, to.clone())?;
+    let has_local = to.is_local() || sources.iter().any(CopyPath::is_local);
+    if args.job.detach && has_local {
         return Err(CliError::usage(
             "--detach needs all paths in the namespace: workers cannot reach the files of this machine",
         ));
     }
-    if args.ttl.get().is_some() && matches!(to, CopyPath::Local(_)) {
+    if args.ttl.get().is_some() && to.is_local() {
         return Err(CliError::usage("--ttl needs a destination in the namespace"));
     }
-    let (spec, direct) = plan(client, args, sources, &to, to_is_dir == Some(true))?;
+    // Without these options, a copy that meets its source is refused anyway.
+    let mounts = if has_local && (args.recursive || args.force) { client.mounts()? } else { Vec::new() };
+    let (spec, direct) = plan(client, args, sources, targets, &mounts)?;
     if args.job.detach {
         direct.into_iter().try_for_each(|refused| refused.map(drop))?;
         return job::detach(client, global, spec);
@@ -113,11 +108,6 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
         bytes += report.bytes;
         summary = summary.with(report);
     }
-    if let (CopyPath::Namespace(path), None) = (&to, to_is_dir)
-        && Path::new(path).is_dir()
-    {
-        eprint_line!("note: {to} is in the Citius namespace; for the folder on this machine, use file:{to}");
-    }
     summary.finish(global, "copied", bytes)
 }
 
@@ -125,9 +115,9 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
 fn plan(
     client: &Client,
     args: &CpArgs,
-    sources: &[String],
-    to: &CopyPath,
-    to_is_dir: bool,
+    sources: Vec<CopyPath>,
+    mut targets: Targets,
+    mounts: &[MountInfo],
 ) -> Result<(JobSpec, Vec<Result<Source, CliError>>), CliError> {
     let mut spec = JobSpec {
         overwrite: args.force,
@@ -138,9 +128,8 @@ fn plan(
         ..JobSpec::new(JobKind::Copy, Vec::new())
     };
     let mut direct = Vec::new();
-    for from in sources.iter().map(|from| CopyPath::parse(from)) {
-        let target = if to_is_dir { from.name().map(|name| to.join(&name)) } else { Ok(to.clone()) };
-        match target.and_then(|target| check_source(client, args, from, target)) {
+    for from in sources {
+        match check_source(client, args, from, &mut targets, mounts) {
             Ok(Source { from: CopyPath::Namespace(from), to: CopyPath::Namespace(to), .. }) => {
                 spec.paths.push(from);
                 spec.targets.push(to);
@@ -153,20 +142,39 @@ fn plan(
     Ok((spec, direct))
 }
 
-fn check_source(client: &Client, args: &CpArgs, from: CopyPath, to: CopyPath) -> Result<Source, CliError> {
+fn check_source(
+    client: &Client,
+    args: &CpArgs,
+    from: CopyPath,
+    targets: &mut Targets,
+    mounts: &[MountInfo],
+) -> Result<Source, CliError> {
+    let to = targets.of(&from)?;
     let is_dir = from.is_dir(client)?.ok_or_else(|| not_found(&from))?;
     if is_dir && !args.recursive {
         return Err(CliError::usage(format!("{from} is a directory: use --recursive to copy it")));
     }
-    // Mounted folders can be compared with local paths only if the master runs on this machine.
-    let mounts = if is_dir && is_this_machine(&client.master()) { client.mounts()? } else { Vec::new() };
-    if is_dir && to.is_in(&from, &mounts) {
-        return Err(CliError::usage(format!("cannot copy {from} into itself as {to}: choose another destination")));
+    let is_inside = match (&from, &to) {
+        (CopyPath::Local(_), CopyPath::Local(_)) => {
+            return Err(CliError::usage(format!(
+                "cannot copy {from}: source and destination are both on this machine; paths in the Citius namespace start with /"
+            )));
+        }
+        // The master finds all other ways, but then refuses the job with all its sources.
+        (CopyPath::Namespace(from), CopyPath::Namespace(to)) => {
+            NamespacePath::parse(to).is_ok_and(|to| NamespacePath::parse(from).is_ok_and(|from| to.is_under(&from)))
+        }
+        _ => is_into_itself(client, mounts, &from, &to)?,
+    };
+    if is_inside {
+        let relation = if is_dir { "into" } else { "to" };
+        return Err(CliError::usage(format!(
+            "cannot copy {from} {relation} itself as {to}: choose another destination"
+        )));
     }
-    if let (CopyPath::Namespace(from), CopyPath::Namespace(to)) = (&from, &to)
-        && NamespacePath::parse(from).ok() == NamespacePath::parse(to).ok()
-    {
-        return Err(CliError::usage(format!("cannot copy {from} to itself")));
+    // Directories are merged, unless their files could replace each other.
+    if !is_dir || args.force {
+        targets.claim(&from, &to)?;
     }
     if args.ttl.get().is_some_and(|ttl| ttl.action == TtlAction::Delete) && to.is_dir(client)? == Some(true) {
         return Err(CliError::usage(format!(
@@ -307,11 +315,6 @@ fn list_tasks(
     Ok(())
 }
 
-/// Whether an address is a loopback address.
-fn is_this_machine(address: &str) -> bool {
-    address.to_socket_addrs().is_ok_and(|mut addresses| addresses.all(|address| address.ip().is_loopback()))
-}
-
 /// The error for a missing source. If the path exists on this machine, the message says how to name it.
 fn not_found(from: &CopyPath) -> CliError {
     let hint = match from {
@@ -422,17 +425,10 @@ fn copy(
             })?;
             writer.close()?;
         }
-        (CopyPath::Namespace(_), CopyPath::Namespace(_)) => unreachable!("a job copies these"),
         (CopyPath::Namespace(from), CopyPath::Local(to)) => {
             write_local(args, to, on_progress, |write| read_chunks(&client.open(from)?, write))?;
         }
-        (CopyPath::Local(from), CopyPath::Local(_)) => {
-            return Err(CliError::usage(format!(
-                "cannot copy {}: source and destination are both on this machine; paths in the Citius namespace start \
-                 with /",
-                from.display()
-            )));
-        }
+        _ => unreachable!("a job copies within the namespace, and nothing copies within this machine"),
     }
     Ok(())
 }

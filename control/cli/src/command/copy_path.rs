@@ -1,14 +1,18 @@
-//! The paths of `citius cp`, which are in the namespace or on this machine.
+//! The paths of `citius cp` and `mv`, which are in the namespace or on this machine.
 
+use super::pattern::{Matches, expand};
+use super::url::SCHEME;
+use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::escape_unprintable;
-use citius_client::{Client, EntryKind, MountInfo, NamespacePath, Status};
+use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status};
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Source or destination of a copy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum CopyPath {
     /// A path on this machine.
     Local(PathBuf),
@@ -16,19 +20,169 @@ pub(super) enum CopyPath {
     Namespace(String),
 }
 
+/// Gives each source its new path.
+pub(super) struct Targets {
+    destination: CopyPath,
+    /// Whether the destination is an existing directory.
+    is_dir: bool,
+    sources: HashSet<CopyPath>,
+    /// The source of each target so far.
+    claimed: HashMap<CopyPath, CopyPath>,
+}
+
+/// Returns the sources of a copy or a move, with patterns expanded, and the destination.
+pub(super) fn parse_arguments(
+    client: &Client,
+    global: &GlobalArgs,
+    texts: &[String],
+    kind: JobKind,
+    matches: Matches<'_>,
+) -> Result<(Vec<CopyPath>, CopyPath), CliError> {
+    let paths = texts.iter().map(|text| CopyPath::parse(text)).collect::<Result<Vec<_>, _>>()?;
+    let Some((to, sources)) = paths.split_last().filter(|(_, sources)| !sources.is_empty()) else {
+        return Err(CliError::usage(format!("name the source of the {}, and then its destination", kind.name())));
+    };
+    for (i, text) in texts.iter().enumerate().filter(|(_, text)| text.starts_with('/')) {
+        let is_source = i < sources.len();
+        if could_be_local(client, text, is_source, if is_source { std::slice::from_ref(to) } else { sources })? {
+            let how = if kind == JobKind::Move { " with `citius cp -r`" } else { "" };
+            return Err(CliError::usage(format!(
+                "{text} could be in the Citius namespace or on this machine: use {SCHEME}{text} for the namespace, or \
+                 file:{text}{how} for this machine"
+            )));
+        }
+    }
+    let mut expanded = Vec::new();
+    for source in sources {
+        match source {
+            CopyPath::Namespace(text) => {
+                expanded.extend(expand(client, global, [text], matches)?.into_iter().map(CopyPath::Namespace));
+            }
+            local => expanded.push(local.clone()),
+        }
+    }
+    Ok((expanded, to.clone()))
+}
+
+/// Whether an absolute path may well be meant for this machine. `others` are the paths at the other end of the copy.
+///
+/// The nearest path that exists on either side decides: the path itself, or for a destination also a directory above it. If both
+/// sides have it, a mount or a copy within one top directory shows that the namespace is meant.
+fn could_be_local(client: &Client, text: &str, is_source: bool, others: &[CopyPath]) -> Result<bool, CliError> {
+    let Ok(path) = NamespacePath::parse(text) else { return Ok(false) };
+    let upwards = std::iter::successors(Some(path.clone()), |path| path.parent().filter(|_| !is_source));
+    let candidates: Vec<_> = upwards.filter(|path| !path.is_root()).collect();
+    let is_here = |path: &NamespacePath| Path::new(path.as_str()).exists();
+    if others.iter().any(CopyPath::is_local) || !candidates.iter().any(is_here) {
+        return Ok(false);
+    }
+    let has_same_top = |other: &CopyPath| {
+        matches!(other, CopyPath::Namespace(other)
+            if NamespacePath::parse(other).is_ok_and(|other| other.names().next() == path.names().next()))
+    };
+    for candidate in &candidates {
+        match client.stat(candidate.as_str()) {
+            Ok(info) => {
+                return Ok(is_here(candidate)
+                    && !others.iter().any(has_same_top)
+                    && info.mount == client.stat("/")?.mount);
+            }
+            Err(error) if error.status() != Status::NotFound => return Err(error.into()),
+            // A source that is only on this machine has an error of its own.
+            Err(_) if is_here(candidate) => return Ok(!is_source),
+            Err(_) => {}
+        }
+    }
+    Ok(false)
+}
+
+impl Targets {
+    /// `arguments` are the paths as they were written.
+    pub(super) fn new(
+        client: &Client,
+        arguments: &[String],
+        sources: &[CopyPath],
+        destination: CopyPath,
+    ) -> Result<Self, CliError> {
+        let is_dir = destination.is_dir(client)? == Some(true);
+        let has_slash = arguments.last().is_some_and(|text| text.ends_with('/'));
+        match sources {
+            _ if is_dir => {}
+            [source] if has_slash && source.is_dir(client)? == Some(false) => {
+                return Err(CliError::not_found(format!(
+                    "{destination} is not a directory: create it first, or omit the slash at the end"
+                )));
+            }
+            [_] => {}
+            _ => {
+                return Err(CliError::usage(format!(
+                    "cannot put several sources at {destination}: choose an existing directory"
+                )));
+            }
+        }
+        Ok(Self {
+            destination,
+            is_dir,
+            sources: sources.iter().map(CopyPath::normalized).collect(),
+            claimed: HashMap::new(),
+        })
+    }
+
+    pub(super) fn of(&self, source: &CopyPath) -> Result<CopyPath, CliError> {
+        Ok(if self.is_dir { self.destination.join(&source.name()?) } else { self.destination.clone() })
+    }
+
+    /// Refuses a target that would replace another source, before or after that has got there.
+    pub(super) fn claim(&mut self, source: &CopyPath, target: &CopyPath) -> Result<(), CliError> {
+        if source.normalized() != target.normalized() && self.sources.contains(&target.normalized()) {
+            return Err(CliError::failure(format!(
+                "skipped {source}: it would replace {target}, which is a source too; give it another destination"
+            )));
+        }
+        if let Some(first) = self.claimed.get(target) {
+            return Err(CliError::failure(format!(
+                "skipped {source}: {first} becomes {target} too; give it another destination"
+            )));
+        }
+        self.claimed.insert(target.clone(), source.clone());
+        Ok(())
+    }
+}
+
 impl CopyPath {
-    /// Parses an argument: a path that starts with `/` is in the namespace; relative paths and `file:` are on this
-    /// machine.
-    pub(super) fn parse(text: &str) -> Self {
-        match text.strip_prefix("file:") {
-            Some(rest) => Self::Local(PathBuf::from(rest.strip_prefix("//").unwrap_or(rest))),
-            None if text.starts_with('/') => Self::Namespace(text.to_owned()),
-            None => Self::Local(PathBuf::from(text)),
+    /// One spelling for each path of the namespace.
+    fn normalized(&self) -> Self {
+        match self {
+            Self::Namespace(text) if let Ok(path) = NamespacePath::parse(text) => Self::Namespace(path.into_string()),
+            other => other.clone(),
         }
     }
 
+    /// Parses an argument: `/` and `citius:///` begin a path in the namespace; relative paths and `file:` are on this machine.
+    fn parse(text: &str) -> Result<Self, CliError> {
+        let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'+');
+        let refuse =
+            |advice: String| Err(CliError::usage(format!("cannot use {}: {advice}", citius_control::redact(text))));
+        match text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) {
+            Some(("citius", path)) => Ok(Self::Namespace(path.to_owned())),
+            Some(("file", path)) if path.starts_with('/') => Ok(Self::Local(path.into())),
+            Some(("file", rest)) => {
+                refuse(format!("it names a host; write file:/{rest} or ./{rest} for a path on this machine"))
+            }
+            Some(_) => {
+                refuse("mount it with `citius mount add`, or put ./ before it for a path on this machine".to_owned())
+            }
+            None if text.starts_with('/') => Ok(Self::Namespace(text.to_owned())),
+            None => Ok(Self::Local(text.strip_prefix("file:").unwrap_or(text).into())),
+        }
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self, Self::Local(_))
+    }
+
     /// Last component of the path. `DIR/.` stands for the contents of DIR, as for cp(1), and keeps its dot.
-    pub(super) fn name(&self) -> Result<String, CliError> {
+    fn name(&self) -> Result<String, CliError> {
         let name = match self {
             Self::Local(path) if path.as_os_str() == "." || path.as_os_str().as_bytes().ends_with(b"/.") => {
                 return Ok(".".to_owned());
@@ -64,43 +218,6 @@ impl CopyPath {
                 Err(error) => Err(error.into()),
             },
         }
-    }
-
-    /// Whether the path is `dir` or below it, so that a copy of `dir` would never end. A folder can have several paths:
-    /// one on this machine, and one in each mount of it.
-    pub(super) fn is_in(&self, dir: &Self, mounts: &[MountInfo]) -> bool {
-        if let (Self::Namespace(path), Self::Namespace(dir)) = (self, dir)
-            && let (Ok(path), Ok(dir)) = (NamespacePath::parse(path), NamespacePath::parse(dir))
-            && path.is_under(&dir)
-        {
-            return true;
-        }
-        match (self.resolve(mounts), dir.resolve(mounts)) {
-            (Some(path), Some(dir)) => path.starts_with(dir),
-            _ => false,
-        }
-    }
-
-    /// Returns the path on this machine, with symbolic links resolved; `None` if it is not on this machine.
-    fn resolve(&self, mounts: &[MountInfo]) -> Option<PathBuf> {
-        let path = match self {
-            Self::Local(path) => std::path::absolute(path).ok()?,
-            Self::Namespace(path) => {
-                let path = NamespacePath::parse(path).ok()?;
-                let path_in_mount = |mount: &MountInfo| {
-                    let mount_path = NamespacePath::parse(&mount.path).ok()?;
-                    let uri =
-                        mount.uri.strip_prefix("file://").or(mount.uri.strip_prefix("file:")).unwrap_or(&mount.uri);
-                    let below = path.relative_to(&mount_path)?;
-                    Some((mount_path.as_str().len(), uri.starts_with('/').then(|| Path::new(uri).join(below))))
-                };
-                mounts.iter().filter_map(path_in_mount).max_by_key(|(length, _)| *length)?.1?
-            }
-        };
-        // The last components may not exist yet.
-        let existing = path.ancestors().find_map(|ancestor| Some((ancestor, fs::canonicalize(ancestor).ok()?)));
-        let (ancestor, resolved) = existing?;
-        Some(resolved.join(path.strip_prefix(ancestor).ok()?))
     }
 
     pub(super) fn create_dir(&self, client: &Client) -> Result<(), CliError> {
@@ -144,11 +261,16 @@ mod tests {
 
     #[test]
     fn parses_local_and_namespace_paths() {
-        assert_eq!(CopyPath::parse("/a"), CopyPath::Namespace("/a".into()));
-        assert_eq!(CopyPath::parse("./a"), CopyPath::Local("./a".into()));
-        assert_eq!(CopyPath::parse("a"), CopyPath::Local("a".into()));
-        assert_eq!(CopyPath::parse("file:/tmp/a"), CopyPath::Local("/tmp/a".into()));
-        assert_eq!(CopyPath::parse("file:///tmp/a"), CopyPath::Local("/tmp/a".into()));
-        assert_eq!(CopyPath::parse("/a/").join("b"), CopyPath::Namespace("/a/b".into()));
+        let parse = |text| CopyPath::parse(text).ok();
+        for text in ["/a", "citius:///a"] {
+            assert_eq!(parse(text), Some(CopyPath::Namespace("/a".into())));
+        }
+        for (text, path) in
+            [("./a", "./a"), ("a:b", "a:b"), ("file:/a", "/a"), ("file:///a", "/a"), ("./s3://a", "./s3://a")]
+        {
+            assert_eq!(parse(text), Some(CopyPath::Local(path.into())));
+        }
+        assert_eq!([parse("s3://bucket/a"), parse("file://host/a")], [None, None]);
+        assert_eq!(CopyPath::Namespace("/a/".into()).join("b"), CopyPath::Namespace("/a/b".into()));
     }
 }

@@ -45,6 +45,35 @@ pub(super) fn submit(client: &Client, global: &GlobalArgs, flags: &JobFlags, spe
     finish(global, verb, run_attached(client, global, spec, &Interrupt::watch(CANCELLING)?)?)
 }
 
+/// As [`submit`], for several moves, which run one after the other and share a summary.
+pub(super) fn submit_moves(
+    client: &Client,
+    global: &GlobalArgs,
+    flags: &JobFlags,
+    specs: &[JobSpec],
+) -> Result<(), CliError> {
+    if flags.detach {
+        return super::for_each(specs, |spec| detach(client, global, spec.clone()));
+    }
+    let (interrupt, mut summary, mut bytes) = (Interrupt::watch(CANCELLING)?, Summary::default(), 0);
+    for spec in specs {
+        if summary.failures.iter().any(CliError::is_unavailable) {
+            summary.is_cut_short = true;
+            break;
+        }
+        match run_attached(client, global, spec.clone(), &interrupt) {
+            Ok(report) => {
+                print_warnings(global, &report.warnings);
+                bytes += report.bytes;
+                summary = summary.with(report);
+            }
+            Err(error) => summary.add(Err(error)),
+        }
+        interrupt.check()?;
+    }
+    summary.finish(global, verbs(JobKind::Move).1, bytes)
+}
+
 /// Submits a job and prints its number.
 pub(super) fn detach(client: &Client, global: &GlobalArgs, spec: JobSpec) -> Result<(), CliError> {
     let id = jobs::submit(client, spec)?;
@@ -120,7 +149,8 @@ struct Waits(RefCell<String>);
 
 impl Waits {
     fn show(&self, global: &GlobalArgs, job: &JobInfo) {
-        let last = job.tally.log.lines().next_back().filter(|line| line.starts_with(citius_jobs::WAITING));
+        let last =
+            job.tally.log.lines().next_back().filter(|line| line.starts_with(citius_client::WaitObserver::PREFIX));
         if let Some(line) = last.filter(|_| !global.quiet && !global.json && job.ended_ms.is_none())
             && self.0.replace(line.to_owned()) != line
         {

@@ -1,7 +1,9 @@
 //! `citius ls`.
 
+use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, LsArgs};
 use crate::error::CliError;
+use crate::mode::{format_mode, mode_of};
 use crate::output::{eprint_line, escape_unprintable, format_time, human_bytes, json_line};
 use citius_api::Metadata;
 use citius_client::{Client, EntryKind, Error, FileInfo, Persistence, WalkError};
@@ -11,17 +13,25 @@ use std::io::{self, BufWriter, Write};
 /// Lists the entries of directories, and files themselves.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &LsArgs) -> Result<(), CliError> {
     let mut out = BufWriter::new(io::stdout().lock());
-    super::for_each(&args.paths, |path| list(client, global, args, path, &mut out))?;
+    let paths = expand(client, global, &args.paths, Matches::for_command(args.recursive))?;
+    let has_headings = !global.json && (args.recursive || paths.len() > 1);
+    super::for_each(&paths, |path| list(client, global, args, path, has_headings, &mut out))?;
     out.flush()?;
     Ok(())
 }
 
-fn list(client: &Client, global: &GlobalArgs, args: &LsArgs, path: &str, out: &mut impl Write) -> Result<(), CliError> {
+fn list(
+    client: &Client,
+    global: &GlobalArgs,
+    args: &LsArgs,
+    path: &str,
+    has_headings: bool,
+    out: &mut impl Write,
+) -> Result<(), CliError> {
     let info = client.stat(path)?;
-    if info.kind == EntryKind::File {
+    if info.kind == EntryKind::File || args.directory {
         return print_entry(global, args, &info.path, &info, out);
     }
-    let has_headings = !global.json && (args.recursive || args.paths.len() > 1);
     let mut pending = vec![info.path];
     while let Some(dir) = pending.pop() {
         if has_headings {
@@ -68,7 +78,7 @@ fn print_entry(
         return Ok(());
     }
     let is_dir = info.kind == EntryKind::Directory;
-    let name = format!("{}{}", escape_unprintable(&info.path), if is_dir { "/" } else { "" });
+    let name = format!("{}{}", escape_unprintable(&info.path), if is_dir && info.path != "/" { "/" } else { "" });
     if args.long {
         let length = if args.human { human_bytes(info.length) } else { info.length.to_string() };
         let state = match (is_dir, info.persistence, info.is_mount) {
@@ -79,7 +89,11 @@ fn print_entry(
             (_, Persistence::MemoryOnly, _) => "memory-only",
             (_, Persistence::Lost, _) => "LOST",
         };
-        writeln!(out, "{length:>14}  {}  {state:<11}  {name}", format_time(info.modified_ms))?;
+        let (mode, time) = (format_mode(mode_of(info), info.kind), format_time(info.modified_ms));
+        let attributes = info.attributes.clone().unwrap_or_default();
+        let [owner, group] =
+            [attributes.owner, attributes.group].map(|it| escape_unprintable(it.as_deref().unwrap_or("-")));
+        writeln!(out, "{mode}  {owner:<8} {group:<8} {length:>14}  {time}  {state:<11}  {name}")?;
     } else {
         writeln!(out, "{name}")?;
     }

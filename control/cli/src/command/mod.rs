@@ -1,5 +1,6 @@
 //! The commands that use a running cluster. Each connects, does one thing, and prints the result.
 
+mod attributes;
 mod backup;
 mod bench;
 mod cache;
@@ -14,10 +15,12 @@ mod interrupt;
 mod job;
 mod lineage;
 mod list;
+mod local_mounts;
 mod manual;
 mod masters;
 mod mount;
 mod namespace;
+mod pattern;
 mod persist;
 mod pool;
 mod print;
@@ -28,6 +31,7 @@ mod top;
 mod tree;
 mod ttl;
 mod ui;
+mod url;
 mod workers;
 
 use crate::args::{Cli, Command, MountCommand};
@@ -37,7 +41,7 @@ use crate::output::{eprint_line, escape_unprintable};
 use citius_client::Config;
 
 /// Runs any command but `local`, `master` and `worker`.
-pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
+pub(crate) fn run(cli: &mut Cli) -> Result<(), CliError> {
     match &cli.command {
         Command::Mount(MountCommand::Check(args)) => check::run(&cli.global, args),
         Command::Masters(command) => masters::run(&cli.global, command),
@@ -50,7 +54,8 @@ pub(crate) fn run(cli: &Cli) -> Result<(), CliError> {
 }
 
 /// Runs a command that needs a cluster.
-fn run_connected(cli: &Cli) -> Result<(), CliError> {
+fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
+    let addresses = url::take_addresses(&mut cli.command, &mut cli.global)?;
     let global = &cli.global;
     let read_type = match &cli.command {
         Command::Cat(args) => args.read.read_type,
@@ -60,9 +65,11 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
     let timeout =
         if matches!(cli.command, Command::Top(_)) { global.timeout.min(top::STATUS_TIMEOUT) } else { global.timeout };
     let is_silent = global.quiet || global.json || matches!(cli.command, Command::Top(_));
-    let on_wait = (!is_silent).then(|| citius_jobs::report_waits(|line| eprint_line!("{}", escape_unprintable(&line))));
+    let on_wait = (!is_silent)
+        .then(|| citius_client::WaitObserver::reporting(|line| eprint_line!("{}", escape_unprintable(&line))));
     let wait_timeout = global.has_timeout.then_some(timeout);
     let client = connect(global, Config { timeout, wait_timeout, on_wait, read_type, ..Config::default() })?;
+    url::check_addresses(&client, global, &addresses)?;
     match &cli.command {
         Command::Local(_)
         | Command::Master(_)
@@ -76,13 +83,16 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
             unreachable!("these connect by themselves, if they need a cluster")
         }
         Command::Ls(args) => list::run(&client, global, args),
-        Command::Cat(args) => print::cat(&client, args),
-        Command::Head(args) => print::head(&client, args),
-        Command::Tail(args) => print::tail(&client, args),
+        Command::Cat(args) => print::cat(&client, global, args),
+        Command::Head(args) => print::head(&client, global, args),
+        Command::Tail(args) => print::tail(&client, global, args),
         Command::Cp(args) => copy::run(&client, global, args),
         Command::Mv(args) => namespace::mv(&client, global, args),
-        Command::Rm(args) => namespace::rm(&client, args),
+        Command::Rm(args) => namespace::rm(&client, global, args),
         Command::Mkdir(args) => namespace::mkdir(&client, args),
+        Command::Touch(args) => attributes::touch(&client, global, args),
+        Command::Chmod(args) => attributes::chmod(&client, global, args),
+        Command::Chown(args) => attributes::chown(&client, global, args),
         Command::Persist(args) => persist::run(&client, global, args),
         Command::Find(args) => tree::find(&client, global, args),
         Command::Du(args) => tree::du(&client, global, args),
@@ -90,7 +100,7 @@ fn run_connected(cli: &Cli) -> Result<(), CliError> {
         Command::Stat(args) => stat::run(&client, global, args),
         Command::Mount(command) => mount::run(&client, global, command),
         Command::Pin(args) => cache::pin(&client, global, args),
-        Command::Unpin(args) => cache::unpin(&client, args),
+        Command::Unpin(args) => cache::unpin(&client, global, args),
         Command::Lineage(command) => lineage::run(&client, global, command),
         Command::Quota(command) => quota::run(&client, global, command),
         Command::Load(args) => cache::load(&client, global, args),

@@ -2,10 +2,11 @@
 
 use crate::args::{GlobalArgs, MountCommand};
 use crate::error::CliError;
-use crate::output::{escape_unprintable, human_bytes, json_line, print_list, table};
+use crate::output::{escape_unprintable, human_bytes, json_line, print_list, print_warnings, table};
 use crate::serve::mounts::{parse_add_args, parse_options};
 use citius_api::Mount;
-use citius_client::Client;
+use citius_client::{Client, Error, NamespacePath};
+use citius_jobs::settings_below;
 use std::io::{self, Write};
 
 /// Runs a subcommand of `citius mount`.
@@ -22,7 +23,14 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
         }
         MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table)?,
         MountCommand::Check(_) => unreachable!("it needs no connection and ran before"),
-        MountCommand::Rm { path } => client.mount_remove(path)?,
+        MountCommand::Rm { path } => {
+            let settings = settings_below(client, NamespacePath::parse(path).map_err(Error::from)?.as_str())?;
+            client.mount_remove(path)?;
+            print_warnings(
+                global,
+                &settings.iter().map(|it| format!("{it} has ended with the mount")).collect::<Vec<_>>(),
+            );
+        }
     }
     Ok(())
 }

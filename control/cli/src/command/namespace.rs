@@ -1,33 +1,58 @@
 //! `citius mv`, `rm`, `mkdir`.
 
+use super::copy_path::{self, CopyPath, Targets};
 use super::job;
+use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, MkdirArgs, MvArgs, RmArgs};
 use crate::error::CliError;
-use citius_client::{Client, EntryKind, JobKind, JobSpec, Status};
+use citius_client::{Client, JobKind, JobSpec, Status};
 
-/// Moves a file or directory; into the target if that is a directory, as mv(1) does.
+/// Moves files and directories; into the destination if that is a directory, as mv(1) does.
 pub(crate) fn mv(client: &Client, global: &GlobalArgs, args: &MvArgs) -> Result<(), CliError> {
-    let to = match client.stat(&args.to) {
-        Ok(info) if info.kind == EntryKind::Directory => {
-            let name = args.from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-            format!("{}/{name}", args.to.trim_end_matches('/'))
+    let (sources, to) = copy_path::parse_arguments(client, global, &args.paths, JobKind::Move, Matches::Outermost)?;
+    let (mut targets, mut jobs) = (Targets::new(client, &args.paths, &sources, to)?, Vec::new());
+    let renamed = super::for_each(&sources, |source| {
+        let target = targets.of(source)?;
+        let (CopyPath::Namespace(from), CopyPath::Namespace(to)) = (source, &target) else {
+            return Err(CliError::usage(format!(
+                "cannot move {source} to {target}: mv works only within the namespace, where paths start with /; use \
+                 `citius cp -r`, and then remove the source"
+            )));
+        };
+        targets.claim(source, &target)?;
+        match client.rename(from, to, args.force) {
+            Err(error) if error.status() == Status::CrossMount => {
+                let spec = JobSpec::new(JobKind::Move, vec![from.clone()]);
+                jobs.push(JobSpec { targets: vec![to.clone()], overwrite: args.force, ..spec });
+                Ok(())
+            }
+            renamed => Ok(renamed?),
         }
-        Ok(_) => args.to.clone(),
-        Err(error) if error.status() == Status::NotFound => args.to.clone(),
-        Err(error) => return Err(error.into()),
-    };
-    match client.rename(&args.from, &to, args.force) {
-        Err(error) if error.status() == Status::CrossMount => {
-            let spec = JobSpec::new(JobKind::Move, vec![args.from.clone()]);
-            job::submit(client, global, &args.job, JobSpec { targets: vec![to], overwrite: args.force, ..spec })
-        }
-        renamed => Ok(renamed?),
+    });
+    let moved = if jobs.is_empty() { Ok(()) } else { job::submit_moves(client, global, &args.job, &jobs) };
+    if let (Err(earlier), Err(_)) = (&renamed, &moved) {
+        earlier.report(global.json);
     }
+    moved.and(renamed)
 }
 
 /// Removes files and directories.
-pub(crate) fn rm(client: &Client, args: &RmArgs) -> Result<(), CliError> {
-    super::for_each(&args.paths, |path| match client.delete(path, args.recursive) {
+pub(crate) fn rm(client: &Client, global: &GlobalArgs, args: &RmArgs) -> Result<(), CliError> {
+    let mut paths = Vec::new();
+    for text in &args.paths {
+        if matches!(text.trim_end_matches('/').rsplit('/').next(), Some("." | "..")) {
+            return Err(CliError::usage(format!(
+                "refusing to remove {text}: name the directory without . or .. at the end"
+            )));
+        }
+        match expand(client, global, [text], Matches::for_command(args.recursive)) {
+            Err(error) if args.force && error.is_not_found() => {}
+            matches if args.recursive => paths.extend(matches?),
+            // Entries come before their directories.
+            matches => paths.extend(matches?.into_iter().rev()),
+        }
+    }
+    super::for_each(&paths, |path| match client.delete(path, args.recursive) {
         Err(error) if args.force && error.status() == Status::NotFound => Ok(()),
         Err(error) if error.status() == Status::NotEmpty => Err(CliError::failure(format!(
             "{error}. To remove the directory with its contents, run `citius rm -r {path}`"

@@ -2,6 +2,7 @@
 
 use super::interrupt::Interrupt;
 use super::job;
+use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, PersistArgs};
 use crate::error::CliError;
 use crate::output::{counted, eprint_line, escape_unprintable, human_bytes, json_line};
@@ -10,11 +11,12 @@ use serde_json::json;
 
 /// Persists the files at and below the paths, and waits for them.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &PersistArgs) -> Result<(), CliError> {
+    let paths = expand(client, global, &args.paths, Matches::Outermost)?;
     if args.job.detach {
-        return job::detach(client, global, JobSpec::new(JobKind::Persist, args.paths.clone()));
+        return job::detach(client, global, JobSpec::new(JobKind::Persist, paths));
     }
     // This tells the size of each path. Those that are persisted already need neither a job nor a worker.
-    let started: Vec<_> = args.paths.iter().map(|path| (path, client.start_persist(path))).collect();
+    let started: Vec<_> = paths.iter().map(|path| (path, client.start_persist(path))).collect();
     let waiting = started.iter().filter(|(_, backlog)| backlog.as_ref().is_ok_and(|backlog| backlog.files > 0));
     let spec = JobSpec::new(JobKind::Persist, waiting.map(|(path, _)| String::clone(path)).collect());
     let errors = if spec.paths.is_empty() {

@@ -152,6 +152,7 @@ mod tests {
         token_file: None,
         json: false,
         quiet: true,
+        literal: false,
         timeout: Duration::ZERO,
         has_timeout: false,
     };

@@ -1,7 +1,9 @@
 //! `citius cat`, `head` and `tail`: print files to standard output.
 
-use crate::args::{CatArgs, HeadTailArgs};
+use super::pattern::{Matches, expand};
+use crate::args::{CatArgs, GlobalArgs, HeadTailArgs};
 use crate::error::CliError;
+use crate::output::escape_unprintable;
 use citius_client::{Client, File};
 use std::io::{self, Write};
 
@@ -11,31 +13,51 @@ const CHUNK_BYTES: usize = 4 << 20;
 const SEARCH_BYTES: usize = 64 << 10;
 
 /// Prints whole files.
-pub(crate) fn cat(client: &Client, args: &CatArgs) -> Result<(), CliError> {
-    super::for_each(&args.paths, |path| print(&client.open(path)?, 0, u64::MAX))
+pub(crate) fn cat(client: &Client, global: &GlobalArgs, args: &CatArgs) -> Result<(), CliError> {
+    super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| print(&client.open(path)?, 0, u64::MAX))
 }
 
-/// Prints the beginning of a file.
-pub(crate) fn head(client: &Client, args: &HeadTailArgs) -> Result<(), CliError> {
-    let file = client.open(&args.path)?;
-    let end = match args.bytes {
-        Some(bytes) => bytes,
-        None => end_of_lines(&file, args.lines)?,
-    };
-    print(&file, 0, end)
+/// Prints the beginnings of files.
+pub(crate) fn head(client: &Client, global: &GlobalArgs, args: &HeadTailArgs) -> Result<(), CliError> {
+    with_headings(client, global, &args.paths, |file| {
+        let end = match args.bytes {
+            Some(bytes) => bytes,
+            None => end_of_lines(file, args.lines)?,
+        };
+        print(file, 0, end)
+    })
 }
 
-/// Prints the end of a file.
-pub(crate) fn tail(client: &Client, args: &HeadTailArgs) -> Result<(), CliError> {
-    let file = client.open(&args.path)?;
-    // Fixes the version of the file. If the file was replaced since the master last checked it, the client switches to
-    // the new version only until it has returned a byte or the length.
-    file.read_at(&mut [0], 0)?;
-    let start = match args.bytes {
-        Some(bytes) => file.len().saturating_sub(bytes),
-        None => start_of_last_lines(&file, args.lines)?,
-    };
-    print(&file, start, u64::MAX)
+/// Prints the ends of files.
+pub(crate) fn tail(client: &Client, global: &GlobalArgs, args: &HeadTailArgs) -> Result<(), CliError> {
+    with_headings(client, global, &args.paths, |file| {
+        // Fixes the version of the file. If the file was replaced since the master last checked it, the client switches to
+        // the new version only until it has returned a byte or the length.
+        file.read_at(&mut [0], 0)?;
+        let start = match args.bytes {
+            Some(bytes) => file.len().saturating_sub(bytes),
+            None => start_of_last_lines(file, args.lines)?,
+        };
+        print(file, start, u64::MAX)
+    })
+}
+
+/// Prints a part of each file. Several files get headings as in head(1), unless --quiet is given.
+fn with_headings(
+    client: &Client,
+    global: &GlobalArgs,
+    paths: &[String],
+    print_part: impl Fn(&File) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let (paths, mut separator) = (expand(client, global, paths, Matches::All)?, "");
+    super::for_each(&paths, |path| {
+        let file = client.open(path)?;
+        if paths.len() > 1 && !global.quiet {
+            writeln!(io::stdout(), "{separator}==> {} <==", escape_unprintable(path))?;
+            separator = "\n";
+        }
+        print_part(&file)
+    })
 }
 
 /// Prints the bytes between two offsets, at most to the end of the file.

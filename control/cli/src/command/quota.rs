@@ -1,5 +1,6 @@
 //! `citius quota set`, `ls` and `rm`.
 
+use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, QuotaCommand};
 use crate::error::CliError;
 use crate::output::{escape_unprintable, human_bytes, print_list, print_warnings, table};
@@ -9,12 +10,16 @@ use citius_client::Client;
 /// Runs a subcommand of `citius quota`.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &QuotaCommand) -> Result<(), CliError> {
     match command {
-        QuotaCommand::Set { path, bytes } => {
+        QuotaCommand::Set { path, bytes } => super::for_each(&expand(client, global, [path], Matches::All)?, |path| {
             client.set_quota(path, Some(*bytes))?;
             print_warnings(global, &uncovered_mounts(&citius_api::mounts(client)?, path, "quota"));
             Ok(())
+        }),
+        QuotaCommand::Rm { path } => {
+            let limited = || Ok(citius_api::quotas(client)?.into_iter().map(|quota| quota.path).collect());
+            let paths = expand(client, global, [path], Matches::Among(&limited))?;
+            super::for_each(&paths, |path| Ok(client.set_quota(path, None)?))
         }
-        QuotaCommand::Rm { path } => Ok(client.set_quota(path, None)?),
         QuotaCommand::Ls => Ok(print_list(global, &citius_api::quotas(client)?, as_table)?),
     }
 }

@@ -1,5 +1,6 @@
 //! `citius stat`.
 
+use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, StatArgs};
 use crate::error::CliError;
 use crate::output::{counted, escape_unprintable, format_time, human_bytes, json_line, table};
@@ -12,7 +13,7 @@ use std::io::{self, Write};
 
 /// Prints metadata and cached blocks of each path.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &StatArgs) -> Result<(), CliError> {
-    super::for_each(&args.paths, |path| {
+    super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
         let file = citius_api::file(client, path)?;
         let mut out = io::stdout().lock();
         if !global.json {

@@ -1,5 +1,6 @@
 //! `citius find` and `citius du`.
 
+use super::pattern::{Matches, expand};
 use crate::args::{DuArgs, FindArgs, GlobalArgs, KindFlag};
 use crate::error::CliError;
 use crate::output::{counted, escape_unprintable, human_bytes, json_line, table};
@@ -11,7 +12,7 @@ use std::io::{self, Write};
 /// Prints the entries that meet all conditions.
 pub(crate) fn find(client: &Client, global: &GlobalArgs, args: &FindArgs) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
-    super::for_each(&args.paths, |path| {
+    super::for_each(&expand(client, global, &args.paths, Matches::Outermost)?, |path| {
         visit_all(Walk::new(client, path)?, global, |entry| match is_match(args, entry) {
             true if global.json => Ok(json_line(&mut out, &Metadata::new(&entry.path, &entry.info))?),
             true => Ok(writeln!(out, "{}", escape_unprintable(&entry.path))?),
@@ -31,7 +32,7 @@ fn is_match(args: &FindArgs, WalkEntry { path, info }: &WalkEntry) -> bool {
 /// Prints the size of each tree.
 pub(crate) fn du(client: &Client, global: &GlobalArgs, args: &DuArgs) -> Result<(), CliError> {
     let (mut out, mut rows) = (io::stdout().lock(), Vec::new());
-    let result = super::for_each(&args.paths, |path| {
+    let result = super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
         let mut size = TreeSize { cached_bytes: args.cached.then_some(0), ..TreeSize::default() };
         let visited = visit_all(Walk::new(client, path)?, global, |entry| size.add(client, entry));
         let TreeSize { files, directories, bytes, cached_bytes } = size;
@@ -84,7 +85,7 @@ impl TreeSize {
 }
 
 /// Visits a whole tree. Errors are printed as they occur, and make the result partial.
-fn visit_all(
+pub(super) fn visit_all(
     walk: Walk<'_>,
     global: &GlobalArgs,
     mut visit: impl FnMut(&WalkEntry) -> Result<(), CliError>,

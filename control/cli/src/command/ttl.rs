@@ -1,5 +1,6 @@
 //! `citius ttl`.
 
+use super::pattern::{Matches, expand};
 use crate::args::{GlobalArgs, TtlCommand};
 use crate::error::CliError;
 use crate::output::{escape_unprintable, format_time, print_list, table};
@@ -9,8 +10,15 @@ use citius_client::Client;
 /// Sets, lists or removes TTLs.
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &TtlCommand) -> Result<(), CliError> {
     match command {
-        TtlCommand::Set { path, duration, action } => Ok(client.set_ttl(path, Some(action.after(*duration)))?),
-        TtlCommand::Rm { paths } => super::for_each(paths, |path| Ok(client.set_ttl(path, None)?)),
+        TtlCommand::Set { path, duration, action } => {
+            let paths = expand(client, global, [path], Matches::Outermost)?;
+            super::for_each(&paths, |path| Ok(client.set_ttl(path, Some(action.after(*duration)))?))
+        }
+        TtlCommand::Rm { paths } => {
+            let expiring = || Ok(client.ttls()?.into_iter().map(|ttl| ttl.path).collect());
+            let paths = expand(client, global, paths, Matches::Among(&expiring))?;
+            super::for_each(&paths, |path| Ok(client.set_ttl(path, None)?))
+        }
         TtlCommand::Ls => Ok(print_list(global, &jobs::ttls(client)?, |ttls| {
             table(&["path", "ends", "action"], ttls.iter().map(row))
         })?),

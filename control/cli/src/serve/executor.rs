@@ -1,19 +1,29 @@
-//! Connects the executor of jobs to a worker.
+//! Connects the executor of jobs and the loader of pins to a worker.
 
+use super::pins::PinLoader;
 use crate::args::WorkerFlags;
 use crate::error::CliError;
 use crate::home::Home;
 use citius_client::raw::wire::WorkerId;
 use citius_client::{Endpoint, Token};
+use citius_engine::Worker;
 use citius_jobs::{Executor, ExecutorConfig};
 
-/// Runs tasks for the worker of this home, until the result is dropped.
-pub(super) fn start(home: &Home, flags: &WorkerFlags, master: &str, token: &Token) -> Result<Executor, CliError> {
+/// Runs tasks and loads pins for the worker of this home, until the result is dropped.
+pub(super) fn start(
+    home: &Home,
+    worker: &Worker,
+    flags: &WorkerFlags,
+    master: &str,
+    token: &Token,
+) -> Result<(Executor, PinLoader), CliError> {
     let endpoint = Endpoint { master: master.to_owned(), token: token.clone() };
-    Ok(Executor::start(ExecutorConfig {
+    let pins = PinLoader::start(worker.pins(), endpoint.clone())?;
+    let executor = Executor::start(ExecutorConfig {
         endpoint,
         worker: WorkerId(home.worker_id()?),
         abilities: flags.runners.iter().map(|runner| runner.name.clone()).collect(),
         recompute: Some(super::runners::handler(home, flags)?),
-    })?)
+    })?;
+    Ok((executor, pins))
 }

@@ -8,6 +8,7 @@
 mod cores;
 mod executor;
 pub(crate) mod mounts;
+mod pins;
 pub(crate) mod playground;
 mod processes;
 pub(crate) mod runners;

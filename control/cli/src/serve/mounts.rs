@@ -5,6 +5,7 @@
 
 use crate::args::{MountAddArgs, MountArgs, parse_duration};
 use crate::error::CliError;
+use crate::output::eprint_line;
 use citius_client::{Client, MountInfo, MountOptions, Secret, Token};
 use clap::ArgMatches;
 use std::path::{Path, PathBuf};
@@ -157,7 +158,14 @@ pub(crate) fn ensure(client: &Client, mounts: &[StartupMount], given: &GivenOpti
                 }
                 let is_given = |name: &str| mount.options.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
                 let unset = existing.options.iter().map(|(name, _)| name).filter(|name| !is_given(name));
-                client.mount_set(path.as_str(), mount.options.clone(), unset.cloned().collect())?;
+                let unset: Vec<String> = unset.cloned().collect();
+                client.mount_set(path.as_str(), mount.options.clone(), unset.clone())?;
+                for name in unset {
+                    eprint_line!(
+                        "warning: removed the option {name} from the mount at {path}, because the options of this start \
+                         have changed and do not include it; `citius mount set {path} --option {name}=VALUE` sets it again"
+                    );
+                }
             }
             Some(existing) => {
                 return Err(CliError::failure(format!(

@@ -13,6 +13,7 @@ use citius_api::Setting;
 use citius_client::raw::wire::ClusterId;
 use citius_client::{Client, Config, Endpoint, Token};
 use citius_control::{Master, MasterConfig, RootSpec};
+use citius_engine::tier::mem::BackingChoice;
 use citius_engine::{Worker, WorkerConfig};
 use clap::ArgMatches;
 use mounts::{GivenOptions, StartupMount};
@@ -66,7 +67,7 @@ pub(crate) fn run_local(
         .await?;
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
-        let executor = executor::start(&home, &args.worker, &endpoint, &token)?;
+        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token)?;
         let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
@@ -163,7 +164,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         )
         .await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
-        let executor = executor::start(&home, &args.worker, &master, &token)?;
+        let executor = executor::start(&home, &worker, &args.worker, &master, &token)?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
             eprint_line!("citius worker is ready: {}, master {master}", describe_worker(&worker));
@@ -326,6 +327,7 @@ async fn start_worker(
         shards,
         cores: cores.shards.clone(),
         memory_bytes,
+        backing: if flags.hugepage_pool { BackingChoice::Best } else { BackingChoice::OutsidePool },
         eviction,
         tiers,
         keeper: warm_restart::config(home, flags),

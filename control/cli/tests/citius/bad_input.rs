@@ -2,7 +2,9 @@
 //! running.
 
 use crate::support::{Process, TIMEOUT, citius, files_below, noise, put};
-use citius_client::raw::wire::{Batch, ClientId, Encoder, HEADER_BYTES_MAX, Hello, Serial};
+use citius_client::raw::wire::{
+    Batch, ClientHandshake, ClientId, Credentials, Encoder, HEADER_BYTES_MAX, Hello, Serial, Target,
+};
 use citius_client::{Endpoint, Operation, Token};
 use citius_testbed::servers::SeaweedFs;
 use std::io::{Read, Write};
@@ -172,16 +174,15 @@ enum ClosedBy {
     Server,
 }
 
-/// Sends bytes, closes the client's side, and returns the response.
-fn send(address: &str, bytes: &[u8]) -> Vec<u8> {
-    send_until(ClosedBy::Client, address, bytes)
+fn connect(address: &str) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream
 }
 
-/// Sends bytes to a listener and returns its response. `closed_by` decides whether the client's side stays open, so
-/// that the server has to close the connection.
-fn send_until(closed_by: ClosedBy, address: &str, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+/// Sends bytes and returns the response. `closed_by` decides whether the client's side stays open, so that the server has to
+/// close the connection.
+fn send_on(mut stream: TcpStream, closed_by: ClosedBy, bytes: &[u8]) -> Vec<u8> {
     // The server may have closed the connection already.
     let _ = stream.write_all(bytes);
     if closed_by == ClosedBy::Client {
@@ -197,11 +198,6 @@ fn invalid_frames_close_only_their_connection() {
     let (_data, flag) = data();
     let local = Process::local(&["--mount", &flag]);
     let token = Endpoint::from_home(&local.home).unwrap().token;
-    let hello = |token: Token| {
-        let mut out = Vec::new();
-        Encoder::default().request(&mut out, 1, &Hello { token, client: ClientId([1; 16]), shard: 0 }, 0);
-        out
-    };
     let mut batch = Vec::new();
     Encoder::default().request(&mut batch, 2, &Batch { first: Serial(1), operations: vec![Operation::MountList] }, 0);
     let mut oversized = batch.clone();
@@ -210,29 +206,34 @@ fn invalid_frames_close_only_their_connection() {
     endless[16..24].copy_from_slice(&u64::MAX.to_le_bytes());
     let mut flipped = batch.clone();
     *flipped.last_mut().unwrap() ^= 1;
-    let good = hello(token);
-    let cluster = local.json(&["cluster"]);
-    for address in [local.endpoint(), cluster["workers"][0]["data"].as_str().unwrap().to_owned()] {
-        let welcome = send(&address, &good);
-        assert!(!welcome.is_empty());
+    let (cluster, client) = (local.json(&["cluster"]), ClientId([1; 16]));
+    let worker = cluster["workers"][0]["data"].as_str().unwrap().to_owned();
+    for (address, target) in [(local.endpoint(), Target::Master), (worker, Target::Shard(0))] {
+        let greet = |token: &Token| {
+            let credentials = Credentials { token: token.clone(), client, user: String::new(), target };
+            let mut stream = connect(&address);
+            ClientHandshake::new(&credentials, [1; 32]).run(&mut stream).map(|_| stream)
+        };
+        let admitted = || greet(&token).unwrap();
         for bad in [noise(1 << 16, 1), vec![0xff; 64], b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), Vec::new()] {
-            send(&address, &bad);
-            send(&address, &[good.clone(), bad].concat());
+            send_on(connect(&address), ClosedBy::Client, &bad);
+            send_on(admitted(), ClosedBy::Client, &bad);
         }
         for bad in [&oversized, &endless, &flipped] {
-            let response = send_until(ClosedBy::Server, &address, &[good.clone(), bad.clone()].concat());
-            assert!(response.len() > welcome.len(), "an error must precede the close");
+            assert!(!send_on(admitted(), ClosedBy::Server, bad).is_empty(), "an error must precede the close");
         }
         // A valid frame, but a shard does not support its kind.
-        send(&address, &[good.clone(), batch.clone()].concat());
-        for cut in [1, 31, 32, good.len() - 1] {
-            send(&address, &good[..cut]);
+        send_on(admitted(), ClosedBy::Client, &batch);
+        let mut hello = Vec::new();
+        Encoder::default().request(&mut hello, 1, &Hello { nonce: [1; 32], client, user: String::new(), target }, 0);
+        for cut in [1, 31, 32, hello.len() - 1, hello.len()] {
+            send_on(connect(&address), ClosedBy::Client, &hello[..cut]);
         }
         for cut in [1, 31, 32, batch.len() - 1] {
-            send(&address, &[good.clone(), batch[..cut].to_vec()].concat());
+            send_on(admitted(), ClosedBy::Client, &batch[..cut]);
         }
-        let refused = send(&address, &hello(Token([0; 32])));
-        assert!(String::from_utf8_lossy(&refused).contains("token"), "a forged token must be refused with a message");
+        let refused = greet(&Token([0; 32])).unwrap_err();
+        assert!(refused.message.contains("token"), "a forged token must be refused with a message");
         assert_serves(&local);
     }
     let http = cluster["endpoints"]["http"].as_str().unwrap();
@@ -242,7 +243,7 @@ fn invalid_frames_close_only_their_connection() {
             assert!(http_get(http, page, token.as_deref()).starts_with("HTTP/1.1 401"), "{page}");
         }
     }
-    send(http, &noise(1 << 16, 1));
+    send_on(connect(http), ClosedBy::Client, &noise(1 << 16, 1));
     assert_serves(&local);
 }
 
@@ -457,11 +458,14 @@ fn low_limits_are_tolerated_or_reported() {
 /// The note appears only on machines where the memory tier has no hugepages.
 #[test]
 fn missing_hugepages_are_reported_with_a_fix() {
-    let local = Process::local(&[]);
+    let local = Process::local(&["--hugepage-pool=true"]);
     let log = local.log();
     let backing = local.json(&["cluster"])["workers"][0]["backing"].as_str().unwrap().to_owned();
     assert!(log.contains(&backing), "{log}");
     assert_eq!(log.contains("vm.nr_hugepages"), backing != "hugetlb", "{backing}: {log}");
+
+    let log = Process::local(&["--hugepage-pool=false"]).log();
+    assert!(!log.contains("hugetlb") && !log.contains("vm.nr_hugepages"), "{log}");
 }
 
 /// Hundreds of idle connections must not keep other clients out.

@@ -3,7 +3,7 @@
 use crate::cluster::worker;
 use crate::full_disk::get;
 use crate::support::{Process, noise, poll, put};
-use citius_client::ReadType;
+use citius_client::{CreateOptions, ReadType};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -111,7 +111,7 @@ fn a_pin_that_does_not_fit_is_not_added() {
     citius.run(&["pin", "/data/a"]);
     assert!(citius.fails(FAILURE, &["pin", "/data/b"]).contains("no pin was added"));
     cache.wait_for_pin("/data/a", 5 * FILE_BYTES);
-    // Without the checks of the command, pins can fill the cache. Reads must go on.
+    // Without the checks of the command, a pin may exceed the limit. Reads must go on, and older pins stay.
     citius.client().pin("/data/b").unwrap();
     cache.read(&second, &[]);
     assert_eq!(cache.cached(&first), 5 * FILE_BYTES);
@@ -133,8 +133,97 @@ fn a_pin_keeps_new_files_and_lets_go_of_deleted_and_replaced_ones() {
     cache.wait_for_pin("/data/a", 3 * FILE_BYTES);
     citius.run(&["mv", "/data/a", "/data/b"]);
     assert_eq!(citius.json(&["stat", "/data/b/0"])["pinned_by"], "/data/b");
-    citius.run(&["pin", "/data/b"]);
+    let renamed = ["0", "1", "new"].map(|name| format!("/data/b/{name}"));
+    wait_until(|| cache.cached(&renamed), |bytes| *bytes == 3 * FILE_BYTES);
     cache.wait_for_pin("/data/b", 3 * FILE_BYTES);
+}
+
+/// The blocks of files that another program had deleted once kept their pins, until no write succeeded.
+#[test]
+fn pins_leave_room_for_writers_and_let_go_of_files_that_others_delete() {
+    let cache = Cache::in_memory();
+    let (citius, first) = (&cache.citius, cache.files("/data/hot/first", 1));
+    citius.run(&["pin", "/data/hot"]);
+    cache.read(&cache.files("/data/hot/many", 9), &[]);
+    let mut writer = citius.client().create("/data/written", CreateOptions::default()).unwrap();
+    writer.append(&vec![1; 70 << 20]).unwrap();
+    writer.close().unwrap();
+    assert_eq!(cache.cached(&first), FILE_BYTES);
+
+    std::fs::remove_dir_all(cache.dir.path().join("data/hot/many")).unwrap();
+    let next = cache.files("/data/hot/next", 5);
+    cache.read(&next[..1], &[]);
+    wait_until(|| cache.cached(&next), |bytes| *bytes == 5 * FILE_BYTES);
+    cache.read(&cache.files("/data/cold", 3), &[]);
+    cache.wait_for_pin("/data/hot", 6 * FILE_BYTES);
+}
+
+#[test]
+fn blocks_of_deleted_files_are_evicted_before_older_ones() {
+    let cache = Cache::start(&["local", "--memory", MEMORY, "--eviction", "lru"], tempfile::tempdir().unwrap());
+    let (citius, old, deleted) = (&cache.citius, cache.files("/data/old", 4), cache.files("/data/deleted", 4));
+    cache.read(&[&old[..], &deleted].concat(), &[]);
+    citius.run(&["rm", "-r", "/data/deleted"]);
+    // The worker confirms a rule after the tasks that were queued before it.
+    citius.run(&["quota", "set", "/data/old", "1GiB"]);
+    cache.read(&cache.files("/data/new", 3), &[]);
+    assert_eq!(cache.cached(&old), 4 * FILE_BYTES);
+}
+
+#[test]
+fn pinned_files_return_after_changes_of_the_ring_and_a_restart() {
+    let cache = Cache::start(&["master"], tempfile::tempdir().unwrap());
+    let (mut first, files) = (worker(&cache.citius), cache.files("/data/hot", 8));
+    let client = cache.citius.client();
+    let wait_for_all = || wait_until(|| client.cached(files.iter()).ok(), |it| it.is_some_and(|it| it.files == 8));
+    cache.citius.run(&["pin", "/data/hot"]);
+    let _second = worker(&cache.citius);
+    wait_for_all();
+    first.kill();
+    first.restart();
+    wait_for_all();
+    first.kill();
+    wait_for_all();
+}
+
+#[test]
+fn pinned_files_return_after_their_device_has_failed() {
+    let dir = tempfile::tempdir().unwrap();
+    let tier = format!("ssd={0}/a:128MiB,{0}/b:128MiB", dir.path().display());
+    let cache = Cache::start(&["local", "--memory", "64MiB", "--tier", &tier], dir);
+    let (citius, files) = (&cache.citius, cache.files("/data/hot", 8));
+    citius.run(&["pin", "/data/hot"]);
+    let devices = || citius.json(&["cluster"])["workers"][0]["devices"].take();
+    let used = poll("a device has pinned blocks", || {
+        (0..2).find(|number| devices()[number]["blocks"].as_u64() > Some(1)).ok_or_else(String::new)
+    });
+    std::fs::remove_dir_all(devices()[used]["path"].as_str().unwrap()).unwrap();
+    let cold = cache.files("/data/cold", 16);
+    poll("the device is found to have failed", || {
+        citius.try_run(&["load", "--jobs", "1", "/data/cold"]);
+        if devices()[used]["failure"].is_string() { Ok(()) } else { Err(cache.cached(&cold).to_string()) }
+    });
+    wait_until(|| cache.cached(&files), |bytes| *bytes == 8 * FILE_BYTES);
+}
+
+#[test]
+fn load_reports_what_stayed_in_the_cache() {
+    let cache = Cache::in_memory();
+    let (citius, files) = (&cache.citius, cache.files("/data/d", 6));
+    let load = |reason: &str| {
+        let summary = citius.json(&["load", "--jobs", "1", "/data/d"]);
+        let stayed = cache.cached(&files);
+        assert_eq!(summary, json!({ "files": stayed / FILE_BYTES, "failed": 0, "bytes": stayed }));
+        let said = citius.fails(0, &["load", "--jobs", "1", "/data/d"]);
+        assert!(said.contains("of 96 MiB stayed in the cache") && said.contains(reason), "{said}");
+    };
+    citius.run(&["quota", "set", "/data/d", "32MiB"]);
+    load("quotas may apply");
+    citius.run(&["quota", "rm", "/data/d"]);
+    cache.files("/data/hot", 4);
+    citius.run(&["pin", "/data/hot"]);
+    cache.wait_for_pin("/data/hot", 4 * FILE_BYTES);
+    load("pins take 64 MiB");
 }
 
 #[test]

@@ -9,7 +9,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const MASTER: [&str; 3] = ["master", "--listen", "127.0.0.1:0"];
 
 /// The environment of a process whose wall clock is off, such as by `+8d`.
-fn wrong_clock(offset: &'static str) -> Vec<(&'static str, &'static str)> {
+pub(crate) fn wrong_clock(offset: &'static str) -> Vec<(&'static str, &'static str)> {
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     assert!(std::fs::exists(&library).unwrap(), "install the Debian package faketime");
     let monotonic = [("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_FORCE_MONOTONIC_FIX", "0")];

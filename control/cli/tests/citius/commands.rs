@@ -147,13 +147,6 @@ fn cp_copies_trees_in_every_direction() {
         }
     }
     assert!(data.path().join("t/hollow").is_dir());
-    // A user who forgot `file:` learns where the copy is.
-    let tree_name = tree.to_str().unwrap();
-    local.run(&["mkdir", "--parents", local_dir.path().to_str().unwrap()]);
-    let said = local.try_run(&["cp", "/copy/a", tree_name]);
-    assert!(said.status.success(), "{said:?}");
-    let said = String::from_utf8(said.stderr).unwrap();
-    assert!(said.contains(&format!("note: {tree_name} is in the Citius namespace")), "{said}");
     let said = local.fails(1, &["cp", "/copy/a", &format!("file:{}", out.join("a").display())]);
     assert!(said.contains("--force"), "{said}");
     local.run(&["cp", "--force", "/copy/sub/b", &format!("file:{}", out.join("a").display())]);

@@ -32,7 +32,7 @@ const LARGE_BYTES: usize = (8 << 20) + 1;
 const LENGTH_MAX: usize = LARGE_BYTES + (1 << 20);
 /// Maximum start offset of a content in the shared pseudo-random bytes.
 const SHIFT_MAX: u64 = 1 << 20;
-/// The retry budget (`engine/understore/src/traffic/retry.rs`): its capacity, and the amounts that each request and
+/// The retry budget (`engine/stores/contract/src/traffic/retry.rs`): its capacity, and the amounts that each request and
 /// each second add. Master and worker have one each.
 const RETRIES_MAX: f64 = 2.0 * 100.0;
 const RETRIES_PER_REQUEST: f64 = 0.2;

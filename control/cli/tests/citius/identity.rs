@@ -3,10 +3,11 @@
 
 use crate::cluster::worker;
 use crate::support::{Process, citius, files_below, poll, put};
-use citius_client::{Client, Config, CreateOptions, Error, Local, Status, WriteType};
+use citius_client::raw::wire::{Admission, Challenge, Encoder, FrameBuffer, Hello, Kind, Proof, Target, Welcome};
+use citius_client::{Client, Config, CreateOptions, Endpoint, Error, Local, Status, WriteType};
 use citius_testbed::servers::Ports;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -270,4 +271,69 @@ fn stranger_at_the_address_of_a_dead_master_is_unreachable() {
     poll("so does the worker", || {
         worker.log().contains("another server answers").then_some(()).ok_or_else(String::new)
     });
+}
+
+/// Plays a server without a token on one connection, until the peer closes it. Returns the hello, the kinds of all frames,
+/// and their bytes.
+fn impersonate(mut stream: TcpStream) -> (Option<Hello>, Vec<Kind>, Vec<u8>) {
+    stream.set_read_timeout(Some(crate::support::TIMEOUT)).unwrap();
+    let (mut input, mut hello, mut kinds, mut heard) = (FrameBuffer::new(4096), None, Vec::new(), Vec::new());
+    while let Ok(count @ 1..) = stream.read(input.spare()) {
+        input.filled(count);
+        while let Some((head, _)) = input.next_frame().unwrap() {
+            let (id, mut reply) = (head.prelude.request_id, Vec::new());
+            kinds.push(head.prelude.kind);
+            heard.extend_from_slice(head.header);
+            if head.prelude.kind == Kind::Hello {
+                hello = head.read().ok();
+                Encoder::default().reply::<Hello>(&mut reply, id, &Ok(Challenge { nonce: [0; 32] }));
+            } else if let Ok(Proof { mac }) = head.read() {
+                Encoder::default().reply::<Proof>(&mut reply, id, &Ok(Admission { mac, welcome: Welcome::default() }));
+            }
+            let _ = stream.write_all(&reply);
+        }
+    }
+    (hello, kinds, heard)
+}
+
+/// Regression: the first bytes of each connection were the administrator's token.
+#[test]
+fn listener_at_the_address_of_a_dead_master_gets_no_token_and_no_request() {
+    let mut first = Process::start(&["master", "--listen", "127.0.0.1:0"]);
+    let (address, endpoint) = (first.endpoint(), Endpoint::from_home(&first.home).unwrap());
+    let token_file = format!("--token-file={}", first.home.join("token").display());
+    let _others =
+        [worker(&first), Process::start(&["master", "--listen=127.0.0.1:0", "--join", &address, &token_file])];
+    first.kill();
+    let listener = poll("the address is free", || TcpListener::bind(&address).map_err(|error| error.to_string()));
+    let (sender, connections) = std::sync::mpsc::channel();
+    std::thread::spawn(move || listener.incoming().all(|stream| sender.send(impersonate(stream.unwrap())).is_ok()));
+
+    let config = Config { connect_timeout: crate::support::TIMEOUT, ..Config::default() };
+    let error = Client::connect(Endpoint { master: address, token: endpoint.token.clone() }, config).err().unwrap();
+    assert!(error.status() == Status::Unauthenticated && error.to_string().contains("cannot prove"), "{error}");
+
+    // The other master, the worker, and the client.
+    let mut missing = vec![(Target::Log, false), (Target::Master, false), (Target::Master, true)];
+    poll("all have tried the listener", || {
+        for (hello, kinds, heard) in connections.try_iter() {
+            assert!([Kind::Hello, Kind::Proof].starts_with(&kinds), "{kinds:?}");
+            for token in [endpoint.token.0, endpoint.token.for_clients().0] {
+                assert!(!heard.windows(token.len()).any(|bytes| bytes == token));
+            }
+            if let Some(Hello { target, user, .. }) = hello.filter(|_| kinds.len() == 2) {
+                missing.retain(|peer| *peer != (target, !user.is_empty()));
+            }
+        }
+        missing.is_empty().then_some(()).ok_or(format!("{missing:?}"))
+    });
+}
+
+#[test]
+fn master_logs_the_user_of_a_client() {
+    let master = Process::start_in(&[("CITIUS_LOG", "citius_control::rpc=debug")], &["master", "--listen=127.0.0.1:0"]);
+    master.run(&["ls", "/"]);
+    let name = Command::new("sh").args(["-c", "id -un 2>/dev/null || true"]).output().unwrap().stdout;
+    let user = format!("{:?}", String::from_utf8(name).unwrap().trim());
+    poll("the log names the user", || master.log().contains(&user).then_some(()).ok_or(master.log()));
 }

@@ -264,7 +264,7 @@ fn a_move_loses_nothing_through_a_second_mount_or_a_link() {
     put(data.path().join("kept/f"), b"f");
     assert!(local.fails(2, &["mv", "--force", "/data/kept/f", "/again/kept/f"]).contains("same file"));
     assert!(local.fails(2, &["mv", "/data/kept", "/again/kept/inside"]).contains("into itself"));
-    local.fails(1, &["mv", "--force", "/data/kept", "/again"]);
+    local.fails(2, &["mv", "--force", "/data/kept", "/again"]);
     local.run(&["cp", "--write-type", "must-cache", "/data/kept/f", "/data/memory"]);
     assert!(local.fails(2, &["mv", "/data/memory", "/again"]).contains("same file"));
 
@@ -292,7 +292,8 @@ fn a_ttl_frees_by_default_and_deletes_only_if_asked() {
     assert_eq!((&freed["kind"], &freed["bytes"]), (&json!("ttl-free"), &json!(5000)));
 
     let copy = |code, ttl, from, to| local.fails(code, &["cp", "-r", "--ttl", ttl, "--ttl-action", "delete", from, to]);
-    let outside = format!("file:{}/d/f", data.path().display());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let outside = format!("file:{}", file.path().display());
     copy(0, "7d", "/data/d", "/data/week");
     copy(2, "7", "/data/d", "/data/no-unit");
     // Neither a failed copy nor a merge may get other files deleted.
@@ -343,6 +344,8 @@ fn a_ttl_ends_with_its_directory_in_whatever_way() {
     ["deleted", "deleted/d", "renamed", "kept"].iter().for_each(|name| drop(set_ttl(&format!("/lake/{name}"))));
     local.run(&["rm", "/lake/deleted/d/f", "/lake/kept/f"]);
     local.run(&["mv", "/lake/renamed/f", "/lake/f"]);
+    assert_eq!(ttls().len(), 4, "emptied directories stay");
+    local.run(&["rm", "-r", "/lake/deleted", "/lake/renamed"]);
     assert_eq!(ttls(), ["/lake/kept"]);
 
     // Another program removes directories. With this sync interval, only a change looks at them again.

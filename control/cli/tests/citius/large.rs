@@ -62,7 +62,7 @@ fn file_larger_than_memory_is_read_and_written() {
     compare(std::fs::File::open(data.path().join("copy")).unwrap());
     let load = local.try_run(&["load", "/data/large"]);
     let words = String::from_utf8(load.stderr).unwrap();
-    assert!(load.status.success() && words.contains("larger than the workers' memory of 512 MiB"), "{words}");
+    assert!(load.status.success() && words.contains("larger than the cache of 512 MiB"), "{words}");
 }
 
 #[test]

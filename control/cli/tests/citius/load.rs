@@ -64,6 +64,7 @@ fn parts_of_a_block_are_requested_in_parallel() {
 }
 
 /// Files that a dying worker was loading are loaded by the others, and files that it had loaded are not counted twice.
+/// The summary leaves out those that were lost with it.
 #[test]
 fn load_completes_when_a_worker_dies() {
     let prefix = Prefix::new("load-death");
@@ -85,7 +86,10 @@ fn load_completes_when_a_worker_dies() {
     dying.kill();
     let output = load.wait_with_output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert_all_loaded(&serde_json::from_slice(&output.stdout).unwrap());
+    let summary: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let stayed = master.client().cached((0..FILES).map(|number| format!("/data/{}", name(number)))).unwrap();
+    assert_eq!(summary, serde_json::json!({ "files": stayed.files, "failed": 0, "bytes": stayed.bytes }));
+    assert_eq!(master.json(&["job", "show", "1"])["files"], FILES);
     // The remaining worker serves all files.
     let client =
         master.client_with(Config { local: Local::Never, timeout: Duration::from_secs(60), ..Config::default() });

@@ -234,6 +234,22 @@ fn a_minority_refuses_requests_and_the_cluster_restarts_in_any_order() {
     cluster.masters[0].run(&["rm", "-r", "/kept"]);
 }
 
+/// The nemesis found that a starting worker exited after 30 s without a leader, and took its journal out of the cluster.
+#[test]
+fn a_starting_worker_waits_for_a_leader_as_long_as_it_takes() {
+    let mut cluster = Cluster::start();
+    cluster.workers[0].kill();
+    cluster.masters.iter_mut().for_each(Process::kill);
+    let Cluster { masters, workers, .. } = &mut cluster;
+    masters[0].restart();
+    std::thread::scope(|scope| {
+        scope.spawn(|| workers[0].restart());
+        std::thread::sleep(std::time::Duration::from_secs(33));
+        masters[1].restart();
+    });
+    write(&masters[0].client(), "/file", b"content", WriteType::MustCache).unwrap();
+}
+
 /// The failure once had the status and the exit code of a fault of the under-store.
 #[test]
 fn closing_a_file_without_a_master_fails_and_leaves_the_path_free() {

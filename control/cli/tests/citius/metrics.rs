@@ -165,3 +165,28 @@ fn concurrency_limit_adapts_to_throttling() {
     assert!(recovered.limit() > reduced.limit(), "{} after {}", recovered.limit(), reduced.limit());
     assert!(recovered.limit() <= initial.limit(), "{} after {}", recovered.limit(), initial.limit());
 }
+
+/// Sizes around the limit of a small file, each with every write type that caches, all in flight at once.
+#[test]
+fn small_files_are_cached_when_they_are_written() {
+    use citius_client::{Config, CreateOptions, PUT_BYTES_MAX, WriteType};
+    let bucket = Prefix::new("small-cached");
+    let local = bucket.local_at(bucket.endpoint());
+    let client = local.client_with(Config::default());
+    let types = [WriteType::CacheThrough, WriteType::AsyncThrough, WriteType::MustCache];
+    let files: Vec<_> = [0, 1, 4096, PUT_BYTES_MAX, PUT_BYTES_MAX + 1]
+        .into_iter()
+        .flat_map(|length| types.map(|it| (format!("/data/{it:?}-{length}"), noise(length, length as u64), it)))
+        .collect();
+    let writes = files.iter().map(|(path, content, write_type)| {
+        client.as_async().write_file(path, content, CreateOptions { write_type: *write_type, ..Default::default() })
+    });
+    futures::executor::block_on(futures::future::try_join_all(writes)).unwrap();
+    local.run(&["persist", "/data"]);
+    for (path, content, _) in &files {
+        assert!(local.run(&["cat", path]) == *content, "{path}");
+    }
+    let metrics = Metrics::of(&local);
+    let written: usize = files.iter().map(|(_, content, _)| content.len()).sum();
+    assert_eq!((metrics.count("read_bytes"), metrics.count("write_bytes")), (0, written as u64));
+}

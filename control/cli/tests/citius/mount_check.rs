@@ -278,9 +278,9 @@ fn private_certificate_authority_is_trusted() {
 #[test]
 fn wrong_clock_is_reported() {
     let bucket = Prefix::new("clock");
-    let mut command = Command::new("faketime");
-    command.args(["-f", "+2h"]).arg(citius().get_program()).args(["--json", "mount", "check", &bucket.uri()]);
-    let output = command.args(bucket.options()).output().expect("install the Debian package faketime");
+    let mut command = Command::new(citius().get_program());
+    command.envs(crate::clocks::wrong_clock("+2h")).args(["--json", "mount", "check", &bucket.uri()]);
+    let output = command.args(bucket.options()).output().unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(DENIED), "{error}");
     assert!(error.contains("refused the time of this machine") && error.contains("set the clock"), "{error}");

@@ -40,6 +40,8 @@ struct ProxyState {
     streams: Mutex<Vec<TcpStream>>,
     /// Bytes forwarded to the server.
     forwarded_bytes: AtomicU64,
+    /// The time by which each request is held up.
+    delay: Mutex<Duration>,
 }
 
 impl ProxyState {
@@ -49,12 +51,15 @@ impl ProxyState {
             requests_left: AtomicI64::new(i64::MAX),
             streams: Mutex::default(),
             forwarded_bytes: AtomicU64::new(0),
+            delay: Mutex::default(),
         }
     }
 
     /// Whether to forward bytes from a client. Bytes that start with a method are a new request, and are counted.
     fn may_forward(&self, bytes: &[u8]) -> bool {
         let is_request = METHODS.iter().any(|method| bytes.starts_with(method));
+        let delay = *self.delay.lock().unwrap();
+        std::thread::sleep(if is_request { delay } else { Duration::ZERO });
         let has_requests_left = !is_request || self.requests_left.fetch_sub(1, Ordering::SeqCst) > 0;
         if !has_requests_left {
             self.disconnect_all();
@@ -82,6 +87,11 @@ impl Proxy {
 
     pub(crate) fn address(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.ports[0]).into()
+    }
+
+    /// Makes the server as slow as a distant one.
+    pub(crate) fn delay_requests(&self, delay: Duration) {
+        *self.state.delay.lock().unwrap() = delay;
     }
 
     fn open(&mut self) {
@@ -406,7 +416,7 @@ const CHANGES: [Change; 6] = [
         mount: "/cp",
         command: &["cp", "/a", "/b"],
         path: "/cp/",
-        words: &["looking at", "reading", "writing", "publishing"],
+        words: &["copying", "looking at", "reading", "writing", "publishing"],
         before: &["a"],
         after: &["a", "b"],
     },

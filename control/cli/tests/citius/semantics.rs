@@ -546,3 +546,24 @@ fn corrupted_memory_is_not_published() {
         fixture.wait_no_temporary_files();
     }
 }
+
+/// Regression: with a hugepage pool, a view of a block that had been read before was missing in forked processes.
+#[test]
+fn forked_processes_inherit_views() {
+    let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=64MiB", "--hugepage-pool=true"]);
+    let (client, bytes) = (local.client(), noise(8 << 20, 33));
+    let mut writer = client.create("/f", CreateOptions::default()).unwrap();
+    writer.append(&bytes).unwrap();
+    writer.close().unwrap();
+    let file = client.open("/f").unwrap();
+    file.read_exact_at(&mut vec![0; bytes.len()], 0).unwrap();
+    assert_eq!(client.stats().maps, 1);
+
+    let view = file.view(0, bytes.len()).unwrap();
+    let mappings = std::fs::read_to_string("/proc/self/smaps").unwrap();
+    let (_, mapping) =
+        mappings.split_once(&format!("{:x}-{:x} ", view.as_ptr().addr(), view.as_ptr_range().end.addr())).unwrap();
+    let flags = mapping.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
+    assert!(!flags.contains(" dc"), "the kernel does not copy it: {flags}");
+    assert!(*view == bytes[..]);
+}

@@ -28,6 +28,8 @@ fn isolated(mut command: Command) -> Command {
         command.env_remove(name);
     }
     command.env("CITIUS_KEEP_MEMORY", "0");
+    // Tests that run at the same time would take hugepages from each other.
+    command.env("CITIUS_HUGEPAGE_POOL", "false");
     command.env("XDG_DATA_HOME", "/nonexistent/citius-tests").stdin(Stdio::null());
     command
 }

@@ -6,6 +6,7 @@ use crate::outage::Proxy;
 use crate::support::{Process, TIMEOUT, poll, put};
 use citius_client::{Config, CreateOptions, Status, WaitObserver, WriteType};
 use std::io::Write;
+use std::time::Duration;
 use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
@@ -43,10 +44,16 @@ fn a_full_backlog_stops_only_the_writers_of_its_mount_and_tells_them_why() {
 
 #[test]
 fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() {
-    let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=128MiB", "--shards=2"]);
-    let (client, source) = (local.client(), tempfile::NamedTempFile::new().unwrap());
-    let mut open = ["/a", "/b", "/c"].map(|path| client.create(path, CreateOptions::default()).unwrap());
-    open.iter_mut().for_each(|writer| writer.append(&vec![1; 40 * MIB]).unwrap());
+    let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=64MiB", "--shards=2"]);
+    let (bucket, source) = (Prefix::new("slow-load"), tempfile::NamedTempFile::new().unwrap());
+    bucket.put("block", vec![1; 64 * MIB]);
+    bucket.mount_through(bucket.endpoint(), &local, "/slow", &["--option", "read_bytes_per_second=1048576"]);
+    // This load holds all memory for a minute.
+    local.run(&["load", "--detach", "/slow/block"]);
+    poll("the load has the memory", || {
+        let used = local.client().cluster().unwrap().workers[0].counters.memory_used_bytes;
+        if used == 64 * MIB as u64 { Ok(()) } else { Err(used.to_string()) }
+    });
     put(source.path(), &vec![2; 30 * MIB]);
     let from = format!("file:{}", source.path().display());
     std::thread::scope(|scope| {
@@ -56,7 +63,6 @@ fn a_writer_without_memory_is_told_why_and_leaves_the_queue_at_its_time_limit() 
         assert!(said.starts_with("waiting: the worker at") && said.contains("--memory (given up after"), "{said}");
     });
     wait_for_warning(&local, "writers wait for memory", false);
-    assert!(open.into_iter().all(|writer| writer.close().is_ok()));
 }
 
 /// The rename keeps its locks while its store does not answer.
@@ -99,4 +105,17 @@ fn uploads_that_wait_leave_the_api_to_others() {
         upload.set_nonblocking(true).unwrap();
         assert!(upload.peek(&mut [0]).is_err(), "the others were served while the uploads waited");
     }
+}
+
+/// The copies alone take twice the time limit: 192 objects, 8 at a time, with 3 requests after each other.
+#[test]
+fn a_rename_outlasts_its_time_limit_while_the_store_makes_progress() {
+    let prefix = Prefix::new("long-rename");
+    prefix.put_all((0..192).map(|number| (format!("staged/{number}"), b"content".to_vec())));
+    let proxy = Proxy::start(prefix.endpoint());
+    let local = prefix.local_at(&format!("http://{}", proxy.address()));
+    let client = local.client_with(Config { timeout: Duration::from_secs(9), ..Config::default() });
+    proxy.delay_requests(Duration::from_millis(250));
+    client.rename("/data/staged", "/data/final", false).unwrap();
+    assert_eq!((prefix.entries("final").len(), prefix.entries("staged").len()), (192, 0));
 }

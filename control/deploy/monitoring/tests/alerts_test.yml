@@ -54,6 +54,16 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="CitiusUnderStoreDown"}', value: 1 }]
 
+  - name: CitiusMasterLagging
+    interval: 1m
+    input_series:
+      - { series: 'citius_masters_lagging', values: 0x29 1x30 }
+    promql_expr_test:
+      - { eval_time: 29m, expr: ALERTS, exp_samples: [] }
+      - eval_time: 59m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="CitiusMasterLagging"}', value: 1 }]
+
   - name: CitiusWorkerLost
     interval: 1m
     input_series:
@@ -113,7 +123,8 @@ tests:
   - name: CitiusBacklogNearlyFull
     interval: 1m
     input_series:
-      - { series: 'citius_backlog_bytes', values: 90x29 91x30 }
+      - { series: 'citius_mount_backlog_bytes{mount="/a"}', values: 90x29 91x30 }
+      - { series: 'citius_mount_backlog_bytes{mount="/b"}', values: 90x60 }
       - { series: 'citius_backlog_limit_bytes', values: 100x60 }
     promql_expr_test:
       - { eval_time: 29m, expr: ALERTS, exp_samples: [] }

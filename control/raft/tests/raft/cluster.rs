@@ -207,7 +207,9 @@ async fn the_log_is_kept_for_a_follower_that_answers_but_not_without_limit() {
         leader.metrics().log_bytes
     };
     assert!(log_bytes(55).await > 110_000);
-    assert!(log_bytes(200).await < 300_000);
+    log_bytes(200).await;
+    // The log is cut in the background, after a snapshot. Each look adds an entry, as a running cluster does.
+    eventually(async || (log_bytes(1).await < 300_000).then_some(())).await;
 }
 
 /// The removal was once logged, and then nothing could be committed any more.

@@ -49,14 +49,17 @@ fn rules_follow_renames_and_deletes_of_their_subtree_only() {
 }
 
 #[test]
-fn only_pinned_files_are_freed_when_they_are_deleted_or_replaced() {
+fn files_are_freed_when_they_are_deleted_or_replaced() {
     let mut fixture = Fixture::new();
     for change in [pin("/d", true), pin("/model", true), quota("/e", Some(1))] {
         fixture.done(change);
     }
     assert_eq!(carry_out(&mut fixture, delete("/d/f", false)), [free(ROOT, "d/f")]);
-    assert_eq!(carry_out(&mut fixture, delete("/e/f", false)), []);
-    assert_eq!(carry_out(&mut fixture, rename("/model.new", "/model", true)), [free(ROOT, "model")]);
+    assert_eq!(carry_out(&mut fixture, delete("/e/f", false)), [free(ROOT, "e/f")]);
+    assert_eq!(
+        carry_out(&mut fixture, rename("/model.new", "/model", true)),
+        [free(ROOT, "model"), free(ROOT, "model.new")]
+    );
     assert_eq!(paths(&fixture), ["/d", "/e", "/model"]);
 }
 

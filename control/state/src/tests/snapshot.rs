@@ -22,8 +22,9 @@ fn fixture_with_everything() -> Fixture {
     fixture
 }
 
+/// The same, restricted to what version 6 could store.
 fn fixture_of_version_6() -> Fixture {
-    let mut fixture = fixture_of_version_5();
+    let mut fixture = fixture_with_rules();
     fixture.done(jobs::ttl("/w", 5, citius_wire::TtlAction::Free));
     for (job, retry_reason) in [(1, None), (2, Some("no answer"))] {
         fixture.done(jobs::submit(citius_wire::JobKind::Load, "/data"));
@@ -35,8 +36,18 @@ fn fixture_of_version_6() -> Fixture {
     fixture
 }
 
-fn fixture_of_version_5() -> Fixture {
-    let mut fixture = fixture_of_version_4();
+fn fixture_with_rules() -> Fixture {
+    let mut fixture = fixture_with_writes_and_intents();
+    fixture.done(mount_set("/data", "x"));
+    for intent in fixture.state.intents.by_id.values_mut() {
+        intent.began_ms = fixture.now_ms;
+    }
+    let action = Action::Rename { from: "/m/a".to_owned(), to: "/m/b".to_owned(), overwrite: true };
+    let versions = PriorVersions { source: Some(b"v1".to_vec()), target: Some(b"v2".to_vec()) };
+    fixture.done(Change::IntentBegin { mount: ROOT, action, versions });
+    let attributes = Attributes { owner: Some("ada".to_owned()), modified_ms: Some(7), ..Attributes::default() };
+    fixture.done(set_attributes("/w/4", attributes));
+    fixture.done(chmod("/data", 0o750));
     fixture.done(pin("/w", true));
     fixture.done(quota("/data", Some(1 << 40)));
     fixture.file(key(0xe0), "/backlog");
@@ -50,36 +61,7 @@ fn fixture_of_version_5() -> Fixture {
     fixture
 }
 
-/// The same, restricted to what version 4 could store.
-fn fixture_of_version_4() -> Fixture {
-    let mut fixture = fixture_of_version_3();
-    let attributes = Attributes { owner: Some("ada".to_owned()), modified_ms: Some(7), ..Attributes::default() };
-    fixture.done(set_attributes("/w/4", attributes));
-    fixture.done(chmod("/data", 0o750));
-    fixture
-}
-
-/// The same, restricted to what version 3 could store.
-fn fixture_of_version_3() -> Fixture {
-    let mut fixture = fixture_of_version_2();
-    for intent in fixture.state.intents.by_id.values_mut() {
-        intent.began_ms = fixture.now_ms;
-    }
-    let action = Action::Rename { from: "/m/a".to_owned(), to: "/m/b".to_owned(), overwrite: true };
-    let versions = PriorVersions { source: Some(b"v1".to_vec()), target: Some(b"v2".to_vec()) };
-    fixture.done(Change::IntentBegin { mount: ROOT, action, versions });
-    fixture
-}
-
-/// The same, restricted to what version 2 could store.
-fn fixture_of_version_2() -> Fixture {
-    let mut fixture = fixture_of_version_1();
-    fixture.done(mount_set("/data", "x"));
-    fixture
-}
-
-/// The same, restricted to what version 1 could store.
-fn fixture_of_version_1() -> Fixture {
+fn fixture_with_writes_and_intents() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.file(key(1), "/data/ü #/kept");
     fixture.done(register(2, 1));
@@ -101,9 +83,6 @@ fn fixture_of_version_1() -> Fixture {
     let (refused, _) = fixture.begun(delete("/none", false));
     fixture.finish(refused, Err(Failure::new(Status::NotFound, "nothing is there")));
     fixture.done(Change::WorkerGone { worker: WorkerId(2), incarnation: Incarnation(1) });
-    for intent in fixture.state.intents.by_id.values_mut() {
-        intent.began_ms = 0;
-    }
     fixture
 }
 
@@ -165,20 +144,14 @@ fn the_golden_snapshot_is_read_and_written() {
 }
 
 #[test]
-fn snapshots_of_earlier_versions_are_readable() {
-    for (name, mut fixture) in [
-        ("snapshot-1.bin", fixture_of_version_1()),
-        ("snapshot-2.bin", fixture_of_version_2()),
-        ("snapshot-3.bin", fixture_of_version_3()),
-        ("snapshot-4.bin", fixture_of_version_4()),
-        ("snapshot-5.bin", fixture_of_version_5()),
-        ("snapshot-6.bin", fixture_of_version_6()),
-    ] {
-        fixture.state.assume_no_conditions();
-        let mut restored = State::restore(&mut golden(name, &[]).as_slice()).unwrap();
-        restored.validate();
-        assert_same_behavior(&mut fixture.state, &mut restored);
-    }
+fn snapshots_of_version_6_are_the_oldest_that_are_read() {
+    let (mut fixture, mut golden) = (fixture_of_version_6(), golden("snapshot-6.bin", &[]));
+    fixture.state.assume_no_conditions();
+    let mut restored = State::restore(&mut golden.as_slice()).unwrap();
+    restored.validate();
+    assert_same_behavior(&mut fixture.state, &mut restored);
+    golden[8] = 5;
+    assert_eq!(State::restore(&mut golden.as_slice()).err().unwrap().kind(), std::io::ErrorKind::Unsupported);
 }
 
 /// Regression: the whole state was serialised while commands waited, for a second with a million names.

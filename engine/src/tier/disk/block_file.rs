@@ -9,7 +9,7 @@
 
 use super::buffer::Buffer;
 use super::folder::{DiskError, Folder};
-use crate::store::{sectors_of, verify_sectors};
+use crate::index::{sectors_of, verify_sectors};
 use citius_wire::units::SECTOR_BYTES;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::fs::OFlags;

@@ -5,7 +5,7 @@ use super::block_file::{BlockFile, FileWriter, Piece, name_of, number_of};
 use super::buffer::Buffer;
 use super::folder::{DiskError, Folder};
 use super::index::{Change, Index, Record};
-use crate::store::{sectors_of, verify_sectors};
+use crate::index::{sectors_of, verify_sectors};
 use rustix::fs::OFlags;
 use std::io;
 use std::ops::Range;

@@ -31,6 +31,8 @@ pub enum BackingChoice {
     /// The best kind that the machine grants.
     #[default]
     Best,
+    /// The best kind that leaves the system's hugepage pool alone.
+    OutsidePool,
     /// Only this kind, with as many pages as it has.
     Only(Backing),
 }

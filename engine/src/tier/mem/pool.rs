@@ -69,7 +69,8 @@ impl Grant {
         let (backing, pages, reservation) = choose_backing(choice, wanted, kept.min(wanted))?;
         let hugepages_kept = if backing == Backing::Hugetlb { kept.min(wanted) } else { 0 };
         let reservation = reservation.map(|reservation| Arc::new(Mutex::new(reservation)));
-        Ok(Self { backing, pages, note: system.advice(backing, pages, wanted), hugepages_kept, reservation })
+        let note = system.advice(backing, pages, wanted).filter(|_| choice != BackingChoice::OutsidePool);
+        Ok(Self { backing, pages, note, hugepages_kept, reservation })
     }
 }
 
@@ -383,7 +384,11 @@ fn choose_backing(
     wanted: u32,
     kept: u32,
 ) -> Result<(Backing, u32, Option<HugepageReservation>), MemError> {
-    let is_allowed = |backing| matches!(choice, BackingChoice::Best) || choice == BackingChoice::Only(backing);
+    let is_allowed = |backing| match choice {
+        BackingChoice::Best => true,
+        BackingChoice::OutsidePool => backing != Backing::Hugetlb,
+        BackingChoice::Only(only) => backing == only,
+    };
     if is_allowed(Backing::Hugetlb) {
         let least = if choice == BackingChoice::Best { wanted.div_ceil(HUGETLB_PART_MIN) } else { 1 };
         let refused = match reserve_hugepages(wanted - kept) {

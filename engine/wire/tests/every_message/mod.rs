@@ -38,6 +38,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
     }
     match head.prelude.kind {
         Kind::Hello => either::<Hello>(head),
+        Kind::Proof => either::<Proof>(head),
         Kind::Batch => either::<Batch>(head),
         Kind::List => either::<List>(head),
         Kind::Register => either::<Register>(head),
@@ -49,6 +50,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Seal => either::<Seal>(head),
         Kind::Stage => either::<Stage>(head),
         Kind::Publish => either::<Publish>(head),
+        Kind::Put => either::<Put>(head),
         Kind::Load => either::<Load>(head),
         Kind::Free => either::<Free>(head),
         Kind::Resident => either::<Resident>(head),
@@ -60,6 +62,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Warm => either::<Warm>(head),
         Kind::StageCopy => either::<StageCopy>(head),
         Kind::Recall => either::<Recall>(head),
+        kind @ Kind::Unknown(_) => Err(FrameError::Archive(kind)),
     }
 }
 
@@ -134,11 +137,17 @@ fn master_samples(s: &mut Samples) {
     let file = FileKey(*b"0123456789abcdef");
 
     s.ask("hello", &hello(), &[]);
-    s.answer::<Hello>(
-        "hello",
-        Ok(Welcome { worker: WorkerId(2), epoch: Epoch(9), shards: 3, release: "0.1.0".into() }),
-        &[],
-    );
+    for (name, target) in [
+        ("hello.master", Target::Master),
+        ("hello.log", Target::Log),
+        ("hello.retirement", Target::Retirement { master: 5 }),
+    ] {
+        s.ask(name, &Hello { target, ..hello() }, &[]);
+    }
+    s.answer::<Hello>("hello", Ok(Challenge { nonce: [0x5e; 32] }), &[]);
+    s.ask("proof", &Proof { mac: [0xc3; 32] }, &[]);
+    let welcome = Welcome { worker: WorkerId(2), epoch: Epoch(9), shards: 3, release: "0.1.0".into() };
+    s.answer::<Proof>("proof", Ok(Admission { mac: [0x3c; 32], welcome }), &[]);
     s.ask("batch", &Batch { first: Serial(41), operations: operations() }, &[]);
     s.answer::<Batch>("batch", Ok(BatchReply { results: outcomes().into_iter().map(Ok).collect() }), &[]);
     s.answer::<Batch>(
@@ -244,6 +253,9 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5 }, &[]);
     s.answer::<Publish>("publish", Ok(Published { file }), &[]);
+    let content = b"content".to_vec();
+    s.ask("put", &Put { capability: vec![7; 40], incarnation: Incarnation(3), must_sync: true, content }, &[]);
+    s.answer::<Put>("put", Ok(Published { file }), &[]);
     s.ask("load", &Load { handle, index: 1 }, &[]);
     s.answer::<Load>("load", Ok(Done {}), &[]);
     s.ask("warm", &Warm { capability: vec![7; 40], index: 1 }, &[]);
@@ -280,7 +292,8 @@ fn shard_samples(s: &mut Samples) {
 }
 
 pub(crate) fn hello() -> Hello {
-    Hello { token: Token(core::array::from_fn(|i| i as u8)), client: ClientId([0xc1; 16]), shard: 2 }
+    let nonce = core::array::from_fn(|i| i as u8);
+    Hello { nonce, client: ClientId([0xc1; 16]), user: "ada".into(), target: Target::Shard(2) }
 }
 
 pub(crate) fn read() -> Read {
@@ -658,5 +671,6 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
             quota_bytes: None,
             used_bytes: 7,
         }]),
+        Outcome::Progressing,
     ]
 }

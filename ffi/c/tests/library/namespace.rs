@@ -54,6 +54,7 @@ fn directories_are_made_listed_renamed_and_deleted() {
     let mut file = null_mut();
     assert_eq!(c!(citius_open(client, text("/data").as_ptr(), &raw mut file)), -libc::EISDIR);
     assert_eq!(mkdir("data/relative", 0), -libc::EINVAL);
+    assert_eq!(mkdir("citius://other:7700/data/url", 1), -libc::EINVAL);
     c!(citius_disconnect(client));
 }
 

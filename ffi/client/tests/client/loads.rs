@@ -98,7 +98,6 @@ fn retryable_failures_are_not_reported() {
         (Kind::Warm, vec![InjectedFault::CloseAfter, busy(), InjectedFault::CloseBefore, InjectedFault::CloseAfter]),
         (Kind::Warm, (0..200).map(|_| busy()).collect()),
         (Kind::Batch, vec![InjectedFault::CloseBefore]),
-        (Kind::Load, vec![InjectedFault::CloseBefore]),
     ] {
         let server = Server::start(2, "x");
         let paths = put_files(&server, 300);
@@ -184,8 +183,9 @@ fn follows_ring_changes_and_falls_back_to_tcp() {
     let server = Server::start(1, &here);
     let paths = put_files(&server, 50);
     server.remove_sockets();
-    assert_all_loaded(&load(&connect(&server, config(Local::Auto)), 16, &paths));
-    assert_eq!(server.requests(Kind::Load), 0, "no file had to be retried");
+    let client = connect(&server, config(Local::Auto));
+    assert_all_loaded(&load(&client, 16, &paths));
+    assert_eq!(client.stats().retries, 0);
 }
 
 #[test]

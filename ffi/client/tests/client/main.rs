@@ -2,6 +2,8 @@
 //! inject every kind of fault.
 #![allow(clippy::unwrap_used)]
 
+mod async_calls;
+mod interrupts;
 mod loads;
 mod local;
 mod memory;

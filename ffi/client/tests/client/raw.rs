@@ -12,8 +12,9 @@ fn pipelines_32_reads_on_one_connection() {
     server.put("/f", bytes.clone(), BLOCK);
     let deadline = Deadline::after(Duration::from_secs(10));
     let client = wire::ClientId([3; 16]);
-    let hello = |shard| wire::Hello { token: TOKEN, client, shard };
-    let mut master = Connection::connect(&Address::Tcp(server.master.clone()), &hello(0), deadline).unwrap();
+    let hello = |target| wire::Credentials { token: TOKEN, client, user: String::new(), target };
+    let mut master =
+        Connection::connect(&Address::Tcp(server.master.clone()), &hello(wire::Target::Master), deadline).unwrap();
     assert_eq!(master.welcome().worker, wire::WorkerId(0));
     let open = wire::Batch {
         first: wire::Serial(1),
@@ -23,7 +24,7 @@ fn pipelines_32_reads_on_one_connection() {
     let Some(Ok(wire::Outcome::Opened(opened))) = results.pop() else { panic!("no file") };
     let shard = server.state.rings.lock().unwrap()[0].owner(opened.place, 0).unwrap().shard;
     let address = Address::Tcp(server.members[0].data_address.clone());
-    let mut worker = Connection::connect(&address, &hello(shard), deadline).unwrap();
+    let mut worker = Connection::connect(&address, &hello(wire::Target::Shard(shard)), deadline).unwrap();
     let handle = worker.attach(opened.info.version, wire::Access::Read, &opened.capability, deadline).unwrap();
 
     let read = |offset| wire::Read { handle, length: 4096, offset, mode: wire::ReadMode::Cache };
@@ -46,7 +47,7 @@ fn pipelines_32_reads_on_one_connection() {
     worker.queue(&read(4096));
     worker.flush(deadline).unwrap();
     worker.receive(0, deadline).unwrap();
-    assert_eq!(worker.view_reply::<wire::Read>().unwrap().crcs.len(), 1);
+    assert_eq!(worker.reply::<wire::Read>().unwrap().crcs.len(), 1);
     worker.receive(0, deadline).unwrap();
     assert!(matches!(worker.reply::<wire::Map>(), Err(Fault::Unexpected(_))), "a reply of another kind");
     worker.read_sectors(4096..8192, 0, &mut buffer, deadline).unwrap();

@@ -133,15 +133,33 @@ fn staging_and_publishing_survive_broken_connections() {
     assert!(client.stats().retries >= 4 && !aborted(&server));
 }
 
+#[test]
+fn a_small_file_takes_one_request_to_its_worker_which_can_be_repeated() {
+    let server = Server::start(2, "x");
+    let (client, bytes) = (connect(&server, config(Local::Never)), pattern(citius_wire::PUT_BYTES_MAX));
+    write(&client, "/f", &bytes, WriteType::CacheThrough);
+    let kinds = [Kind::Put, Kind::Attach, Kind::Write, Kind::Seal, Kind::Stage, Kind::Publish];
+    assert_eq!(kinds.map(|kind| server.requests(kind)), [1, 0, 0, 0, 0, 0]);
+    let busy = InjectedFault::Fail(Failure::new(Status::Busy, "not now"));
+    server.inject(Kind::Put, [InjectedFault::CloseBefore, busy, InjectedFault::CloseAfter]);
+    client.write_file("/g", &bytes, options(WriteType::Through)).unwrap();
+    assert!(*server.bytes_of("/f").unwrap() == bytes && *server.bytes_of("/g").unwrap() == bytes);
+}
+
 /// Regression: after a crash, files that were published got `InvalidArgument` or `NotFound`.
 #[test]
 fn interrupted_publication_is_reported_as_uncertain() {
-    for status in [Status::InvalidArgument, Status::NotFound] {
+    let large = citius_wire::PUT_BYTES_MAX + 1;
+    for (kind, length, status) in [
+        (Kind::Publish, large, Status::InvalidArgument),
+        (Kind::Publish, large, Status::NotFound),
+        (Kind::Put, 1, Status::NotFound),
+    ] {
         let server = Server::start(1, "x");
         let forgotten = InjectedFault::Fail(Failure::new(status, "what file?"));
-        server.inject(Kind::Publish, [InjectedFault::CloseAfter, forgotten]);
+        server.inject(kind, [InjectedFault::CloseAfter, forgotten]);
         let mut writer = connect(&server, config(Local::Never)).create("/f", options(WriteType::Through)).unwrap();
-        writer.append(b"x").unwrap();
+        writer.append(&pattern(length)).unwrap();
         let error = writer.close().unwrap_err();
         assert_eq!(error.status(), Status::Unavailable);
         assert!(error.message().contains("may be complete or absent"), "{error}");
@@ -176,20 +194,18 @@ fn copies_within_an_under_store() {
     assert_eq!((server.requests(Kind::Read), server.requests(Kind::Write)), (0, 0));
 }
 
-/// If reading and writing is better or the only way, this is reported before anything is created.
+/// If reading and writing is the only way, this is reported before anything is created.
 #[test]
 fn reports_unsupported_copies() {
     let server = Server::start(1, "x");
     let client = connect(&server, config(Local::Never));
     let long = pattern(9 << 20);
-    server.put("/short", long[..(8 << 20) - 1].to_vec(), BLOCK);
     server.put("/long", long.clone(), BLOCK);
     server.put_as("/memory", long, BLOCK, Persistence::MemoryOnly, Epoch(1));
     let copy = |from: &str, to: &str, write_type| {
         let options = CreateOptions { write_type, ..THROUGH };
         client.copy_in_store(&client.open(from).unwrap(), to, options, &|| true).unwrap_err().status()
     };
-    assert_eq!(copy("/short", "/to", WriteType::Through), Status::Unsupported);
     assert_eq!(copy("/memory", "/to", WriteType::Through), Status::Unsupported);
     assert_eq!(copy("/long", "/to", WriteType::MustCache), Status::Unsupported);
     assert_eq!(copy("/long", "/no/directory", WriteType::Through), Status::Unsupported);

@@ -4,6 +4,7 @@ import builtins
 from collections.abc import Sequence
 from typing import final
 
+from _typeshed import StrPath
 from typing_extensions import Buffer, disjoint_base
 
 __all__ = ["Client", "FileInfo", "Lineage", "MappedFile", "Reader", "Writer"]
@@ -17,48 +18,51 @@ class Client:
     def address(self) -> str:
         """`HOST:PORT` of the master."""
 
-    def stat(self, path: str) -> FileInfo:
+    def stat(self, path: StrPath) -> FileInfo:
         """Metadata of a file or directory."""
 
-    def list(self, path: str) -> list[FileInfo]:
+    def list(self, path: StrPath) -> list[FileInfo]:
         """The entries of a directory, in the order of their names."""
 
-    def mkdir(self, path: str, parents: bool = False) -> None:
+    def mkdir(self, path: StrPath, parents: bool = False) -> None:
         """Creates a directory. With `parents`, also its missing parents, and it may exist."""
 
-    def rename(self, source: str, target: str, overwrite: bool = False) -> None:
+    def rename(self, source: StrPath, target: StrPath, overwrite: bool = False) -> None:
         """Renames a file or directory atomically. With `overwrite`, replaces an existing file."""
 
-    def delete(self, path: str, recursive: bool = False) -> None:
+    def move(self, source: StrPath, target: StrPath, overwrite: bool = False) -> None:
+        """Like `rename`, but also between mounts. There it waits for a job of the workers, which goes on if the call is interrupted."""
+
+    def delete(self, path: StrPath, recursive: bool = False) -> None:
         """Deletes a file or an empty directory. With `recursive`, also the content of a directory."""
 
-    def chmod(self, path: str, mode: int) -> None:
+    def chmod(self, path: StrPath, mode: int) -> None:
         """Sets the permission bits, such as 0o640. They are stored and shown, but not enforced."""
 
-    def chown(self, path: str, owner: str | None = None, group: str | None = None) -> None:
+    def chown(self, path: StrPath, owner: str | None = None, group: str | None = None) -> None:
         """Sets the owner, the group, or both, by name."""
 
-    def utime(self, path: str, times: tuple[float, float]) -> None:
+    def utime(self, path: StrPath, times: tuple[float, float]) -> None:
         """Sets the times of access and modification, in seconds since 1970."""
 
-    def copy(self, source: str, target: str, overwrite: bool = False) -> None:
+    def copy(self, source: StrPath, target: StrPath, overwrite: bool = False) -> None:
         """Copies a file, in the under-store if that can copy. Creates missing parent directories."""
 
-    def load(self, path: str) -> int:
-        """Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes."""
+    def load(self, path: StrPath) -> int:
+        """Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes that stayed in the cache."""
 
-    def free(self, path: str) -> int:
+    def free(self, path: StrPath) -> int:
         """Drops the cached blocks of a file, or of all files below a directory. Returns the number of bytes."""
 
-    def persist(self, path: str) -> None:
+    def persist(self, path: StrPath) -> None:
         """Persists the must-cache files at and below a path, and waits for them and for the async-through files there."""
 
     def lineage_create(
         self,
-        command: Sequence[str],
+        command: Sequence[StrPath],
         *,
-        outputs: Sequence[str],
-        inputs: Sequence[str] | None = None,
+        outputs: Sequence[StrPath],
+        inputs: Sequence[StrPath] | None = None,
         env: dict[str, str] | None = None,
         runner: str | None = None,
         deterministic: bool = True,
@@ -83,13 +87,13 @@ class Client:
     def lineage_remove(self, id: int) -> None:
         """Removes a record and cancels its run. Its outputs stay, and are persisted in the background."""
 
-    def read_files(self, paths: Sequence[str]) -> builtins.list[bytes]:
+    def read_files(self, paths: Sequence[StrPath]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
 
-    def open_reader(self, path: str) -> Reader:
+    def open_reader(self, path: StrPath) -> Reader:
         """Opens a file for reading."""
 
-    def create(self, path: str, overwrite: bool, write_type: str | None = None) -> Writer:
+    def create(self, path: StrPath, overwrite: bool, write_type: str | None = None) -> Writer:
         """Creates a file, and its missing parent directories."""
 
 @final
@@ -208,5 +212,5 @@ class Writer:
     def close(self) -> None:
         """Completes the file. Does nothing if it was closed or discarded before, or if the parent process is writing it."""
 
-    def discard(self) -> None:
-        """Discards the file. Does nothing in the same cases as `close`."""
+    def discard(self) -> bool:
+        """Discards the file, in the cases in which `close` would complete it. Returns whether it did."""

@@ -1,5 +1,7 @@
 """The connection to a cluster."""
 
+import os
+
 from citius import _citius
 from citius.file import File
 from citius.url import SCHEME, split_url
@@ -15,7 +17,8 @@ class Client(_citius.Client):
     `citius` command finds it: by the environment variables CITIUS_MASTER, CITIUS_TOKEN_FILE and CITIUS_HOME, and then in the
     user's data directory. `timeout` limits each call, in seconds.
 
-    Failures are raised as `OSError` or its subclass for the error number, such as `FileNotFoundError`.
+    Failures are raised as `OSError` or its subclass for the error number, such as `FileNotFoundError`. Ctrl-C ends a call
+    as its time limit would, with `KeyboardInterrupt`.
     """
 
     _arguments: tuple[str | None, str | None, float | None]
@@ -32,7 +35,7 @@ class Client(_citius.Client):
     def __repr__(self) -> str:
         return f"<citius.Client of {self.address}>"
 
-    def open(self, path: str, mode: str = "rb", *, write_type: str | None = None) -> File:
+    def open(self, path: str | os.PathLike[str], mode: str = "rb", *, write_type: str | None = None) -> File:
         """Opens a file to read it ("rb"), to write it ("wb"), or to write it unless it exists ("xb").
 
         Writing creates missing parent directories. Readers see the file when it is closed. `write_type` says where it is then:

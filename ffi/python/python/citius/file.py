@@ -2,11 +2,25 @@
 
 import io
 import os
+import warnings
 
 from citius import _citius
+from citius.closing import Opening, Reason
 
 # The length of a range that ends with its file.
 TO_THE_END = 2**63 - 1
+
+# Why a file was discarded, for programs that may have expected to publish it.
+WARNINGS = {
+    Reason.FAILED_PROGRAM: "it was closed while an exception was passing: call commit() to keep it nevertheless",
+    Reason.COLLECTED: "it was never closed: close it, or write it in a `with` block",
+}
+
+
+def report_discarded(name: str, reason: Reason) -> None:
+    """Warns of a discarded file, if the program may have expected to publish it."""
+    if reason in WARNINGS:
+        warnings.warn(f"{name} was discarded, because {WARNINGS[reason]}", RuntimeWarning, stacklevel=3)
 
 
 class File(io.RawIOBase):
@@ -15,28 +29,36 @@ class File(io.RawIOBase):
     A file open for reading stays at the version that it has read first, even if the file is replaced. Use `io.BufferedReader` to
     read a few bytes at a time.
 
-    A file being written becomes visible when it is closed, as a whole, and replaces an existing one. If a `with` block ends by an
-    exception, the file is discarded.
+    A file being written becomes visible when it is closed, as a whole, and replaces an existing one. Only a deliberate close does that.
+    The file is discarded if it is collected, or closed because of an exception: at the end of a `with` block, or in a `finally` or
+    `except` block that raises or exits. The same holds for wrappers of the file.
     """
 
     _reader: _citius.Reader | None = None
     _writer: _citius.Writer | None = None
+    # Set if the reason of the next close is known.
+    _reason: Reason | None = None
 
     def __init__(
-        self, client: _citius.Client, path: str, mode: str = "rb", *, autocommit: bool = True, write_type: str | None = None
+        self,
+        client: _citius.Client,
+        path: str | os.PathLike[str],
+        mode: str = "rb",
+        *,
+        autocommit: bool = True,
+        write_type: str | None = None,
     ):
         super().__init__()
-        self.name = path
+        self.name = os.fspath(path)
         self.mode = mode
         self._position = 0
         self._autocommit = autocommit
         match mode:
             case "rb":
                 self._reader = client.open_reader(path)
-            case "wb":
-                self._writer = client.create(path, overwrite=True, write_type=write_type)
-            case "xb":
-                self._writer = client.create(path, overwrite=False, write_type=write_type)
+            case "wb" | "xb":
+                self._opening = Opening()
+                self._writer = client.create(path, overwrite=mode == "wb", write_type=write_type)
             case _:
                 raise ValueError(f"cannot open {path} in mode {mode!r}: use 'rb', 'wb' or 'xb'")
 
@@ -44,9 +66,16 @@ class File(io.RawIOBase):
         return f"<citius.File {self.name} in mode {self.mode!r}>"
 
     def __exit__(self, kind, error, traceback) -> None:
-        if kind is not None and self._writer is not None:
-            self.discard()
+        self._reason = Reason.DELIBERATE if kind is None else Reason.FAILED_BLOCK
         self.close()
+
+    def __del__(self) -> None:
+        self._reason = Reason.COLLECTED
+        self.close()
+
+    def _dealloc_warn(self, wrapper) -> None:
+        """The wrappers of `io` call this before they close the file because they are collected."""
+        self._reason = Reason.COLLECTED
 
     def readable(self) -> bool:
         return self._reader is not None
@@ -119,20 +148,32 @@ class File(io.RawIOBase):
         return count
 
     def close(self) -> None:
-        """Closes the file. One that was written is complete in its under-store, and visible, when this returns."""
+        """Closes the file. One that was written is complete in its under-store, and visible, when this returns from a deliberate close."""
         if self.closed:
             return
-        try:
-            if self._writer is not None and self._autocommit:
+        self._reader = None
+        super().close()
+        if self._writer is None:
+            return
+        reason = self._reason or self._opening.reason_of_close()
+        if reason is Reason.DELIBERATE:
+            if self._autocommit:
                 self._writer.close()
-        finally:
-            self._reader = None
-            super().close()
+        elif self._writer.discard():
+            report_discarded(self.name, reason)
 
     def commit(self) -> None:
-        """Makes a file visible that was opened with `autocommit=False`. fsspec calls this at the end of a transaction."""
-        if self._writer is not None:
-            self._writer.close()
+        """Closes the file and makes it visible, also while an exception is passing.
+
+        A file that was opened with `autocommit=False` must be closed first: its wrappers may still hold some of its bytes. fsspec calls
+        this for such files at the end of a transaction.
+        """
+        if self._writer is None:
+            return
+        if not self._autocommit and not self.closed:
+            raise ValueError(f"{self.name} is still open at the end of its transaction: close it first")
+        super().close()
+        self._writer.close()
 
     def discard(self) -> None:
         """Discards what was written. An existing file stays as it was."""

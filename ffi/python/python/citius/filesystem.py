@@ -4,16 +4,29 @@ Programs do not import this module: fsspec finds it by the entry point of the pa
 """
 
 import errno
+import glob
 import io
+import os
+import posixpath
+import shutil
+import time
+import uuid
 from collections import defaultdict
+from contextlib import contextmanager, suppress
 from datetime import datetime, timezone
 
 from fsspec import AbstractFileSystem
-from fsspec.utils import stringify_path
+from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.compression import compr
+from fsspec.core import get_compression
+from fsspec.implementations.local import LocalFileSystem
+from fsspec.utils import isfilelike, stringify_path
 
+from citius import overlap, selection
 from citius.client import Client
-from citius.file import TO_THE_END, File
-from citius.url import SCHEME, split_url
+from citius.closing import Reason, reason_of_upload
+from citius.file import TO_THE_END, File, report_discarded
+from citius.url import SCHEME, ambiguous, check_address, possible_directory, split_url
 
 # Small reads are answered from a buffer of this size.
 BUFFER_BYTES = 64 << 10
@@ -28,22 +41,41 @@ class CitiusFileSystem(AbstractFileSystem):
     protocol = "citius"
     root_marker = "/"
 
-    def __init__(self, address=None, token=None, timeout=None, write_type=None, **storage_options):
+    def __init__(self, address=None, token=None, timeout=None, write_type=None, *, _directory=None, **storage_options):
         super().__init__(**storage_options)
         self.address = address
         self.write_type = write_type
         self.client = Client(address, token, timeout=timeout)
+        # fsspec calls these on the class to find the file system of a URL, and on an instance to use a path. Only the instance can
+        # tell whether the address is its own.
+        self._strip_protocol = self._own_path
+        self._parent = lambda path: posixpath.dirname(self._own_path(path))
+        if _directory is not None:
+            self._own_path(f"{SCHEME}{_directory}/...")
 
     @classmethod
     def _strip_protocol(cls, path):
         if isinstance(path, list):
             return [cls._strip_protocol(each) for each in path]
-        return "/" + split_url(stringify_path(path))[1].strip("/")
+        address, path = _parse(path)
+        return path if address is None else PathOfServer(path, address)
+
+    def _own_path(self, path):
+        if isinstance(path, list):
+            return [self._own_path(each) for each in path]
+        address, path = _parse(path)
+        if address is None:
+            return path
+        if ":" in address:
+            check_address(address, path, self.client.address)
+        elif not self.isdir(f"/{address}"):
+            raise ambiguous(SCHEME + path[1:])
+        return path
 
     @staticmethod
     def _get_kwargs_from_urls(path):
-        address, _ = split_url(stringify_path(path))
-        return {"address": address} if address else {}
+        address, _ = _parse(path)
+        return {} if address is None else {"address" if ":" in address else "_directory": address}
 
     def unstrip_protocol(self, name):
         address = split_url(self.address)[0] if self.address and self.address.startswith(SCHEME) else self.address
@@ -78,6 +110,19 @@ class CitiusFileSystem(AbstractFileSystem):
         except (FileNotFoundError, NotADirectoryError):
             return None
 
+    def walk(self, path, maxdepth=None, topdown=True, on_error=None, **kwargs):
+        """By default only missing directories are left out. After another failure, a copy would lack files without an error."""
+        return super().walk(path, maxdepth, topdown, on_error or _raise_unless_missing, **kwargs)
+
+    def glob(self, path, maxdepth=None, **kwargs):
+        return super().glob(stringify_path(path), maxdepth, **kwargs)
+
+    def tree(self, path="/", *args, **kwargs):
+        return super().tree(stringify_path(path), *args, **kwargs)
+
+    def expand_path(self, path, recursive=False, maxdepth=None, **kwargs):
+        return selection.expand(self, path, recursive, maxdepth)
+
     def modified(self, path):
         return datetime.fromtimestamp(self.info(path)["mtime"], timezone.utc)
 
@@ -94,6 +139,14 @@ class CitiusFileSystem(AbstractFileSystem):
         self.client.chmod(self._strip_protocol(path), mode)
 
     # Content
+
+    def open(self, path, mode="rb", block_size=None, cache_options=None, compression=None, **kwargs):
+        # For text, fsspec calls this method again.
+        if compression is None or "r" in mode or "b" not in mode:
+            return super().open(path, mode, block_size, cache_options, compression, **kwargs)
+        compression = get_compression(self._strip_protocol(path), compression)
+        file = super().open(path, mode, block_size, cache_options, **kwargs)
+        return file if compression is None else CompressedFile(file, compr[compression](file, mode="w"))
 
     def _open(self, path, mode="rb", block_size=None, autocommit=True, cache_options=None, **kwargs):
         file = File(self.client, path, mode, autocommit=autocommit, write_type=self.write_type)
@@ -128,9 +181,56 @@ class CitiusFileSystem(AbstractFileSystem):
                 results[index] = part
         return results
 
+    def pipe(self, path, value=None, **kwargs):
+        super().pipe(stringify_path(path), value, **kwargs)
+
     def pipe_file(self, path, value, mode="overwrite", **kwargs):
-        with self._open(self._strip_protocol(path), "xb" if mode == "create" else "wb") as file:
+        with self.open(path, "xb" if mode == "create" else "wb") as file:
             file.write(value)
+
+    def touch(self, path, truncate=True, **kwargs):
+        try:
+            self.pipe_file(path, b"", mode="overwrite" if truncate else "create")
+        except FileExistsError:
+            self.client.utime(self._strip_protocol(path), (time.time(),) * 2)
+
+    # Copies
+
+    def put_file(self, lpath, rpath, callback=DEFAULT_CALLBACK, mode="overwrite", **kwargs):
+        if os.path.isdir(lpath):
+            return self.makedirs(rpath, exist_ok=True)
+        with open(lpath, "rb") as source, self.open(rpath, "xb" if mode == "create" else "wb", **kwargs) as target:
+            callback.set_size(os.fstat(source.fileno()).st_size)
+            while data := source.read(self.blocksize):
+                callback.relative_update(target.write(data))
+
+    def put(self, lpath, rpath, recursive=False, callback=DEFAULT_CALLBACK, maxdepth=None, **kwargs):
+        local = _local_file_system(lpath)
+        pairs = selection.plan_copy(local, lpath, self, rpath, recursive, maxdepth)
+        if (reason := reason_of_upload()) is not Reason.DELIBERATE:
+            return report_discarded(", ".join(target for _, target in pairs), reason)
+        selection.check_collisions(local, pairs)
+        overlap.check(local, self, pairs)
+        super().put(*_unzip(pairs), callback=callback, **kwargs)
+
+    def get_file(self, rpath, lpath=None, callback=DEFAULT_CALLBACK, outfile=None, **kwargs):
+        """Replaces the local file only when the new one is complete. It may be the source itself, in the folder of a mount."""
+        if outfile is not None or isfilelike(lpath) or self.isdir(rpath):
+            return super().get_file(rpath, lpath, callback=callback, outfile=outfile, **kwargs)
+        with _replacement(os.fspath(lpath)) as file:
+            super().get_file(rpath, file, callback=callback, **kwargs)
+
+    def get(self, rpath, lpath, recursive=False, callback=DEFAULT_CALLBACK, maxdepth=None, **kwargs):
+        local = _local_file_system(lpath)
+        pairs = selection.plan_copy(self, rpath, local, lpath, recursive, maxdepth)
+        selection.check_collisions(self, pairs)
+        overlap.check(self, local, pairs)
+        super().get(*_unzip(pairs), callback=callback, **kwargs)
+
+    def copy(self, path1, path2, recursive=False, maxdepth=None, on_error=None, **kwargs):
+        pairs = selection.plan_within(self, selection.plan_copy(self, path1, self, path2, recursive, maxdepth))
+        overlap.check(self, self, pairs)
+        super().copy(*_unzip(pairs), recursive=recursive, on_error=on_error, **kwargs)
 
     def cp_file(self, path1, path2, **kwargs):
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
@@ -164,28 +264,92 @@ class CitiusFileSystem(AbstractFileSystem):
         self.client.delete(self._strip_protocol(path))
 
     def rm(self, path, recursive=False, maxdepth=None):
-        if maxdepth is not None:
-            return super().rm(path, recursive=recursive, maxdepth=maxdepth)
-        for each in self.expand_path(path):
-            self.client.delete(each, recursive=recursive)
+        if selection.is_list(path) and not path:
+            return
+        paths = selection.expand(self, path, recursive and maxdepth is not None, maxdepth, removes=True)
+        if recursive and maxdepth is not None:
+            selected = set(paths)
+            for each in selection.expand(self, path, True, maxdepth + 1, removes=True):
+                if each not in selected and self._parent(each) in selected:
+                    raise OSError(errno.ENOTEMPTY, f"{self._parent(each)} cannot be removed, because {each} is below maxdepth")
+        # The master removes whole trees. Unlike a listing, it follows no links.
+        for each in selection.outermost(paths) if recursive else reversed(paths):
+            self.client.delete(each, recursive=bool(recursive))
 
     def mv(self, path1, path2, recursive=False, maxdepth=None, **kwargs):
-        """Renames a file or directory atomically. Between mounts, and for patterns and lists, copies and deletes."""
-        if isinstance(path1, str) and isinstance(path2, str) and maxdepth is None and self.exists(path1):
-            source, target = self._strip_protocol(path1), self._strip_protocol(path2)
-            if path2.endswith("/") or self.isdir(target):
-                target = f"{target.rstrip('/')}/{source.rsplit('/', 1)[1]}"
-            if source == target:
-                return
+        """Renames each file or directory atomically. Between mounts, the workers move them as for `citius mv`."""
+        pairs = selection.plan_within(self, self._plan_move(path1, path2, recursive, maxdepth))
+        overlap.check(self, self, pairs)
+        for source, target in pairs:
             self.client.mkdir(self._parent(target), parents=True)
-            try:
-                self.client.rename(source, target, overwrite=True)
-                return
-            except OSError as error:
-                if error.errno != errno.EXDEV:
-                    raise
-            recursive = recursive or self.isdir(source)
-        super().mv(path1, path2, recursive=recursive, maxdepth=maxdepth, **kwargs)
+            self.client.move(source, target, overwrite=True)
+
+    def _plan_move(self, source, target, recursive, maxdepth):
+        """Like the plan of a copy, but directories move as a whole, unless the depth is limited."""
+        if selection.is_list(source) and selection.is_list(target):
+            return selection.plan_copy(self, source, self, target, recursive, maxdepth)
+        if maxdepth is not None:
+            pairs = selection.plan_copy(self, source, self, target, recursive, maxdepth, removes=True)
+            return [pair for pair in pairs if not self.isdir(pair[0])]
+        paths = selection.expand(self, source, removes=True)
+        # This also finds a missing source before anything is changed.
+        files = [path for path in paths if self.info(path)["type"] == "file"]
+        if selection.is_list(source):
+            paths = selection.outermost(paths)
+        elif paths == [self._strip_protocol(source)]:
+            # A name keeps its directory, also with a slash at its end.
+            source = paths[0]
+        else:
+            # `d/**` also matches `d`, but stands for its content.
+            paths = [path for path in paths if posixpath.join(path, "**") != self._strip_protocol(source)]
+            paths = selection.outermost(paths) if recursive else files
+        return selection.pair(self, source, paths, self, target)
+
+
+class PathOfServer(str):
+    """The path of a URL with its address. `fsspec.open_files` gives the paths of all its URLs to the file system of the first."""
+
+    def __new__(cls, path: str, address: str | None = None):
+        self = super().__new__(cls, path)
+        self.address = address
+        return self
+
+
+class CompressedFile(io.BufferedIOBase):
+    """A compressor that closes its file. Those of the standard library leave it open, so it would never be published."""
+
+    def __init__(self, file: File, compressor):
+        self._file, self._compressor = file, compressor
+        self.name, self.mode = file.name, file.mode
+
+    def __del__(self) -> None:
+        self._dealloc_warn(self)
+        # The file may have been collected first.
+        with suppress(ValueError):
+            self.close()
+
+    def _dealloc_warn(self, wrapper) -> None:
+        self._file._dealloc_warn(wrapper)
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data) -> int:
+        return self._compressor.write(data)
+
+    def tell(self) -> int:
+        return self._compressor.tell()
+
+    def close(self) -> None:
+        if self.closed:
+            return
+        super().close()
+        try:
+            self._compressor.close()
+        except BaseException:
+            self._file.discard()
+            raise
+        self._file.close()
 
 
 class BufferedFile(io.BufferedReader):
@@ -202,6 +366,68 @@ class BufferedFile(io.BufferedReader):
     def map(self):
         """The whole file as read-only memory; see `citius.File.map`."""
         return self.raw.map()
+
+
+def _parse(path) -> tuple[str | None, str]:
+    """The address, and the path as the master spells it. An address without a port is a `possible_directory`, and part of the path."""
+    text = stringify_path(path)
+    if address := possible_directory(text):
+        text = text.removeprefix(SCHEME)
+    else:
+        address, text = split_url(text)
+    if isinstance(path, PathOfServer):
+        address = path.address
+    names: list[str] = []
+    for name in text.split("/"):
+        # A `..` above the root stays, for the master to refuse.
+        if name == ".." and names and names[-1] != "..":
+            if glob.has_magic(names.pop()):
+                raise ValueError(f"{text} has `..` after what may be a pattern: write the path without `..`")
+        elif name not in ("", "."):
+            names.append(name)
+    return address, "/" + "/".join(names)
+
+
+@contextmanager
+def _replacement(path: str):
+    """A local file that takes the place of `path` if its block succeeds. Devices and pipes are written directly."""
+    if os.path.exists(path) and not os.path.isfile(path):
+        with open(path, "wb") as file:
+            yield file
+        return
+    path = os.path.realpath(path)
+    if os.path.exists(path) and not os.access(path, os.W_OK):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    temporary = os.path.join(os.path.dirname(path), f".get-{uuid.uuid4().hex}")
+    try:
+        with open(temporary, "xb") as file:
+            with suppress(FileNotFoundError):
+                shutil.copymode(path, temporary)
+            yield file
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(FileNotFoundError):
+            os.remove(temporary)
+        raise
+
+
+def _local_file_system(paths) -> LocalFileSystem:
+    """The file system of the local side of `get` and `put`, which would take a URL for a directory."""
+    for path in paths if selection.is_list(paths) else [paths]:
+        if os.fspath(path).startswith("citius:/"):
+            raise ValueError(f"{path} is not a local path: use copy() within Citius, or write ./{path} for a local file")
+    return LocalFileSystem()
+
+
+def _unzip(pairs) -> tuple[list, list]:
+    """Sources and targets as lists, which fsspec takes as they are."""
+    return [source for source, _ in pairs], [target for _, target in pairs]
+
+
+def _raise_unless_missing(error: OSError) -> None:
+    if not isinstance(error, (FileNotFoundError, NotADirectoryError)):
+        raise error
 
 
 def _entry(info):

@@ -7,10 +7,11 @@ https://huggingface.co/docs/safetensors#format.
 import errno
 import json
 import math
+import os
 import warnings
 
 from citius.client import Client, connect
-from citius.url import split_url
+from citius.url import check_address, split_url
 
 LENGTH_BYTES = 8
 # The limit of the format's own library.
@@ -37,7 +38,7 @@ TYPES = {
 }
 
 
-def load(path: str, client: Client | None = None, *, framework: str | None = None) -> dict:
+def load(path: str | os.PathLike[str], client: Client | None = None, *, framework: str | None = None) -> dict:
     """The tensors of a safetensors file, by name. They lie in memory that all processes of the machine share, or in memory of this
     process if the file cannot be mapped.
 
@@ -49,8 +50,10 @@ def load(path: str, client: Client | None = None, *, framework: str | None = Non
 
     Raises ValueError if the file is not valid.
     """
-    address, path = split_url(path)
-    with (client or connect(address)).open(path) as file:
+    address, path = split_url(os.fspath(path))
+    client = client or connect(address)
+    check_address(address, path, client.address)
+    with client.open(path) as file:
         try:
             memory = file.map()
         except OSError as error:

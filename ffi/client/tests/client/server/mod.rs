@@ -28,6 +28,8 @@ pub(crate) const TOKEN: Token = Token([9; 32]);
 pub(crate) enum InjectedFault {
     /// The reply is delayed.
     Delay(Duration),
+    /// The request is neither executed nor answered, and later ones are.
+    NoReply,
     /// The connection closes before the request is executed.
     CloseBefore,
     /// The connection closes after the request was executed, without a reply.
@@ -193,12 +195,12 @@ impl Server {
 
     /// Applies these faults to the next requests of this kind, one to each.
     pub(crate) fn inject(&self, kind: Kind, faults: impl IntoIterator<Item = InjectedFault>) {
-        self.state.faults.lock().unwrap().entry(kind as u8).or_default().extend(faults);
+        self.state.faults.lock().unwrap().entry(kind.to_byte()).or_default().extend(faults);
     }
 
     /// The number of requests of this kind so far.
     pub(crate) fn requests(&self, kind: Kind) -> u64 {
-        self.state.requests.lock().unwrap().get(&(kind as u8)).copied().unwrap_or(0)
+        self.state.requests.lock().unwrap().get(&kind.to_byte()).copied().unwrap_or(0)
     }
 }
 
@@ -284,7 +286,20 @@ struct Session<'a> {
 fn serve(state: &State, worker: Option<WorkerId>, mut socket: Socket) {
     state.connections.fetch_add(1, Ordering::Relaxed);
     let is_unix = matches!(socket, Socket::Unix(_));
-    let mut session = Session { state, worker, shard: 0, client: ClientId([0; 16]), handles: HashMap::new(), is_unix };
+    let admit = |client: &Authenticated| {
+        assert_eq!(client.hello.target == Target::Master, worker.is_none());
+        assert!(!client.hello.user.is_empty());
+        let (worker, epoch) = (worker.unwrap_or_default(), state.ring().epoch);
+        Ok((Welcome { worker, epoch, shards: SHARDS, release: "test".into() }, Vec::new()))
+    };
+    let handshake = ServerHandshake::new(&TOKEN, [1; 32]);
+    let admitted = match &mut socket {
+        Socket::Tcp(socket) => handshake.run(socket, admit),
+        Socket::Unix(socket) => handshake.run(socket, admit),
+    };
+    let Ok(Authenticated { hello: Hello { client, target, .. }, .. }) = admitted else { return };
+    let shard = if let Target::Shard(shard) = target { shard } else { 0 };
+    let mut session = Session { state, worker, shard, client, handles: HashMap::new(), is_unix };
     // Clients end a session by closing the connection.
     let _ = session.run(&mut socket);
 }
@@ -301,11 +316,13 @@ impl Session<'_> {
             prelude.verify(&header).unwrap();
             let mut payload = vec![0; prelude.payload_len as usize];
             socket.read_exact(&mut payload)?;
-            *self.state.requests.lock().unwrap().entry(prelude.kind as u8).or_default() += 1;
-            let fault = self.state.faults.lock().unwrap().get_mut(&(prelude.kind as u8)).and_then(VecDeque::pop_front);
+            *self.state.requests.lock().unwrap().entry(prelude.kind.to_byte()).or_default() += 1;
+            let fault =
+                self.state.faults.lock().unwrap().get_mut(&prelude.kind.to_byte()).and_then(VecDeque::pop_front);
             let mut id = prelude.request_id;
             let mut out = Vec::new();
             match &fault {
+                Some(InjectedFault::NoReply) => continue,
                 Some(InjectedFault::CloseBefore) => return Ok(()),
                 Some(InjectedFault::Delay(delay)) => std::thread::sleep(*delay),
                 Some(InjectedFault::WrongId) => id += 1_000_000,
@@ -361,17 +378,6 @@ impl Session<'_> {
             }};
         }
         match head.prelude.kind {
-            Kind::Hello => {
-                let hello = head.read::<Hello>().unwrap();
-                self.client = hello.client;
-                self.shard = hello.shard;
-                let allowed = hello.token.matches(&TOKEN);
-                let refused = Failure::new(Status::Unauthenticated, "the token is wrong");
-                let worker = self.worker.unwrap_or(WorkerId(0));
-                let welcome =
-                    Welcome { worker, epoch: self.state.ring().epoch, shards: SHARDS, release: "test".into() };
-                reply!(Hello, if allowed { Ok(welcome) } else { Err(refused) })
-            }
             Kind::Batch => {
                 let batch = head.read::<Batch>().unwrap();
                 let results = batch.operations.into_iter().enumerate();
@@ -411,10 +417,7 @@ impl Session<'_> {
             Kind::Stage => reply!(Stage, self.stage(&head.read::<Stage>().unwrap())),
             Kind::StageCopy => reply!(StageCopy, self.stage_copy(&head.read::<StageCopy>().unwrap())),
             Kind::Publish => reply!(Publish, self.publish(&head.read::<Publish>().unwrap())),
-            Kind::Load => {
-                let load = head.read::<Load>().unwrap();
-                reply!(Load, self.stored(&self.right(load.handle), load.index).map(|_| Done {}))
-            }
+            Kind::Put => reply!(Put, self.put(&head.read::<Put>().unwrap())),
             Kind::Warm => reply!(Warm, self.warm(&head.read::<Warm>().unwrap())),
             // This worker never needs its memory back.
             Kind::Recall => reply!(citius_wire::Recall, Err(Failure::new(Status::Unsupported, "no recalls"))),
@@ -631,6 +634,25 @@ impl Session<'_> {
             self.state.files.lock().unwrap().insert(path.clone(), stored);
         }
         Ok(Published { file: file.0 })
+    }
+
+    fn put(&mut self, put: &Put) -> Result<Published, Failure> {
+        let Attached { handle } = self.attach(&Attach { capability: put.capability.clone() })?;
+        let (right, length) = (self.right(handle), put.content.len() as u32);
+        self.with_writing(handle, 0, |file| {
+            if length > 0 {
+                file.blocks.insert(0, put.content.clone());
+                file.sealed.insert(0, length);
+                file.staged = 1;
+            }
+            Ok(())
+        })?;
+        match right.origin {
+            Origin::Writer { write_type, .. } if write_type.is_persisted_at_close() => {
+                self.publish(&Publish { handle, length: length.into() })
+            }
+            _ => Ok(Published { file: right.file }),
+        }
     }
 
     fn execute(&self, serial: u64, operation: Operation) -> Result<Outcome, Failure> {

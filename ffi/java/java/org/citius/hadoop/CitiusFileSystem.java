@@ -5,21 +5,30 @@ import java.io.IOException;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.EnumSet;
 import java.util.List;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.BlockLocation;
+import org.apache.hadoop.fs.CommonPathCapabilities;
 import org.apache.hadoop.fs.CreateFlag;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileAlreadyExistsException;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Options.Rename;
+import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.PathFilter;
+import org.apache.hadoop.fs.RemoteIterator;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.util.Progressable;
+import org.apache.hadoop.util.functional.RemoteIterators;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The file system {@code citius://HOST:PORT/PATH}. Without a host, settings and environment name the cluster, as
@@ -31,6 +40,8 @@ import org.apache.hadoop.util.Progressable;
 public class CitiusFileSystem extends FileSystem {
     static final String SCHEME = Cluster.SCHEME;
 
+    /** Hides the inherited logger, whose type differs between releases of Hadoop. */
+    private static final Logger LOG = LoggerFactory.getLogger(CitiusFileSystem.class);
     private static final long BLOCK_BYTES = 64 << 20;
     private static final FsPermission FILE_PERMISSION = new FsPermission((short) 0666);
     private static final FsPermission DIRECTORY_PERMISSION = new FsPermission((short) 0777);
@@ -98,6 +109,14 @@ public class CitiusFileSystem extends FileSystem {
         return BLOCK_BYTES;
     }
 
+    @Override
+    public boolean hasPathCapability(Path path, String capability) throws IOException {
+        // The inherited method also checks the arguments.
+        return super.hasPathCapability(path, capability)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.ETAGS_AVAILABLE)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.ABORTABLE_STREAM);
+    }
+
     /** The commands of this cluster whose outputs are recomputed when they are lost. */
     public Lineages lineages() {
         return new Lineages(client);
@@ -135,7 +154,7 @@ public class CitiusFileSystem extends FileSystem {
         if (isChosen(permission, FILE_PERMISSION)) {
             out.setMode(masked(permission).toShort());
         }
-        return new FSDataOutputStream(out, statistics);
+        return new HadoopOutputStream(out, statistics);
     }
 
     @Override
@@ -175,7 +194,7 @@ public class CitiusFileSystem extends FileSystem {
                 return false;
             }
         }
-        String inside = nameOf(new Path(to, from.getName()));
+        String inside = nameOf(child(to, from.getName()));
         try {
             if (!source.equals(inside)) {
                 Native.rename(client, source, inside, false);
@@ -235,7 +254,12 @@ public class CitiusFileSystem extends FileSystem {
     public boolean mkdirs(Path path, FsPermission permission) throws IOException {
         statistics.incrementWriteOps(1);
         boolean needsPermission = isChosen(permission, DIRECTORY_PERMISSION) && !exists(path);
-        Native.mkdirs(client, nameOf(path));
+        try {
+            Native.mkdirs(client, nameOf(path));
+        } catch (ParentNotDirectoryException error) {
+            // Hadoop allows both, but the trash of 3.3 chooses another name only after this one.
+            throw new FileAlreadyExistsException(error.getMessage());
+        }
         if (needsPermission) {
             setPermission(path, masked(permission));
         }
@@ -291,12 +315,19 @@ public class CitiusFileSystem extends FileSystem {
                 }
                 while (page.hasNext()) {
                     Record.Entry entry = page.nextEntry();
-                    entries.add(status(entry, new Path(status.getPath(), new Path(null, null, entry.name))));
+                    entries.add(status(entry, child(status.getPath(), entry.name)));
                 }
             }
         } finally {
             Native.release(listing);
         }
+    }
+
+    @Override
+    protected RemoteIterator<LocatedFileStatus> listLocatedStatus(Path path, PathFilter filter) throws IOException {
+        return RemoteIterators.mappingRemoteIterator(RemoteIterators.remoteIteratorFromArray(listStatus(path, filter)),
+                status -> new CitiusFileStatus.Located((CitiusFileStatus) status,
+                        status.isFile() ? getFileBlockLocations(status, 0, status.getLen()) : null));
     }
 
     @Override
@@ -328,13 +359,57 @@ public class CitiusFileSystem extends FileSystem {
     private FileStatus status(Record.Entry entry, Path path) {
         FsPermission unset = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
         FsPermission permission = entry.mode < 0 ? unset : new FsPermission((short) entry.mode);
-        return new FileStatus(entry.length, entry.isDirectory, 1, entry.blockBytes, entry.modifiedMs, entry.accessedMs,
-                permission, entry.owner.isEmpty() ? user : entry.owner, entry.group.isEmpty() ? user : entry.group, path);
+        return new CitiusFileStatus(entry, permission, user, path);
+    }
+
+    // --- trash
+
+    @Override
+    public Path getTrashRoot(Path path) {
+        if (path != null) {
+            try {
+                return trashRoots().of(nameOf(path));
+            } catch (IOException error) {
+                // This method cannot fail. The move to the wrong trash will, and then nothing is deleted.
+                LOG.warn("Cannot find the mount of {}; using the trash in the home directory", path, error);
+            }
+        }
+        return super.getTrashRoot(path);
+    }
+
+    @Override
+    public Collection<FileStatus> getTrashRoots(boolean allUsers) {
+        List<FileStatus> roots = new ArrayList<>(super.getTrashRoots(allUsers));
+        try {
+            roots.addAll(trashRoots().inMounts(allUsers));
+        } catch (IOException error) {
+            LOG.warn("Cannot list the mounts; leaving out their trash", error);
+        }
+        return roots;
+    }
+
+    private TrashRoots trashRoots() throws IOException {
+        return new TrashRoots(this, super.getTrashRoot(null), new Record(Native.mounts(client)));
+    }
+
+    // --- paths
+
+    /** The inherited method ignores the address of a path without a scheme, {@code //HOST:PORT/PATH}. */
+    @Override
+    protected void checkPath(Path path) {
+        super.checkPath(path);
+        if (path.toUri().getScheme() == null) {
+            Cluster.checkPath(uri, path.toUri());
+        }
+    }
+
+    /** Hadoop would take the start of a name with a colon for a scheme. */
+    private static Path child(Path directory, String name) {
+        return new Path(directory, new Path(null, null, name));
     }
 
     /** The path within Citius. */
     private String nameOf(Path path) {
-        checkPath(path);
         return makeQualified(path).toUri().getPath();
     }
 }

@@ -5,8 +5,10 @@ import java.net.URI;
 import java.net.URISyntaxException;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.DelegateToFileSystem;
+import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.RemoteIterator;
 
 /** Citius for programs that use {@link org.apache.hadoop.fs.FileContext}. */
 public class CitiusFs extends DelegateToFileSystem {
@@ -25,6 +27,13 @@ public class CitiusFs extends DelegateToFileSystem {
     @Override
     public void renameInternal(Path from, Path to, boolean overwrite) throws IOException {
         ((CitiusFileSystem) fsImpl).rename(from, to, overwrite ? Rename.OVERWRITE : Rename.NONE);
+    }
+
+    /** The inherited method drops the etags. */
+    @Override
+    public RemoteIterator<LocatedFileStatus> listLocatedStatus(Path path) throws IOException {
+        checkPath(path);
+        return fsImpl.listLocatedStatus(path);
     }
 
     /** Hadoop neither caches nor closes a FileContext, and Delta Lake makes a new one for each commit. */

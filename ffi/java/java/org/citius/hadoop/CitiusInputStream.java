@@ -8,6 +8,7 @@ import java.nio.ByteBuffer;
 import java.nio.ReadOnlyBufferException;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.atomic.LongAdder;
 import java.util.function.IntFunction;
 import org.apache.hadoop.fs.ByteBufferPositionedReadable;
 import org.apache.hadoop.fs.ByteBufferReadable;
@@ -17,6 +18,10 @@ import org.apache.hadoop.fs.FSInputStream;
 import org.apache.hadoop.fs.FileRange;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.StreamCapabilities;
+import org.apache.hadoop.fs.statistics.IOStatistics;
+import org.apache.hadoop.fs.statistics.IOStatisticsSource;
+import org.apache.hadoop.fs.statistics.StreamStatisticNames;
+import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 
 /**
  * Reads a file. Small reads come out of a buffer in Java; only when it is used up, the native library is called.
@@ -25,7 +30,7 @@ import org.apache.hadoop.fs.StreamCapabilities;
  * same time.
  */
 final class CitiusInputStream extends FSInputStream
-        implements ByteBufferReadable, ByteBufferPositionedReadable, CanUnbuffer, StreamCapabilities {
+        implements ByteBufferReadable, ByteBufferPositionedReadable, CanUnbuffer, StreamCapabilities, IOStatisticsSource {
     /** A larger read goes past the buffer. */
     private static final int BUFFER_BYTES = 64 << 10;
 
@@ -41,6 +46,10 @@ final class CitiusInputStream extends FSInputStream
     private byte[] buffer;
     private long bufferStart;
     private long bufferEnd;
+    /** Counted apart from the other bytes, under the lock, so that reading one byte needs no atomic addition. */
+    private long bytesFromBuffer;
+    private final LongAdder bytesPastBuffer = new LongAdder();
+    private long seeks;
 
     CitiusInputStream(long file, String path, FileSystem.Statistics statistics) {
         this.file = file;
@@ -55,7 +64,7 @@ final class CitiusInputStream extends FSInputStream
         if (!fillBuffer()) {
             return -1;
         }
-        count(1);
+        countFromBuffer(1);
         return buffer[(int) (position++ - bufferStart)] & 0xff;
     }
 
@@ -77,7 +86,7 @@ final class CitiusInputStream extends FSInputStream
         int count = (int) Math.min(length, bufferEnd - position);
         System.arraycopy(buffer, (int) (position - bufferStart), target, offset, count);
         position += count;
-        count(count);
+        countFromBuffer(count);
         return count;
     }
 
@@ -91,7 +100,7 @@ final class CitiusInputStream extends FSInputStream
             int count = (int) Math.min(target.remaining(), bufferEnd - position);
             target.put(buffer, (int) (position - bufferStart), count);
             position += count;
-            count(count);
+            countFromBuffer(count);
             return count;
         }
         int count = read(position, target);
@@ -148,7 +157,7 @@ final class CitiusInputStream extends FSInputStream
         }
     }
 
-    @Override
+    /** Overrides a method that Hadoop has from 3.3.5 on. */
     public void readVectored(List<? extends FileRange> ranges, IntFunction<ByteBuffer> allocate) throws IOException {
         checkOpen();
         VectoredRead.read(file, length(), ranges, allocate, this::count);
@@ -163,6 +172,7 @@ final class CitiusInputStream extends FSInputStream
             throw new EOFException(FSExceptionMessages.CANNOT_SEEK_PAST_EOF + ": " + path + " has " + length() + " bytes");
         }
         this.position = position;
+        seeks++;
     }
 
     @Override
@@ -211,10 +221,19 @@ final class CitiusInputStream extends FSInputStream
             case "in:preadbytebuffer":
             case "in:readvectored":
             case "in:unbuffer":
+            case IOSTATISTICS:
                 return true;
             default:
                 return false;
         }
+    }
+
+    @Override
+    public IOStatistics getIOStatistics() {
+        return IOStatisticsBinding.dynamicIOStatistics()
+                .withLongFunctionCounter(StreamStatisticNames.STREAM_READ_BYTES, name -> bytesFromBuffer + bytesPastBuffer.sum())
+                .withLongFunctionCounter(StreamStatisticNames.STREAM_READ_SEEK_OPERATIONS, name -> seeks)
+                .build();
     }
 
     /**
@@ -261,7 +280,17 @@ final class CitiusInputStream extends FSInputStream
         }
     }
 
+    private void countFromBuffer(int bytes) {
+        bytesFromBuffer += bytes;
+        countInFileSystem(bytes);
+    }
+
     private void count(long bytes) {
+        bytesPastBuffer.add(bytes);
+        countInFileSystem(bytes);
+    }
+
+    private void countInFileSystem(long bytes) {
         if (statistics != null) {
             statistics.incrementBytesRead(bytes);
         }

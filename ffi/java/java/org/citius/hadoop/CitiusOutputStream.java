@@ -9,7 +9,7 @@ import java.util.Objects;
 import java.util.UUID;
 
 /**
- * Writes a file, which readers see once it is closed. A stream that is never closed discards its file.
+ * Writes a file, which readers see once it is closed. A stream that the program does not close discards its file.
  *
  * <p>There is no way to make a part of it durable or visible before that. The stream therefore has neither the capability
  * hflush nor hsync; Hadoop then turns calls of them into {@link #flush}, which does nothing.
@@ -19,6 +19,9 @@ final class CitiusOutputStream extends OutputStream {
     /** How long an overwrite waits for another writer of the path. */
     private static final Duration BUSY_TIMEOUT = Duration.ofSeconds(5);
     private static final Duration BUSY_INTERVAL = Duration.ofMillis(10);
+    /** How many callers of close are inspected: enough for the streams that libraries wrap around this one. */
+    private static final int CALLERS_MAX = 16;
+    private static final String FLINK_SAFETY_NET = "org.apache.flink.core.fs.SafetyNetCloseableRegistry";
 
     private final long client;
     private final long writer;
@@ -101,6 +104,10 @@ final class CitiusOutputStream extends OutputStream {
         if (isClosed) {
             return;
         }
+        if (isClosedAsLeak()) {
+            discard();
+            throw new IOException(path + " is discarded, because the program did not close it");
+        }
         isClosed = true;
         try {
             writeBuffer();
@@ -113,6 +120,15 @@ final class CitiusOutputStream extends OutputStream {
         }
     }
 
+    /**
+     * Whether close is called to clean up after the program: by a finalizer, or by Flink when a task ends. Neither knows
+     * whether the file is complete, and only the stack tells them from the program.
+     */
+    private static boolean isClosedAsLeak() {
+        return StackWalker.getInstance().walk(callers -> callers.limit(CALLERS_MAX).anyMatch(
+                caller -> caller.getClassName().startsWith(FLINK_SAFETY_NET) || caller.getMethodName().equals("finalize")));
+    }
+
     /** Sets the permission bits of the new file, or discards it if that fails. */
     void setMode(int mode) throws IOException {
         try {
@@ -123,10 +139,12 @@ final class CitiusOutputStream extends OutputStream {
         }
     }
 
-    /** Discards the file, unless it was closed. */
-    synchronized void discard() {
+    /** Discards the file. Returns false, and does nothing, if it was closed or discarded before. */
+    synchronized boolean discard() {
+        boolean wasOpen = !isClosed;
         isClosed = true;
         release.clean();
+        return wasOpen;
     }
 
     private void writeBuffer() throws IOException {

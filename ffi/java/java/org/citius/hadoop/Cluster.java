@@ -7,6 +7,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.UnaryOperator;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 
 /**
  * Finds the cluster of a URI. The URI comes before the settings, the settings come before the environment, and the
@@ -17,16 +19,22 @@ final class Cluster {
     /** The port of {@code citius master} unless it is told another one. */
     static final int DEFAULT_PORT = 7700;
 
+    /** Hadoop writes {@code 5m}, and Flink {@code 5 min}. */
+    private static final Pattern DURATION = Pattern.compile("([1-9][0-9]{0,8}) *([a-z]+)");
+    private static final Map<String, Long> UNIT_MS =
+            Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "min", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
+
     private static final Map<List<String>, Long> SHARED_CLIENTS = new ConcurrentHashMap<>();
 
     private final String master;
     private final String home;
     private final String tokenFile;
+    private final long[] timeoutsMs;
 
     /** The settings map a name to its value, or to null. */
     Cluster(URI uri, UnaryOperator<String> settings) throws IOException {
         if (uri.getHost() != null) {
-            master = uri.getHost() + ":" + (uri.getPort() == -1 ? DEFAULT_PORT : uri.getPort());
+            master = addressOf(uri);
         } else if (uri.getAuthority() != null) {
             throw new IOException(uri + " does not name a master: write citius://HOST:PORT/PATH, or citius:///PATH");
         } else {
@@ -34,16 +42,21 @@ final class Cluster {
         }
         home = setting(settings, "fs.citius.home");
         tokenFile = setting(settings, "fs.citius.token.file");
+        timeoutsMs = new long[] {
+            durationMs(settings, "fs.citius.timeout"),
+            durationMs(settings, "fs.citius.transfer.timeout"),
+            durationMs(settings, "fs.citius.connect.timeout"),
+        };
     }
 
     /** Returns a new client, which the caller releases. */
     long connect() throws IOException {
-        return Native.connect(master, home, tokenFile);
+        return Native.connect(master, home, tokenFile, timeoutsMs);
     }
 
     /** Returns a client that lives as long as the process, for file systems that are never closed. */
     long sharedClient() throws IOException {
-        List<String> key = Arrays.asList(master, home, tokenFile);
+        List<String> key = Arrays.asList(master, home, tokenFile, Arrays.toString(timeoutsMs));
         if (!SHARED_CLIENTS.containsKey(key)) {
             long client = connect();
             if (SHARED_CLIENTS.putIfAbsent(key, client) != null) {
@@ -51,6 +64,40 @@ final class Cluster {
             }
         }
         return SHARED_CLIENTS.get(key);
+    }
+
+    /** Throws if a path has a scheme or an address, and they are not those of the file system. */
+    static void checkPath(URI fileSystem, URI path) {
+        if (path.getScheme() == null && path.getAuthority() == null) {
+            return;
+        }
+        boolean isCitius = path.getScheme() == null || path.getScheme().equalsIgnoreCase(SCHEME);
+        if (!isCitius || !addressOf(path).equalsIgnoreCase(addressOf(fileSystem))) {
+            throw new IllegalArgumentException(
+                    "Wrong FS: " + path + " is not in " + fileSystem + ": get the file system from the path");
+        }
+    }
+
+    /** Empty if the URI has no address. */
+    private static String addressOf(URI uri) {
+        if (uri.getHost() == null) {
+            return uri.getAuthority() == null ? "" : uri.getAuthority();
+        }
+        return uri.getHost() + ":" + (uri.getPort() == -1 ? DEFAULT_PORT : uri.getPort());
+    }
+
+    /** Returns -1 if it is not set. A number needs a unit, since Hadoop's own settings disagree on a default. */
+    private static long durationMs(UnaryOperator<String> settings, String name) throws IOException {
+        String value = setting(settings, name);
+        if (value == null) {
+            return -1;
+        }
+        Matcher duration = DURATION.matcher(value);
+        if (!duration.matches() || !UNIT_MS.containsKey(duration.group(2))) {
+            throw new IOException(name + " is '" + value + "', which is not a time limit: write a positive whole number and a"
+                    + " unit, such as 500ms, 30s, 5m or 1h");
+        }
+        return Long.parseLong(duration.group(1)) * UNIT_MS.get(duration.group(2));
     }
 
     static String setting(UnaryOperator<String> settings, String name) {

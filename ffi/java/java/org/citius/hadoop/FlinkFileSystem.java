@@ -17,15 +17,17 @@ final class FlinkFileSystem extends FileSystem {
     private final long client;
     /** Null if settings or environment name the cluster. */
     private final String authority;
+    private final URI uri;
 
     FlinkFileSystem(long client, String authority) {
         this.client = client;
         this.authority = authority;
+        this.uri = pathOf("/").toUri();
     }
 
     @Override
     public URI getUri() {
-        return pathOf("/").toUri();
+        return uri;
     }
 
     @Override
@@ -147,7 +149,8 @@ final class FlinkFileSystem extends FileSystem {
     }
 
     /** The path within Citius. */
-    static String nameOf(Path path) {
+    String nameOf(Path path) {
+        Cluster.checkPath(uri, path.toUri());
         String name = path.getPath();
         return name.startsWith("/") ? name : "/" + name;
     }

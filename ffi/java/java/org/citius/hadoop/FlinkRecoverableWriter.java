@@ -22,7 +22,7 @@ final class FlinkRecoverableWriter implements RecoverableWriter {
 
     @Override
     public RecoverableFsDataOutputStream open(Path path) throws IOException {
-        FlinkRecoverable state = new FlinkRecoverable(FlinkFileSystem.nameOf(path), UUID.randomUUID(), 0, false);
+        FlinkRecoverable state = new FlinkRecoverable(fs.nameOf(path), UUID.randomUUID(), 0, false);
         FlinkSegments segments = new FlinkSegments(fs, state);
         return new SegmentStream(state, segments, segments.create(0));
     }

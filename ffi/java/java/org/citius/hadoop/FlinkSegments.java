@@ -75,7 +75,7 @@ final class FlinkSegments {
             replaceFirst(length);
         }
         for (FileStatus status : fs.listStatus(target.getParent())) {
-            String name = FlinkFileSystem.nameOf(status.getPath());
+            String name = fs.nameOf(status.getPath());
             if (name.startsWith(prefix) && !name.equals(prefix + 0)) {
                 fs.delete(status.getPath(), false);
             }

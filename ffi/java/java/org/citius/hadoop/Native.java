@@ -14,7 +14,7 @@ import java.nio.file.StandardCopyOption;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 4;
+    private static final int VERSION = 5;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
@@ -69,8 +69,11 @@ final class Native {
 
     private static native int version();
 
-    /** Connects to a cluster. What is null comes from the environment, as for the {@code citius} command. */
-    static native long connect(String master, String home, String tokenFile) throws IOException;
+    /**
+     * Connects to a cluster. What is null comes from the environment, as for the {@code citius} command. The time limits are
+     * those of calls, of transfers and of connecting; a negative one stands for the default.
+     */
+    static native long connect(String master, String home, String tokenFile, long[] timeoutsMs) throws IOException;
 
     /** Forgets a client, listing, file or writer. A writer that was not completed discards its file. */
     static native void release(long handle);
@@ -83,6 +86,9 @@ final class Native {
 
     /** Returns the next {@link Record} entries in the order of their names; an empty array after the last. */
     static native byte[] nextPage(long listing) throws IOException;
+
+    /** Returns all {@link Record} mounts. */
+    static native byte[] mounts(long client) throws IOException;
 
     /** Creates a directory and its missing parents. Does nothing if it exists. */
     static native void mkdirs(long client, String path) throws IOException;

@@ -23,6 +23,10 @@ final class Record {
         return new Location(bytes.getLong(), bytes.getLong(), nextName(), nextName());
     }
 
+    Mount nextMount() {
+        return new Mount(nextName(), bytes.get() != 0);
+    }
+
     private String nextName() {
         byte[] name = new byte[bytes.getShort() & 0xffff];
         bytes.get(name);
@@ -42,6 +46,9 @@ final class Record {
         /** Empty if it was never set, as is the group. */
         final String owner;
         final String group;
+        /** The two halves of the version of a file. Both are 0 if there is none. */
+        final long versionHigh;
+        final long versionLow;
 
         private Entry(Record record) {
             isDirectory = record.bytes.get() == 2;
@@ -53,6 +60,19 @@ final class Record {
             mode = record.bytes.getInt();
             owner = record.nextName();
             group = record.nextName();
+            versionHigh = record.bytes.getLong();
+            versionLow = record.bytes.getLong();
+        }
+    }
+
+    /** An under-store in the namespace. */
+    static final class Mount {
+        final String path;
+        final boolean isReadOnly;
+
+        Mount(String path, boolean isReadOnly) {
+            this.path = path;
+            this.isReadOnly = isReadOnly;
         }
     }
 

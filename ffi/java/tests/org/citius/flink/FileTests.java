@@ -19,6 +19,8 @@ import java.util.Random;
 import java.util.stream.Stream;
 import org.apache.flink.core.fs.FSDataInputStream;
 import org.apache.flink.core.fs.FileStatus;
+import org.apache.flink.core.fs.FileSystem.WriteMode;
+import org.apache.flink.core.fs.FileSystemSafetyNet;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.core.fs.RecoverableFsDataOutputStream;
 import org.apache.flink.core.fs.RecoverableWriter;
@@ -50,6 +52,31 @@ final class FileTests {
     private void assertOnlyTarget(String content) throws IOException {
         assertEquals(List.of(target), Stream.of(fs().listStatus(folder)).map(FileStatus::getPath).toList());
         assertEquals(content, read(target));
+    }
+
+    /** Flink closes the streams that a task leaves open, which used to publish them. */
+    @Test
+    void streamThatATaskLeavesOpenIsDiscarded() throws Exception {
+        FileSystemSafetyNet.initializeSafetyNetForThread();
+        try {
+            write(target, "whole");
+            fs().create(target, WriteMode.OVERWRITE).write('h');
+        } finally {
+            FileSystemSafetyNet.closeSafetyNetAndGuardedResourcesForThread();
+        }
+        assertOnlyTarget("whole");
+    }
+
+    /** Scheme and address used to be dropped. */
+    @Test
+    void pathInAnotherFileSystemIsRefused() throws Exception {
+        write(target, "here");
+        for (String prefix : List.of("citius://127.0.0.1:1", "//127.0.0.1:1", "file://")) {
+            Path other = new Path(prefix + target.getPath());
+            assertThrows(IllegalArgumentException.class, () -> fs().delete(other, false));
+            assertThrows(IllegalArgumentException.class, () -> fs().rename(target, other.suffix("2")));
+        }
+        assertOnlyTarget("here");
     }
 
     @Test

@@ -33,6 +33,7 @@ import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 
 /** What Hadoop's suites leave open: writers at the same time, reads of every kind at random, names, and how clusters are found. */
 final class FileTests {
@@ -237,6 +238,52 @@ final class FileTests {
         FileNotFoundException missing = assertThrows(FileNotFoundException.class,
                 () -> FileSystem.newInstance(URI.create("citius:///"), elsewhere));
         assertTrue(missing.getMessage().contains("citius local --home /does/not/exist"), missing.getMessage());
+    }
+
+    /** The address of a path without a scheme used to be dropped. */
+    @Test
+    void pathInAnotherClusterIsRefused() throws Exception {
+        Path path = new Path(FOLDER, "x");
+        write(path, new byte[5]);
+        for (String other : List.of("citius://127.0.0.1:1/files/x", "//127.0.0.1:1/files/x")) {
+            assertThrows(IllegalArgumentException.class, () -> fs.delete(new Path(other), false));
+            assertThrows(IllegalArgumentException.class, () -> fs.rename(path, new Path(other + "2")));
+        }
+        FileSystem named = FileSystem.get(URI.create(System.getenv("CITIUS_URI")), new Configuration());
+        assertTrue(named.exists(new Path("//" + named.getUri().getAuthority() + "/files/x")));
+    }
+
+    @Test
+    void timeLimitsAreSettings() throws Exception {
+        Configuration conf = new Configuration();
+        conf.set("fs.citius.timeout", "2s");
+        conf.set("fs.citius.transfer.timeout", "3000 ms");
+        try (FileSystem impatient = FileSystem.newInstance(FOLDER.toUri(), conf)) {
+            FSDataOutputStream out = impatient.create(new Path(FOLDER, "x"));
+            out.write(1);
+            signalCluster("STOP");
+            try {
+                assertFailsWith("2s", () -> impatient.getFileStatus(FOLDER));
+                assertFailsWith("3s", out::close);
+                conf.set("fs.citius.connect.timeout", "100ms");
+                assertFailsWith("100ms", () -> FileSystem.newInstance(FOLDER.toUri(), conf));
+            } finally {
+                signalCluster("CONT");
+            }
+        }
+        for (String wrong : List.of("30", "0s", "1 week")) {
+            conf.set("fs.citius.timeout", wrong);
+            assertFailsWith("fs.citius.timeout is '" + wrong, () -> FileSystem.newInstance(FOLDER.toUri(), conf));
+        }
+    }
+
+    private static void signalCluster(String signal) throws Exception {
+        assertEquals(0, new ProcessBuilder("bash", "-c", "kill -" + signal + " $(cat \"$CITIUS_HOME/lock\")").start().waitFor());
+    }
+
+    private static void assertFailsWith(String text, Executable call) {
+        String message = assertThrows(IOException.class, call).getMessage();
+        assertTrue(message.contains(text), message);
     }
 
     @Test

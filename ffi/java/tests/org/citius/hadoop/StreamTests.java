@@ -1,6 +1,7 @@
 package org.citius.hadoop;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -12,11 +13,14 @@ import java.nio.ReadOnlyBufferException;
 import java.util.Arrays;
 import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CountDownLatch;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataInputStream;
+import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileContext;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.StreamCapabilities;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -25,6 +29,8 @@ import org.junit.jupiter.api.Timeout;
 @Timeout(120)
 final class StreamTests {
     private static final Path FILE = new Path("citius:///streams/file");
+    /** More than the buffers of the stream and of the client, so that a part has reached the worker. */
+    private static final int HALF_FILE_BYTES = 3 << 20;
 
     private FileSystem fs;
 
@@ -109,6 +115,60 @@ final class StreamTests {
             Thread.sleep(50);
         }
         assertEquals(0, fs.getFileStatus(path).getLen());
+    }
+
+    private static FSDataOutputStream writeHalf() throws IOException {
+        FSDataOutputStream out = FILE.getFileSystem(new Configuration()).create(FILE, true);
+        out.write(new byte[HALF_FILE_BYTES]);
+        return out;
+    }
+
+    @Test
+    void abortKeepsTheOldFile() throws Exception {
+        try (FSDataOutputStream out = writeHalf()) {
+            assertTrue(out.hasCapability(StreamCapabilities.ABORTABLE_STREAM));
+            assertFalse(out.abort().alreadyClosed());
+            assertTrue(out.abort().alreadyClosed());
+            assertThrows(IOException.class, () -> out.write(2));
+        }
+        assertEquals(1, read());
+    }
+
+    @Test
+    void closeByAFinalizerKeepsTheOldFile() throws Exception {
+        CountDownLatch finalized = new CountDownLatch(1);
+        new Object() {
+            private final OutputStream out = writeHalf();
+
+            @Override
+            @SuppressWarnings({"deprecation", "removal"})
+            protected void finalize() throws IOException {
+                try {
+                    out.close();
+                } finally {
+                    finalized.countDown();
+                }
+            }
+        };
+        while (finalized.getCount() > 0) {
+            System.gc();
+            Thread.sleep(50);
+        }
+        assertEquals(1, read());
+    }
+
+    /** The program that {@link #exitKeepsTheOldFile} runs. At its exit, Hadoop closes the file system. */
+    public static void main(String[] arguments) throws IOException {
+        writeHalf();
+    }
+
+    @Test
+    void exitKeepsTheOldFile() throws Exception {
+        Process program = new ProcessBuilder("java", "-cp", System.getProperty("java.class.path"), getClass().getName())
+                .redirectErrorStream(true).start();
+        String printed = new String(program.getInputStream().readAllBytes());
+        assertEquals(0, program.waitFor(), printed);
+        assertEquals(1, read());
     }
 
     private static boolean fails(Callable<?> action) throws Exception {

@@ -46,7 +46,7 @@ final class SparkTests {
                 .config("spark.sql.warehouse.dir", folder + "/warehouse");
     }
 
-    private static void assertRows(String expected, Dataset<Row> rows) {
+    static void assertRows(String expected, Dataset<Row> rows) {
         assertEquals(expected, rows.collectAsList().stream().map(Row::toString).sorted().collect(Collectors.joining()));
     }
 

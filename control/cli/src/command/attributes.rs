@@ -1,0 +1,74 @@
+//! `citius chmod`, `chown` and `touch`.
+
+use super::pattern::{Matches, expand};
+use super::tree::visit_all;
+use crate::args::{ChmodArgs, ChownArgs, GlobalArgs, Targets, TouchArgs};
+use crate::error::CliError;
+use crate::mode::mode_of;
+use citius_client::{Attributes, Client, FileInfo, Operation, Status, Walk};
+
+/// Changes that are sent together, and share an entry of the log.
+const BATCH_CHANGES_MAX: usize = 256;
+
+/// Changes modes.
+pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> Result<(), CliError> {
+    let change =
+        |info: &FileInfo| Attributes { mode: Some(args.mode.apply(mode_of(info), info.kind)), ..Attributes::default() };
+    change_all(client, global, &args.targets, change)
+}
+
+/// Changes owners and groups.
+pub(crate) fn chown(client: &Client, global: &GlobalArgs, args: &ChownArgs) -> Result<(), CliError> {
+    change_all(client, global, &args.targets, |_| args.owner.clone())
+}
+
+/// Creates empty files, and sets the times of paths that exist. It never changes content.
+pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> Result<(), CliError> {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
+    let time_ms = args.date.unwrap_or(now_ms);
+    let times = Attributes {
+        modified_ms: (args.modification || !args.access).then_some(time_ms),
+        accessed_ms: (args.access || !args.modification).then_some(time_ms),
+        ..Attributes::default()
+    };
+    super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
+        match client.set_attributes(path, times.clone()) {
+            Err(error) if error.status() == Status::NotFound && (args.no_create || path.ends_with('/')) => {
+                return if args.no_create { Ok(()) } else { Err(error.into()) };
+            }
+            Err(error) if error.status() == Status::NotFound => {}
+            result => return Ok(result?),
+        }
+        let put = Operation::Put { path: path.clone(), overwrite: false, parents: false, content: Vec::new() };
+        match client.batch(vec![put]).remove(0) {
+            Err(error) if error.status() != Status::AlreadyExists => Err(error.into()),
+            // The time of a new file is now already, without an entry in the log.
+            Ok(_) if args.date.is_none() => Ok(()),
+            _ => Ok(client.set_attributes(path, times.clone())?),
+        }
+    })
+}
+
+fn change_all(
+    client: &Client,
+    global: &GlobalArgs,
+    targets: &Targets,
+    change: impl Fn(&FileInfo) -> Attributes,
+) -> Result<(), CliError> {
+    let send = |batch: &mut Vec<Operation>| {
+        let results = client.batch(std::mem::take(batch));
+        super::combine(results.len(), results.into_iter().map(|result| Ok(result.map(drop)?)))
+    };
+    super::for_each(&expand(client, global, &targets.paths, Matches::for_command(targets.recursive))?, |path| {
+        if !targets.recursive {
+            return Ok(client.set_attributes(path, change(&client.stat(path)?))?);
+        }
+        let mut batch = Vec::new();
+        let visited = visit_all(Walk::new(client, path)?, global, |entry| {
+            batch
+                .push(Operation::SetAttributes { path: entry.path.clone(), attributes: Box::new(change(&entry.info)) });
+            if batch.len() < BATCH_CHANGES_MAX { Ok(()) } else { send(&mut batch) }
+        });
+        send(&mut batch).and(visited)
+    })
+}

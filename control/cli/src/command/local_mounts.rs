@@ -1,0 +1,85 @@
+//! The mounts that show folders of this machine. Only the command can tell whether a local path and a path of the namespace overlap.
+
+use super::copy_path::CopyPath;
+use crate::error::CliError;
+use citius_client::{Client, MountInfo, NamespacePath};
+use citius_control::{is_copy_into_source, mounted_folder};
+use std::net::{ToSocketAddrs, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+/// Entries of a mount that are compared with a folder of this machine.
+const COMPARED_ENTRIES_MAX: u64 = 16;
+
+/// A path of the namespace in the folder of its mount.
+struct Place<'a> {
+    mount: &'a MountInfo,
+    folder: PathBuf,
+    path: PathBuf,
+    /// The way from the path that was asked for down to this one.
+    below: String,
+}
+
+/// Whether a copy to or from this machine would write into its own source.
+pub(super) fn is_into_itself(
+    client: &Client,
+    mounts: &[MountInfo],
+    from: &CopyPath,
+    to: &CopyPath,
+) -> Result<bool, CliError> {
+    let overlapping: Vec<_> = match (from, to) {
+        (CopyPath::Local(from), CopyPath::Namespace(to)) => {
+            let is_written = |place: &Place<'_>| place.below.is_empty() || from.join(&place.below).is_dir();
+            places(mounts, to).filter(|to| is_written(to) && is_copy_into_source(from, &to.path, None)).collect()
+        }
+        (CopyPath::Namespace(from), CopyPath::Local(to)) => {
+            places(mounts, from).filter(|from| is_copy_into_source(&from.path, to, Some(&from.folder))).collect()
+        }
+        _ => Vec::new(),
+    };
+    is_any_here(client, overlapping)
+}
+
+/// Whether a path of the namespace is a symbolic link in a folder of this machine.
+pub(super) fn is_link(client: &Client, mounts: &[MountInfo], path: &str) -> Result<bool, CliError> {
+    let place = places(mounts, path).next().filter(|place| place.below.is_empty() && place.path != place.folder);
+    is_any_here(client, place.filter(|place| place.path.is_symlink()))
+}
+
+/// Whether the folder of one of these places is the one that this machine has at its path.
+fn is_any_here<'a>(client: &Client, places: impl IntoIterator<Item = Place<'a>>) -> Result<bool, CliError> {
+    for place in places {
+        if is_this_machine(&client.master()) || is_shared(client, place.mount, &place.folder)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The places of a path and of the mounts below it, as far as they are folders.
+fn places<'a>(mounts: &'a [MountInfo], top: &str) -> impl Iterator<Item = Place<'a>> {
+    let top = NamespacePath::parse(top).ok();
+    let parsed = || mounts.iter().filter_map(|mount| Some((mount, NamespacePath::parse(&mount.path).ok()?)));
+    let above = parsed().filter_map(|(mount, at)| Some((mount, top.as_ref()?.relative_to(&at)?.to_owned())));
+    let own = above.min_by_key(|(_, inside)| inside.len()).map(|(mount, inside)| (mount, inside, String::new()));
+    let below =
+        parsed().filter_map(|(mount, at)| Some((mount, String::new(), at.relative_to(top.as_ref()?)?.to_owned())));
+    let all: Vec<_> = own.into_iter().chain(below.filter(|(.., below)| !below.is_empty())).collect();
+    all.into_iter().filter_map(|(mount, inside, below)| {
+        let folder = mounted_folder(&mount.uri)?;
+        Some(Place { mount, path: folder.join(inside), folder, below })
+    })
+}
+
+/// A socket can be bound only to an address of this machine.
+fn is_this_machine(address: &str) -> bool {
+    address.to_socket_addrs().is_ok_and(|mut all| all.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok()))
+}
+
+/// Whether the folder of a mount on another machine is also this folder, as on NFS: an entry has the same time in both.
+fn is_shared(client: &Client, mount: &MountInfo, folder: &Path) -> Result<bool, CliError> {
+    let modified_ms =
+        |path: PathBuf| Some(path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis());
+    let mut entries = client.list_from(&mount.path, "", Some(COMPARED_ENTRIES_MAX))?.flatten();
+    Ok(entries.any(|entry| modified_ms(folder.join(&entry.path)) == Some(entry.modified_ms.into())))
+}

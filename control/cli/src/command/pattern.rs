@@ -1,0 +1,237 @@
+//! Expands `*`, `?` and `**` in paths of the namespace.
+//!
+//! Up to the first wildcard that is expanded, a name that exists as it is written stands for itself. So the path of a file never
+//! reaches other files, whatever characters it has.
+
+use super::local_mounts::is_link;
+use crate::args::GlobalArgs;
+use crate::error::CliError;
+use crate::output::print_warnings;
+use citius_client::{Client, EntryKind, Error, MountInfo, Status, WalkError};
+use glob::Pattern;
+use std::collections::BTreeSet;
+
+const WILDCARDS: [char; 2] = ['*', '?'];
+/// The most paths that one pattern may stand for.
+const MATCHES_MAX: usize = 1_000_000;
+
+/// The matches that a command takes.
+#[derive(Clone, Copy)]
+pub(super) enum Matches<'a> {
+    All,
+    /// Those that lie below no other match, for commands that work on whole trees.
+    Outermost,
+    /// Those that have a setting, which the function lists.
+    Among(&'a dyn Fn() -> Result<Vec<String>, Error>),
+}
+
+/// The part of a pattern between two slashes.
+#[derive(Debug, PartialEq)]
+enum Part {
+    Name(String),
+    Names(Pattern),
+    /// `**`: any number of directories; at the end, everything below.
+    AnyDepth,
+}
+
+struct Search<'a> {
+    client: &'a Client,
+    global: &'a GlobalArgs,
+    /// Empty unless the pattern has `**`.
+    mounts: Vec<MountInfo>,
+    is_for_directories: bool,
+    found: BTreeSet<String>,
+}
+
+impl Matches<'_> {
+    pub(super) fn for_command(is_recursive: bool) -> Self {
+        if is_recursive { Self::Outermost } else { Self::All }
+    }
+}
+
+/// Replaces each pattern by its matches, in order. Other paths stay, and need not exist.
+///
+/// # Errors
+/// `NotFound` if a pattern matches nothing, so that the command does nothing.
+pub(super) fn expand<'a>(
+    client: &Client,
+    global: &GlobalArgs,
+    texts: impl IntoIterator<Item = &'a String>,
+    matches: Matches<'_>,
+) -> Result<Vec<String>, CliError> {
+    let mut paths = Vec::new();
+    for text in texts {
+        if global.literal || !text.starts_with('/') || !text.contains(WILDCARDS) {
+            paths.push(text.clone());
+        } else {
+            paths.extend(expand_one(client, global, text, matches)?);
+        }
+    }
+    Ok(paths)
+}
+
+fn expand_one(client: &Client, global: &GlobalArgs, text: &str, matches: Matches<'_>) -> Result<Vec<String>, CliError> {
+    let (mut top, mut parts) = (String::new(), Vec::new());
+    for name in text.split('/').filter(|name| !name.is_empty()) {
+        let as_written = format!("{top}/{name}");
+        match Part::parse(name) {
+            _ if parts.is_empty() && name.contains(WILDCARDS) && is_name(client, &as_written)? => top = as_written,
+            Part::Name(name) if parts.is_empty() => top = format!("{top}/{name}"),
+            Part::AnyDepth if parts.last() == Some(&Part::AnyDepth) => {}
+            part => parts.push(part),
+        }
+    }
+    if parts.is_empty() {
+        return Ok(vec![top]);
+    }
+    let mounts = if parts.contains(&Part::AnyDepth) { client.mounts()? } else { Vec::new() };
+    let mut search = Search { client, global, mounts, is_for_directories: text.ends_with('/'), found: BTreeSet::new() };
+    search.visit(&top, EntryKind::Directory, &parts)?;
+    let found = search.found;
+    let is_outermost = |path: &&String| !path.match_indices('/').any(|(end, _)| found.contains(&path[..end]));
+    let (paths, which): (Vec<_>, _) = match matches {
+        Matches::All => (found.into_iter().collect(), ""),
+        Matches::Outermost => (found.iter().filter(is_outermost).cloned().collect(), ""),
+        Matches::Among(list) => {
+            (list()?.into_iter().filter(|path| found.contains(path)).collect(), " with this setting")
+        }
+    };
+    if paths.is_empty() {
+        let message = format!("no path{which} in the namespace matches {text}; if it is not a pattern, add --literal");
+        return Err(CliError::from_status(Status::NotFound, message));
+    }
+    Ok(paths)
+}
+
+impl Part {
+    /// A backslash is special only before a wildcard, and brackets never are.
+    fn parse(text: &str) -> Self {
+        if text == "**" {
+            return Self::AnyDepth;
+        }
+        let (mut name, mut pattern, mut has_wildcard) = (String::new(), String::new(), false);
+        let mut characters = text.chars().peekable();
+        while let Some(character) = characters.next() {
+            if WILDCARDS.contains(&character) {
+                has_wildcard = true;
+                if character == '?' || characters.peek() != Some(&'*') {
+                    pattern.push(character);
+                }
+            } else {
+                let literal =
+                    characters.next_if(|next| character == '\\' && WILDCARDS.contains(next)).unwrap_or(character);
+                name.push(literal);
+                pattern.push_str(&Pattern::escape(&literal.to_string()));
+            }
+        }
+        if has_wildcard { Self::Names(Pattern::new(&pattern).expect("all else is escaped")) } else { Self::Name(name) }
+    }
+}
+
+impl Search<'_> {
+    /// Collects the matches of `parts` below a path that exists. The path of the root is empty.
+    fn visit(&mut self, path: &str, kind: EntryKind, parts: &[Part]) -> Result<(), CliError> {
+        let Some((part, rest)) = parts.split_first() else { return self.add(path, kind) };
+        match part {
+            _ if kind != EntryKind::Directory => {}
+            Part::Name(name) => {
+                let child = format!("{path}/{name}");
+                if let Some(kind) = kind_of(self.client, &child)? {
+                    self.visit(&child, kind, rest)?;
+                }
+            }
+            Part::Names(pattern) => {
+                for (child, kind) in self.children(path, |name| pattern.matches(name))? {
+                    self.visit(&child, kind, rest)?;
+                }
+            }
+            Part::AnyDepth => {
+                if !rest.is_empty() {
+                    self.visit(path, kind, rest)?;
+                }
+                for (child, kind) in self.children(path, |_| true)? {
+                    if rest.is_empty() {
+                        self.add(&child, kind)?;
+                    }
+                    // As in a shell. Otherwise `rm` would reach files outside the tree.
+                    if kind == EntryKind::Directory && !is_link(self.client, &self.mounts, &child)? {
+                        self.visit(&child, kind, parts)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, path: &str, kind: EntryKind) -> Result<(), CliError> {
+        if kind == EntryKind::Directory || !self.is_for_directories {
+            self.found.insert(path.to_owned());
+        }
+        if self.found.len() > MATCHES_MAX {
+            let message =
+                format!("a pattern matches more than {MATCHES_MAX} paths: narrow it, or name their directories");
+            return Err(CliError::usage(message));
+        }
+        Ok(())
+    }
+
+    /// Reads the whole listing first, because each open one takes a connection.
+    fn children(&self, dir: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, EntryKind)>, Error> {
+        let mut children = Vec::new();
+        let dir_path = format!("{dir}/");
+        let mut listing = self.client.list(&dir_path)?;
+        for info in &mut listing {
+            match info {
+                Ok(info) if is_wanted(&info.path) => children.push((format!("{dir}/{}", info.path), info.kind)),
+                Err(error) if !is_missing(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        if listing.unnameable() > 0 {
+            let skipped = Error::from(WalkError::SkippedNames { dir: dir_path, count: listing.unnameable() });
+            print_warnings(self.global, &[skipped.to_string()]);
+        }
+        Ok(children)
+    }
+}
+
+/// Whether a path exists, or will when its writer closes it.
+fn is_name(client: &Client, path: &str) -> Result<bool, Error> {
+    let is_written = match client.writers(path) {
+        Err(error) if is_missing(&error) => false,
+        writers => !writers?.is_empty(),
+    };
+    Ok(is_written || kind_of(client, path)?.is_some())
+}
+
+fn kind_of(client: &Client, path: &str) -> Result<Option<EntryKind>, Error> {
+    match client.stat(path) {
+        Err(error) if is_missing(&error) => Ok(None),
+        info => info.map(|info| Some(info.kind)),
+    }
+}
+
+/// Some under-stores allow no wildcards in names.
+fn is_missing(error: &Error) -> bool {
+    matches!(error.status(), Status::NotFound | Status::NotADirectory | Status::InvalidName)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unescaped_stars_and_question_marks_are_wildcards() {
+        assert_eq!(Part::parse(r"a\*[1]\b\?"), Part::Name(r"a*[1]\b?".into()));
+        for (text, matching, other) in [
+            ("x[1]*", "x[1].csv", "x1.csv"),
+            ("[!*", "[!a", "a"),
+            ("?.csv", "ü.csv", "ab.csv"),
+            ("***.csv", ".csv", "a.txt"),
+            (r"a\**", "a*b", "ab"),
+        ] {
+            let Part::Names(pattern) = Part::parse(text) else { panic!("{text}") };
+            assert!(pattern.matches(matching) && !pattern.matches(other), "{text}");
+        }
+    }
+}

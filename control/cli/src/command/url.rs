@@ -1,0 +1,111 @@
+//! `citius://HOST:PORT/PATH` and `citius:///PATH` as arguments.
+//!
+//! A command works in one cluster. URLs choose it if nothing else does, and every address must be that of one of its masters.
+
+use crate::args::{Command, GlobalArgs, LineageCommand, MountCommand, QuotaCommand, TtlCommand};
+use crate::error::CliError;
+use citius_client::Client;
+use citius_client::raw::wire::is_address;
+use std::net::{SocketAddr, ToSocketAddrs};
+
+/// The beginning of a URL.
+pub(super) const SCHEME: &str = "citius://";
+
+/// Removes the addresses from the paths of a command, and returns them. The first becomes the master of `global` if that has none,
+/// and no path relies on the default cluster.
+pub(super) fn take_addresses(command: &mut Command, global: &mut GlobalArgs) -> Result<Vec<String>, CliError> {
+    // For these, the scheme also says that a path is not on this machine.
+    let prefix = if matches!(command, Command::Cp(_) | Command::Mv(_)) { SCHEME } else { "" };
+    let (mut addresses, mut uses_default) = (Vec::new(), false);
+    for text in paths_of(command) {
+        let Some((address, path)) = split(text)? else {
+            uses_default |= text.starts_with('/');
+            continue;
+        };
+        uses_default |= address.is_empty();
+        if !address.is_empty() && !addresses.iter().any(|known| known == address) {
+            addresses.push(address.to_owned());
+        }
+        *text = format!("{prefix}/{path}");
+    }
+    if !uses_default && global.master.is_none() {
+        global.master = addresses.first().cloned();
+    }
+    Ok(addresses)
+}
+
+/// Refuses an address that is not known to be in the cluster of the client.
+pub(super) fn check_addresses(client: &Client, global: &GlobalArgs, addresses: &[String]) -> Result<(), CliError> {
+    let learnt = client.endpoint().master;
+    let masters: Vec<&str> = global.master.iter().chain([&learnt]).flat_map(|list| list.split(',')).collect();
+    let resolve = |address: &str| -> Vec<SocketAddr> { address.to_socket_addrs().into_iter().flatten().collect() };
+    let is_master = |address: &str| {
+        masters.contains(&address)
+            || resolve(address).iter().any(|socket| masters.iter().any(|master| resolve(master).contains(socket)))
+    };
+    match addresses.iter().find(|address| !is_master(address)) {
+        None => Ok(()),
+        Some(other) => Err(CliError::usage(format!(
+            "{SCHEME}{other} is not a master of the cluster at {}, and a command works in one cluster: leave the address \
+             out for this cluster, or use --master {other} for all paths",
+            client.master()
+        ))),
+    }
+}
+
+/// The address of a URL, which may be empty, and its path without the first slash. `None` if the text is no such URL.
+fn split(text: &str) -> Result<Option<(&str, &str)>, CliError> {
+    let Some((_, rest)) = text.split_once(':').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("citius")) else {
+        return Ok(None);
+    };
+    match rest.strip_prefix("//").map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
+        Some((address, path)) if address.is_empty() || is_address(address) => Ok(Some((address, path))),
+        _ => {
+            let rest = rest.trim_start_matches('/');
+            let (first, path) = rest.split_once('/').unwrap_or((rest, ""));
+            let port = if is_address(first) { "" } else { ":PORT" };
+            Err(CliError::usage(format!(
+                "in {text}, {first} could be a master or a directory: write {SCHEME}{first}{port}/{path} for a master, or \
+                 {SCHEME}/{rest} for a directory"
+            )))
+        }
+    }
+}
+
+/// The arguments that may be URLs. In all others a URL is refused, as a path that does not start with a slash.
+fn paths_of(command: &mut Command) -> &mut [String] {
+    use std::slice::from_mut;
+    match command {
+        Command::Ls(args) => &mut args.paths,
+        Command::Cat(args) => &mut args.paths,
+        Command::Head(args) | Command::Tail(args) => &mut args.paths,
+        Command::Cp(args) => &mut args.paths,
+        Command::Mv(args) => &mut args.paths,
+        Command::Rm(args) => &mut args.paths,
+        Command::Mkdir(args) => &mut args.paths,
+        Command::Touch(args) => &mut args.paths,
+        Command::Chmod(args) => &mut args.targets.paths,
+        Command::Chown(args) => &mut args.targets.paths,
+        Command::Persist(args) => &mut args.paths,
+        Command::Stat(args) => &mut args.paths,
+        Command::Find(args) => &mut args.paths,
+        Command::Du(args) => &mut args.paths,
+        Command::Load(args) => &mut args.paths,
+        Command::Free(args) => &mut args.paths,
+        Command::Pin(args) => &mut args.paths,
+        Command::Unpin(args) => &mut args.paths,
+        Command::Bench(args) => from_mut(&mut args.path),
+        Command::Mount(MountCommand::Add(args)) => from_mut(&mut args.path),
+        Command::Mount(MountCommand::Set(args)) => from_mut(&mut args.path),
+        Command::Ttl(TtlCommand::Rm { paths })
+        | Command::Lineage(LineageCommand::Rm { records: paths } | LineageCommand::Recompute { records: paths, .. }) => {
+            paths
+        }
+        Command::Mount(MountCommand::Rm { path })
+        | Command::Quota(QuotaCommand::Set { path, .. } | QuotaCommand::Rm { path })
+        | Command::Ttl(TtlCommand::Set { path, .. })
+        | Command::Lineage(LineageCommand::Show { record: path })
+        | Command::Ui { path: Some(path) } => from_mut(path),
+        _ => &mut [],
+    }
+}

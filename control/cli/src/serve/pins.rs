@@ -1,0 +1,160 @@
+//! Keeps the cache of a worker in step with the pinned files.
+//!
+//! In each round the worker lists the pins, as an ordinary client. Blocks that the listing lacks lose their pin, whoever has
+//! deleted or replaced their files. Then it loads the missing blocks of the files of which it owns any.
+
+use citius_client::raw::wire::{Place, Ring, WorkerId};
+use citius_client::{
+    CacheRuleInfo, Client, Config, Endpoint, Error, ExitCode, FileKey, Persistence, Status, Walk, WalkEntry, WalkError,
+    block_count,
+};
+use citius_engine::Pins;
+use citius_engine::cache::{ListedFile, PinListing, PinSchedule};
+use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How often the worker's own counters are looked at. That costs no request.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Files that are loaded at the same time.
+const THREADS_MAX: usize = 8;
+
+/// Runs rounds until it is dropped.
+pub(super) struct PinLoader {
+    is_stopped: Arc<AtomicBool>,
+}
+
+impl PinLoader {
+    pub(super) fn start(pins: Pins, endpoint: Endpoint) -> std::io::Result<Self> {
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let mut rounds = Rounds { pins, endpoint, is_stopped: Arc::clone(&is_stopped), loaded: HashSet::new() };
+        thread::Builder::new().name("citius-pins".to_owned()).spawn(move || rounds.run())?;
+        Ok(Self { is_stopped })
+    }
+}
+
+impl Drop for PinLoader {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Relaxed);
+    }
+}
+
+struct Rounds {
+    pins: Pins,
+    endpoint: Endpoint,
+    is_stopped: Arc<AtomicBool>,
+    /// The versions that were found complete since the last loss.
+    loaded: HashSet<FileKey>,
+}
+
+impl Rounds {
+    fn run(&mut self) {
+        let (started, mut schedule, mut warned) = (Instant::now(), PinSchedule::default(), None);
+        let now_ms = || started.elapsed().as_millis() as u64;
+        while !self.is_stopped.load(Relaxed) {
+            let begun = self.pins.view_version().and_then(|view| schedule.begin(view, self.pins.state(), now_ms()));
+            if let Some(round) = begun {
+                if round.may_have_lost {
+                    self.loaded.clear();
+                }
+                let failure = self.round().err();
+                schedule.end(failure.is_none(), now_ms());
+                let status = failure.as_ref().map(Error::status);
+                if let Some(error) = failure.filter(|_| status != warned && !self.is_stopped.load(Relaxed)) {
+                    tracing::warn!(%error, "cannot load all pinned files; will retry");
+                }
+                warned = status;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Lists all pins before it loads any, because one may make room for another.
+    fn round(&mut self) -> Result<(), Error> {
+        let view = self.pins.view_version();
+        let client = Client::connect(self.endpoint.clone(), Config::default())?;
+        let (rules, mounts) = (client.cache_rules()?, client.mounts()?);
+        let (mut files, mut result) = (Vec::new(), Ok(()));
+        for pin in rules.iter().filter(|rule| is_outermost_pin(rule, &rules)) {
+            if let Some(mount) = mounts.iter().find(|mount| mount.mount == pin.mount) {
+                result = result.and(self.list(&client, pin, &mount.path, &mut files));
+            }
+        }
+        let listed: HashSet<_> = files.iter().map(|(_, version)| *version).collect();
+        self.loaded.retain(|version| listed.contains(version));
+        files.retain(|(_, version)| !self.loaded.contains(version));
+        result.and(self.load(&client, view, files))
+    }
+
+    /// Tells the cache which files a pin has, and adds those to `files` of which this worker owns a block.
+    fn list(
+        &self,
+        client: &Client,
+        pin: &CacheRuleInfo,
+        mount_path: &str,
+        files: &mut Vec<(String, FileKey)>,
+    ) -> Result<(), Error> {
+        let in_store = |path: &str| path.strip_prefix(mount_path).unwrap_or(path).trim_matches('/').to_owned();
+        let (serial, (ring, worker), mut listed) = (self.pins.state().serial, self.pins.ring(), BTreeMap::new());
+        for entry in Walk::files_of_same_mount(client, std::slice::from_ref(&pin.path)) {
+            match entry {
+                Ok(entry) if entry.info.persistence == Persistence::Persisted => {
+                    let path = in_store(&entry.path);
+                    let owned_blocks = owned_blocks(&ring, worker, Place::of_path(pin.mount, &path), &entry);
+                    if !owned_blocks.is_empty() {
+                        files.push((entry.path, entry.info.version));
+                    }
+                    listed.insert(entry.info.version, ListedFile { path, owned_blocks });
+                }
+                // A listing with a gap would take the pin from files that exist.
+                Err(WalkError::Failed(error)) if error.status() != Status::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        self.pins.apply(PinListing { mount: pin.mount, path: in_store(&pin.path), serial, files: listed });
+        Ok(())
+    }
+
+    /// Goes on after the failure of one file, unless the others would fail too. Ends with the `view`, because the files may
+    /// have been unpinned; the next round takes over.
+    fn load(&mut self, client: &Client, view: Option<u64>, files: Vec<(String, FileKey)>) -> Result<(), Error> {
+        let (threads, is_in_vain, failure) = (files.len().min(THREADS_MAX), AtomicBool::new(false), OnceLock::new());
+        let (files, loaded, is_stopped) =
+            (Mutex::new(files.into_iter()), Mutex::new(&mut self.loaded), &self.is_stopped);
+        let pins = &self.pins;
+        let next = || {
+            let file = files.lock().unwrap_or_else(PoisonError::into_inner).next();
+            file.filter(|_| !is_in_vain.load(Relaxed) && !is_stopped.load(Relaxed) && pins.view_version() == view)
+        };
+        let load = |(path, version): (String, FileKey)| match client.load_missing(&path) {
+            Ok(()) => drop(loaded.lock().unwrap_or_else(PoisonError::into_inner).insert(version)),
+            Err(error) if matches!(error.status(), Status::NotFound | Status::VersionChanged) => {}
+            Err(error) => {
+                let concerns_all = error.status() == Status::NoSpace || error.exit_code() == ExitCode::Unavailable;
+                is_in_vain.fetch_or(concerns_all, Relaxed);
+                failure.get_or_init(|| error);
+            }
+        };
+        thread::scope(|scope| {
+            for _ in 0..threads {
+                scope.spawn(|| std::iter::from_fn(next).for_each(load));
+            }
+        });
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+}
+
+fn is_outermost_pin(rule: &CacheRuleInfo, rules: &[CacheRuleInfo]) -> bool {
+    let covers = |other: &CacheRuleInfo| {
+        other.path != rule.path
+            && citius_client::raw::wire::is_at_or_below(&rule.path, other.path.trim_end_matches('/'))
+    };
+    rule.is_pinned && !rules.iter().any(|other| other.is_pinned && other.mount == rule.mount && covers(other))
+}
+
+fn owned_blocks(ring: &Ring, worker: WorkerId, place: Place, file: &WalkEntry) -> Vec<u32> {
+    let is_owned = |index: &u32| ring.owner(place, *index).is_some_and(|it| ring.members[it.member].worker == worker);
+    (0..block_count(file.info.length, file.info.block_bytes) as u32).filter(is_owned).collect()
+}

@@ -1,0 +1,166 @@
+//! Paths on the command line: patterns, URLs, and paths that could be on this machine. Also `chmod`, `chown` and `touch`.
+
+use crate::support::{Process, citius, files_below, put};
+use citius_client::{CreateOptions, Status};
+use tempfile::TempDir;
+
+const USAGE: i32 = 2;
+const NOT_FOUND: i32 = 3;
+const PARTIAL: i32 = 7;
+
+/// A cluster with these files in `/data`. Each contains its name.
+pub(crate) fn cluster(names: &[&str]) -> (TempDir, Process) {
+    let data = tempfile::tempdir().unwrap();
+    names.iter().for_each(|name| put(data.path().join(name), name.as_bytes()));
+    let local = Process::local(&["--mount", &format!("/data={}", data.path().display())]);
+    (data, local)
+}
+
+/// The files below a folder, sorted and with spaces between them.
+pub(crate) fn names_in(folder: &TempDir) -> String {
+    let files = files_below(folder.path());
+    let mut names: Vec<_> = files.iter().map(|file| file.strip_prefix(folder).unwrap().to_str().unwrap()).collect();
+    names.sort_unstable();
+    names.join(" ")
+}
+
+#[test]
+fn commands_expand_patterns() {
+    let (data, local) = cluster(&["a.csv", "bb.csv", "d/a.csv", "d/e/c.csv", "d/e/x.txt"]);
+    assert_eq!(local.text(&["ls", "/data/?.csv"]), "/data/a.csv\n");
+    assert_eq!(local.text(&["ls", "-d", "/data/*/"]), "/data/d/\n");
+    assert_eq!(local.text(&["cat", "/d*/**/*.csv"]), "a.csvbb.csvd/a.csvd/e/c.csv");
+    assert_eq!(local.text(&["head", "-c1", "/data/*.csv"]), "==> /data/a.csv <==\na\n==> /data/bb.csv <==\nb");
+    assert_eq!(local.text(&["find", "/data/*/e/x.txt"]), "/data/d/e/x.txt\n");
+    for command in ["stat", "du"] {
+        assert_eq!(local.json(&[command, "/data/b*"])["path"], "/data/bb.csv");
+    }
+    assert_eq!(local.json(&["persist", "/data/b*"])["path"], "/data/bb.csv");
+    for command in ["load", "free", "pin"] {
+        assert_eq!(local.json(&[command, "/data/d/**"])["files"], 3, "{command} takes each file once");
+    }
+    local.run(&["ttl", "set", "/data/*.csv", "1h"]);
+    local.run(&["quota", "set", "/data/*/", "1GiB"]);
+    [&["unpin"][..], &["ttl", "rm"], &["quota", "rm"]]
+        .iter()
+        .for_each(|it| drop(local.run(&[*it, &["/data/**"]].concat())));
+    assert!(local.client().ttls().unwrap().is_empty() && local.client().cache_rules().unwrap().is_empty());
+
+    local.run(&["mkdir", "/out"]);
+    local.run(&["cp", "/data/d/e/*", "/out"]);
+    local.fails(USAGE, &["mv", "/data/*.csv", "/out/one"]);
+    // Two matches have the same name.
+    assert!(local.fails(PARTIAL, &["mv", "--force", "/data/**/?.csv", "/out"]).contains("skipped /data/d/a.csv"));
+    assert_eq!(local.text(&["cat", "/out/*"]), "a.csvd/e/c.csvd/e/x.txt");
+    assert!(local.fails(NOT_FOUND, &["rm", "/data/bb.csv", "/data/*.none"]).contains("matches /data/*.none"));
+    local.run(&["rm", "-rf", "/data/*.none", "/data/d/**"]);
+    assert!(names_in(&data) == "bb.csv" && data.path().join("d").is_dir());
+}
+
+#[test]
+fn a_name_with_wildcards_never_reaches_other_files() {
+    let (data, local) = cluster(&["a*", "ab", "b?", "bc", "d*/f", "dd/f", "dd/g", "x1", "x[1]", "x[1].bak"]);
+    local.run(&["rm", "/data/a*", r"/data/b\?", "/data/d*/f", "/data/x[1]*"]);
+    local.fails(NOT_FOUND, &["rm", "/data/d*/g"]);
+    local.fails(NOT_FOUND, &["rm", "/data/x[1]"]);
+    local.fails(NOT_FOUND, &["rm", r"/data/a\*"]);
+    local.run(&["rm", "--force", "--literal", "/data/a*"]);
+    let _writer = local.client().create("/data/x?", CreateOptions::default()).unwrap();
+    local.run(&["rm", "/data/x?"]);
+    assert_eq!(names_in(&data), "ab bc dd/f dd/g x1");
+}
+
+/// `cp -r /data/x /tmp/y` once put the files into the home of Citius without a word.
+#[test]
+fn a_path_that_could_be_on_this_machine_is_refused_with_both_spellings() {
+    let ((data, local), here) = (cluster(&["x/a"]), tempfile::tempdir().unwrap());
+    let to = format!("{}/y", here.path().display());
+    let (in_namespace, on_machine) = (format!("citius://{to}"), format!("file:{to}"));
+    let assert_refused = |from: &str, to: &str| {
+        for command in [&["cp", "-r"][..], &["mv"]] {
+            let said = local.fails(USAGE, &[command, &[from, to]].concat());
+            assert!(said.contains(&in_namespace) && said.contains(&on_machine), "{said}");
+        }
+    };
+    assert_refused("/data/x", &to);
+    local.run(&["cp", "-r", "/data/x", &in_namespace]);
+    local.run(&["cp", "-r", "/data/x", &on_machine]);
+    assert_refused("/data/x", &to);
+    assert_refused(&to, "/data/back");
+    local.run(&["mv", &format!("{to}/a"), &format!("{to}/b")]);
+    for other in [on_machine.as_str(), "./y"] {
+        assert!(local.fails(USAGE, &["mv", "/data/x", other]).contains("citius cp -r"));
+    }
+    assert_eq!([names_in(&data), names_in(&here), local.text(&["ls", &to])], ["x/a", "y/a", "b\n"]);
+}
+
+#[test]
+fn the_address_in_a_url_is_used_or_refused() {
+    let ((data, local), (other_data, other)) = (cluster(&["f"]), cluster(&["f", "g"]));
+    let (own, foreign) = (format!("citius://{}", local.endpoint()), format!("citius://{}", other.endpoint()));
+    local.run(&["cp", &format!("{own}/data/f"), "/data/copy"]);
+    assert_eq!(local.text(&["cat", "citius:///data/c*"]), "f");
+    let foreign_file = format!("{foreign}/data/f");
+    for command in [&["rm", "/data/copy"][..], &["cp", "/data/f"], &["rm", "--master", &local.endpoint()]] {
+        assert!(local.fails(USAGE, &[command, &[foreign_file.as_str()]].concat()).contains("not a master"));
+    }
+    let said = local.fails(USAGE, &["rm", "citius://data/f"]);
+    assert!(said.contains("citius://data:PORT/f") && said.contains("citius:///data/f"), "{said}");
+    for url in ["s3://bucket/f", "file://host/f"] {
+        local.fails(USAGE, &["cp", "-r", "/data", url]);
+    }
+    assert_eq!(local.client().delete(&foreign_file, false).unwrap_err().status(), Status::InvalidArgument);
+
+    let mut command = citius();
+    command.arg("--home").arg(&local.home).arg("--token-file").arg(other.home.join("token"));
+    assert!(command.args(["rm", &foreign_file]).status().unwrap().success());
+    assert_eq!([names_in(&data), names_in(&other_data)], ["copy f", "g"]);
+}
+
+#[test]
+fn chmod_chown_and_touch_show_in_a_long_listing() {
+    let (data, local) = cluster(&["d/f", "d/e/g"]);
+    let columns =
+        |path: &str| local.text(&["ls", "-ld", path]).split_whitespace().take(6).collect::<Vec<_>>().join(" ");
+    assert!(columns("/data/d/f").starts_with("-rw-rw-rw- - - 3 "));
+    local.run(&["chmod", "-R", "u=rwX,go=rX", "/data/d"]);
+    local.run(&["chmod", "-w", "/data/d/?/g"]);
+    local.run(&["chown", "-R", "ada:research", "/data/d"]);
+    local.run(&["chown", ":staff", "/data/d/f"]);
+    local.run(&["touch", "-d", "2001-02-03 04:05:06", "/data/d/**", "/data/dated"]);
+    local.run(&["touch", "-a", "/data/d/f"]);
+    assert_eq!(columns("/data/d/f"), "-rw-r--r-- ada staff 3 2001-02-03 04:05:06");
+    assert_eq!(columns("/data/d/e"), "drwxr-xr-x ada research 0 2001-02-03 04:05:06");
+    assert_eq!(columns("/data/d/e/g"), "-r--r--r-- ada research 5 2001-02-03 04:05:06");
+    assert_eq!(columns("/data/dated"), "-rw-rw-rw- - - 0 2001-02-03 04:05:06");
+
+    local.run(&["touch", "/data/d/f", "/data/new"]);
+    local.run(&["touch", "-c", "/data/none"]);
+    local.fails(NOT_FOUND, &["touch", "/data/none/f"]);
+    local.fails(NOT_FOUND, &["chmod", "600", "/data/none"]);
+    assert!(!columns("/data/d/f").contains("2001") && local.text(&["cat", "/data/d/f"]) == "d/f");
+    assert_eq!(names_in(&data), "d/e/g d/f dated new");
+}
+
+#[test]
+fn no_source_is_replaced_and_no_file_takes_the_name_of_a_directory() {
+    let (data, local) = cluster(&["p/x", "p/a/x"]);
+    for command in ["cp", "mv"] {
+        let output = local.try_run(&[command, "--force", "/data/p/**/x", "/data/p"]);
+        assert!(String::from_utf8_lossy(&output.stderr).contains("it would replace /data/p/x"), "{output:?}");
+        assert_eq!(local.text(&["cat", "/data/p/x", "/data/p/a/x"]), "p/xp/a/x");
+    }
+    for command in [&["cp", "-r"][..], &["mv"]] {
+        local.fails(NOT_FOUND, &[command, &["/data/p/?/x", "/data/archive/"]].concat());
+    }
+    assert_eq!(names_in(&data), "p/a/x p/x");
+}
+
+#[test]
+fn removing_by_a_pattern_stays_inside_its_tree() {
+    let (data, local) = cluster(&["tree/a/f.tmp", "real/f.tmp"]);
+    std::os::unix::fs::symlink("../real", data.path().join("tree/link")).unwrap();
+    local.fails(USAGE, &["rm", "-r", "/data/tree/*/.."]);
+    local.run(&["rm", "/data/tree/**/*.tmp"]);
+    assert!(data.path().join("real/f.tmp").exists() && !data.path().join("tree/a/f.tmp").exists());
+}

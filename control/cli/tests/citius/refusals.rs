@@ -1,0 +1,138 @@
+//! No command copies or moves data into itself, or silently replaces a setting that was made for something else.
+
+use crate::bucket::Prefix;
+use crate::http_api::Api;
+use crate::paths::{cluster, names_in};
+use crate::support::Process;
+use citius_client::{JobKind, JobSpec, Ttl, TtlAction};
+use serde_json::json;
+use std::os::unix::fs::symlink;
+
+const FAILURE: i32 = 1;
+const USAGE: i32 = 2;
+
+fn assert_refused(local: &Process, from: &str, to: &str) {
+    for command in [["cp", "-rf"], ["mv", "-f"]] {
+        let said = local.fails(USAGE, &[command, [from, to]].concat());
+        assert!(said.contains("to itself"), "{command:?} {from} {to}: {said}");
+    }
+}
+
+#[test]
+fn nothing_is_copied_or_moved_into_itself_through_folders() {
+    let ((data, local), links) = (cluster(&["tree/sub/f", "out/g", "linking/h"]), tempfile::tempdir().unwrap());
+    let at = |name: &str| data.path().join(name);
+    symlink(at("tree/sub"), links.path().join("sub")).unwrap();
+    symlink("tree/sub", at("alias")).unwrap();
+    symlink("../out", at("linking/out")).unwrap();
+    symlink("g", at("out/link")).unwrap();
+    let before = names_in(&data);
+    local.run(&["mount", "add", "/linked", links.path().join("sub").to_str().unwrap()]);
+    local.run(&["mount", "add", "/outer/out", at("out").to_str().unwrap()]);
+    local.run(&["mount", "add", "/target/sub", at("tree").to_str().unwrap()]);
+    assert_refused(&local, "/data/tree", "/linked/new");
+    assert_refused(&local, "/data/tree/sub/f", "/linked/f");
+    assert_refused(&local, "/data/linking", "/outer/out/new");
+    assert_refused(&local, "/data/out/link", "/data/out/g");
+
+    let here = |name: &str| format!("file:{}", at(name).display());
+    for (from, to) in [
+        ("/data/tree", "/data/alias/new"),
+        ("/data/tree/.", "/target"),
+        ("/outer", "/data/out/new"),
+        ("/outer", here("out/new").as_str()),
+        ("/data/out/g", here("out/g").as_str()),
+        (here("out/g").as_str(), "/outer/out/g"),
+        (here("linking").as_str(), "/outer/out/new"),
+    ] {
+        assert!(local.fails(USAGE, &["cp", "-rf", from, to]).contains("to itself"), "{from} {to}");
+    }
+    let job = json!({ "kind": "copy", "paths": ["/data/tree"], "targets": ["/linked/new"] });
+    Api::of(&local).expect(400, "POST /jobs", &job);
+    assert_eq!(names_in(&data), before);
+    local.run(&["cp", "-r", "/data/linking", "/linked"]);
+    assert_eq!(local.text(&["cat", "/data/tree/sub/linking/out/g"]), "out/g");
+}
+
+#[test]
+fn nothing_is_copied_or_moved_into_itself_through_two_mounts_of_a_bucket() {
+    let (local, bucket, inner) = (Process::local(&[]), Prefix::new("itself"), Prefix::new("itself/d/empty"));
+    bucket.put("d/f", vec![1]);
+    bucket.mount_at(&local, "/lake", "0");
+    inner.mount_through(inner.endpoint(), &local, "/inner", &["--option", "hedge=on"]);
+    let (uri, options) = (bucket.uri().replace("s3:", "s3a:"), bucket.options());
+    let mount = ["mount", "add", "/again", &uri, "--option", "read_type=no-cache"];
+    local.run(&mount.into_iter().chain(options.iter().map(String::as_str)).collect::<Vec<_>>());
+    assert_refused(&local, "/lake/d", "/again/d/new");
+    assert_refused(&local, "/lake/d/f", "/again/d/f");
+    assert_refused(&local, "/lake/d", "/inner/new");
+    let moved = local.try_run(&["mv", "/lake/d", "/again/d2"]);
+    assert!(
+        moved.status.success() && String::from_utf8_lossy(&moved.stderr).contains("lose their encryption key"),
+        "{moved:?}"
+    );
+    assert!(bucket.has("d2/f"));
+}
+
+/// `load --ttl` once replaced a TTL that deletes, and `ttl set` without an action did so too.
+#[test]
+fn a_ttl_is_not_replaced_by_one_with_the_other_action() {
+    let (_data, local) = cluster(&["deleted", "freed", "busy"]);
+    local.run(&["ttl", "set", "/data/deleted", "1h", "--action", "delete"]);
+    local.run(&["ttl", "set", "/data/freed", "1h"]);
+    let (client, ttl) = (local.client(), Some(Ttl { duration_ms: 1, action: TtlAction::Free }));
+    let before = client.ttls().unwrap();
+    for command in [
+        &["ttl", "set", "/data/deleted", "1d"][..],
+        &["ttl", "set", "/data/freed", "1d", "--action", "delete"],
+        &["load", "--ttl", "1d", "/data/deleted"],
+        &["cp", "-f", "--ttl", "1d", "/data/freed", "/data/deleted"],
+        &["mv", "-f", "/data/deleted", "/data/freed"],
+    ] {
+        assert!(local.fails(FAILURE, command).contains("citius ttl rm /data/"), "{command:?}");
+    }
+    Api::of(&local).expect(409, "PUT /ttls", &json!({ "path": "/data/deleted", "ttl_ms": 1 }));
+    // No worker takes this job.
+    let load = JobSpec::new(JobKind::Load, vec!["/data/busy".into()]);
+    client.submit_job(JobSpec { ability: Some("rare".into()), ttl, ..load }).unwrap();
+    assert!(local.fails(FAILURE, &["ttl", "set", "/data/busy", "1h", "--action", "delete"]).contains("job 1"));
+    assert_eq!(client.ttls().unwrap().len(), before.len());
+    assert!(client.ttls().unwrap().iter().zip(&before).all(|(now, before)| now.action == before.action));
+    local.run(&["ttl", "set", "/data/deleted", "2h", "--action", "delete"]);
+}
+
+#[test]
+fn mounts_and_moves_drop_no_setting_silently() {
+    let ((data, local), other) = (cluster(&["pinned/f", "limited/f", "brief/f"]), tempfile::tempdir().unwrap());
+    let folder = other.path().to_str().unwrap();
+    local.run(&["pin", "/data/pinned"]);
+    local.run(&["quota", "set", "/data/limited", "1GiB"]);
+    local.run(&["ttl", "set", "/data/brief/f", "1h"]);
+    for (path, advice) in [("/data/pinned", "unpin"), ("/data/limited", "quota rm"), ("/data/brief", "ttl rm")] {
+        assert!(local.fails(FAILURE, &["mount", "add", path, folder]).contains(&format!("citius {advice} {path}")));
+    }
+    std::fs::remove_dir_all(data.path().join("limited")).unwrap();
+    assert!(local.fails(FAILURE, &["mv", "/data/pinned", "/data/limited"]).contains("drop the quota of /data/limited"));
+    assert!(local.fails(0, &["mv", "/data/brief", "/moved"]).contains("the TTL of /data/brief/f does not move"));
+    assert!(local.fails(0, &["mount", "rm", "/data"]).contains("the pin of /data/pinned has ended"));
+}
+
+#[test]
+fn a_start_with_other_options_names_those_that_it_removes() {
+    let bucket = Prefix::new("options");
+    let mut local = bucket.local();
+    local.run(&["mount", "set", "/data", "--option", "read_type=no-cache"]);
+    local.kill();
+    local.add_flag("--option=hedge=on");
+    local.restart();
+    assert!(local.log().contains("removed the option read_type"));
+}
+
+/// The inner files once replaced the outer ones before these were read.
+#[test]
+fn a_tree_is_not_merged_over_itself() {
+    let (_data, local) = cluster(&["m/m/z", "m/m/m/z"]);
+    let output = local.try_run(&["cp", "-rf", "/data/m/m", "/data"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("/data/m/m/m would replace it"), "{output:?}");
+    assert_eq!(local.text(&["cat", "/data/m/m/z"]), "m/m/z");
+}

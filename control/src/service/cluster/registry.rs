@@ -1,0 +1,266 @@
+//! The worker registry: last contact, counters and task queue of each worker.
+//!
+//! It is kept in memory only, and a restart of the master loses nothing for good: heartbeats report the counters again, and
+//! name the dirty files of the worker ([`citius_wire::Heartbeat::dirty`]), so that lost tasks are queued again.
+//!
+//! The tasks of a worker are numbered consecutively. A restarted master continues after the number that the worker reports
+//! as done.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use citius_wire::{
+    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, Ring, Task, Work, WorkerId,
+};
+use hashbrown::{HashMap, HashSet};
+use parking_lot::Mutex;
+
+/// Largest number of queued tasks per worker. Further tasks are dropped: the worker will ask about their files.
+pub(crate) const TASKS_MAX: usize = 65_536;
+/// Largest number of tasks in the reply to one heartbeat.
+pub(crate) const TASKS_PER_REPLY_MAX: usize = 4_096;
+
+/// Largest task number that a worker may report as done. It leaves enough numbers that counting on never overflows.
+pub(crate) const TASK_NUMBER_MAX: u64 = u64::MAX / 2;
+
+/// The workers that have contacted this master since it started.
+#[derive(Default)]
+pub(crate) struct WorkerRegistry {
+    workers: Mutex<HashMap<WorkerId, WorkerEntry>>,
+}
+
+/// The data that the registry keeps about one worker.
+struct WorkerEntry {
+    incarnation: Incarnation,
+    seen_at: Instant,
+    counters: Counters,
+    /// Writers that waited for memory at each of the last two heartbeats.
+    lasting_waiting_writers: u64,
+    cache: CacheUsage,
+    view_version: u64,
+    traffic: Vec<MountTraffic>,
+    queue: VecDeque<Work>,
+    /// The content of the queue, which prevents duplicates.
+    queued: HashSet<Work>,
+    /// The number of the first task in the queue; `None` until the worker has reported how many it has done.
+    next_number: Option<u64>,
+}
+
+/// The last contact with a worker.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LastSeen {
+    pub(crate) ago: Duration,
+    pub(crate) counters: Counters,
+    pub(crate) devices: Vec<DeviceUsage>,
+    pub(crate) view_version: u64,
+}
+
+impl WorkerEntry {
+    fn new(incarnation: Incarnation, now: Instant) -> Self {
+        Self {
+            incarnation,
+            seen_at: now,
+            view_version: 0,
+            counters: Counters::default(),
+            lasting_waiting_writers: 0,
+            cache: CacheUsage::default(),
+            traffic: Vec::new(),
+            queue: VecDeque::new(),
+            queued: HashSet::new(),
+            next_number: None,
+        }
+    }
+
+    fn push(&mut self, work: Work) {
+        // A path may have got a new file since the worker freed it.
+        let can_repeat = matches!(work, Work::Free { .. });
+        // A storm of deletes must not delay the tasks that release unpersisted blocks by more than one reply.
+        let queued_max = if can_repeat { TASKS_PER_REPLY_MAX } else { TASKS_MAX };
+        if self.queue.len() < queued_max && (can_repeat || self.queued.insert(work.clone())) {
+            self.queue.push_back(work);
+        }
+    }
+
+    /// Removes completed tasks from the queue, and returns the next ones.
+    fn acknowledge(&mut self, task_done: u64) -> Vec<Task> {
+        let mut first = *self.next_number.get_or_insert(task_done.saturating_add(1));
+        while first <= task_done
+            && let Some(work) = self.queue.pop_front()
+        {
+            self.queued.remove(&work);
+            first += 1;
+        }
+        // The worker may report more tasks than it was given, by an earlier master: numbering continues from its count.
+        first = first.max(task_done.saturating_add(1));
+        self.next_number = Some(first);
+        let work = self.queue.iter().take(TASKS_PER_REPLY_MAX);
+        work.zip(first..).map(|(work, number)| Task { number, work: work.clone() }).collect()
+    }
+}
+
+impl WorkerRegistry {
+    /// Records contact with a worker. A new incarnation starts with an empty queue.
+    pub(crate) fn register(&self, worker: WorkerId, incarnation: Incarnation, now: Instant) {
+        let mut workers = self.workers.lock();
+        let entry = workers.entry(worker).or_insert_with(|| WorkerEntry::new(incarnation, now));
+        if entry.incarnation != incarnation {
+            *entry = WorkerEntry::new(incarnation, now);
+        }
+        entry.seen_at = now;
+    }
+
+    /// Records a heartbeat of a worker in the ring, and returns its next tasks. `dirty_work` is the work for the dirty files
+    /// that the heartbeat names.
+    pub(crate) fn heartbeat(
+        &self,
+        heartbeat: &Heartbeat,
+        dirty_work: impl Iterator<Item = Work>,
+        now: Instant,
+    ) -> Vec<Task> {
+        self.register(heartbeat.worker, heartbeat.incarnation, now);
+        let mut workers = self.workers.lock();
+        let Some(entry) = workers.get_mut(&heartbeat.worker) else { return Vec::new() };
+        entry.lasting_waiting_writers = entry.counters.waiting_writers.min(heartbeat.counters.waiting_writers);
+        entry.counters = heartbeat.counters;
+        entry.cache.clone_from(&heartbeat.cache);
+        entry.view_version = heartbeat.view_version;
+        entry.traffic.clone_from(&heartbeat.traffic);
+        // Completed tasks are removed first, so that new work for the same files can be queued.
+        entry.acknowledge(heartbeat.task_done);
+        dirty_work.for_each(|work| entry.push(work));
+        entry.acknowledge(heartbeat.task_done)
+    }
+
+    /// Queues work for every member of a ring, if its incarnation is still the same.
+    pub(crate) fn assign(&self, ring: &Ring, work: &Work) {
+        let mut workers = self.workers.lock();
+        for member in &ring.members {
+            if let Some(entry) = workers.get_mut(&member.worker).filter(|it| it.incarnation == member.incarnation) {
+                entry.push(work.clone());
+            }
+        }
+    }
+
+    /// The last contact with an incarnation of a worker; `None` if there was none.
+    pub(crate) fn last_seen(&self, worker: WorkerId, incarnation: Incarnation, now: Instant) -> Option<LastSeen> {
+        let workers = self.workers.lock();
+        let entry = workers.get(&worker).filter(|entry| entry.incarnation == incarnation)?;
+        Some(LastSeen {
+            ago: now.saturating_duration_since(entry.seen_at),
+            counters: entry.counters,
+            devices: entry.cache.devices.clone(),
+            view_version: entry.view_version,
+        })
+    }
+
+    /// The writers that wait for the memory of a worker, and not only for a moment.
+    pub(crate) fn waiting_writers(&self, worker: WorkerId) -> u64 {
+        self.workers.lock().get(&worker).map_or(0, |entry| entry.lasting_waiting_writers)
+    }
+
+    /// The traffic of all workers with each mount, since each worker started.
+    pub(crate) fn traffic(&self) -> HashMap<MountId, MountTraffic> {
+        let mut sums: HashMap<MountId, MountTraffic> = HashMap::new();
+        for traffic in self.workers.lock().values().flat_map(|entry| &entry.traffic) {
+            let start = MountTraffic { mount: traffic.mount, ..MountTraffic::default() };
+            sums.entry(traffic.mount).or_insert(start).add(traffic);
+        }
+        sums
+    }
+
+    /// The bytes that the members of a ring hold for each pin and quota, by mount and path.
+    pub(crate) fn bytes_by_rule(&self, ring: &Ring) -> HashMap<(MountId, String), u64> {
+        let workers = self.workers.lock();
+        let entries = ring.members.iter().filter_map(|member| workers.get(&member.worker));
+        let mut sums = HashMap::new();
+        for usage in entries.flat_map(|entry| &entry.cache.rules) {
+            let sum = sums.entry((usage.mount, usage.path.clone())).or_default();
+            *sum = usage.used_bytes.saturating_add(*sum);
+        }
+        sums
+    }
+
+    /// Removes workers that the state does not know. Workers with recent contact stay: their registration may not be logged
+    /// yet.
+    pub(crate) fn retain(&self, is_known: impl Fn(WorkerId) -> bool, now: Instant, recent: Duration) {
+        let is_recent = |entry: &WorkerEntry| now.saturating_duration_since(entry.seen_at) <= recent;
+        self.workers.lock().retain(|worker, entry| is_known(*worker) || is_recent(entry));
+    }
+
+    /// The number of queued tasks of all workers.
+    pub(crate) fn tasks_queued(&self) -> u64 {
+        self.workers.lock().values().map(|entry| entry.queue.len() as u64).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_wire::FileKey;
+
+    fn heartbeat(task_done: u64) -> Heartbeat {
+        Heartbeat {
+            worker: WorkerId(1),
+            incarnation: Incarnation(1),
+            view_version: 0,
+            task_done,
+            counters: Counters::default(),
+            cache: CacheUsage::default(),
+            traffic: Vec::new(),
+            dirty: Vec::new(),
+            journaled: Vec::new(),
+            leaving: false,
+        }
+    }
+
+    fn drop_work(i: u8) -> Work {
+        Work::Drop { file: FileKey([i; 16]) }
+    }
+
+    fn numbers(tasks: &[Task]) -> Vec<u64> {
+        tasks.iter().map(|task| task.number).collect()
+    }
+
+    #[test]
+    fn repeats_tasks_until_done_and_continues_the_worker_numbering() {
+        let (registry, now) = (WorkerRegistry::default(), Instant::now());
+        // After a restart of the master, the worker has already done 57 tasks.
+        let first = registry.heartbeat(&heartbeat(57), [drop_work(1), drop_work(2)].into_iter(), now);
+        assert_eq!(numbers(&first), [58, 59]);
+        assert_eq!(
+            registry.heartbeat(&heartbeat(57), [drop_work(1)].into_iter(), now),
+            first,
+            "queued work is not added twice"
+        );
+        let rest = registry.heartbeat(&heartbeat(58), std::iter::empty(), now);
+        assert_eq!((numbers(&rest), &rest[0].work), (vec![59], &drop_work(2)));
+        assert_eq!(numbers(&registry.heartbeat(&heartbeat(59), [drop_work(1)].into_iter(), now)), [60]);
+        assert!(registry.heartbeat(&heartbeat(1_000), std::iter::empty(), now).is_empty());
+        assert_eq!(numbers(&registry.heartbeat(&heartbeat(1_000), [drop_work(1)].into_iter(), now)), [1_001]);
+    }
+
+    /// A worker is entered before its registration is logged. Removing it in between would lose its first tasks.
+    #[test]
+    fn keeps_a_worker_whose_registration_is_not_logged_yet() {
+        let (registry, now, recent) = (WorkerRegistry::default(), Instant::now(), Duration::from_secs(10));
+        registry.register(WorkerId(1), Incarnation(1), now);
+        registry.retain(|_| false, now + recent, recent);
+        assert!(registry.last_seen(WorkerId(1), Incarnation(1), now).is_some());
+        registry.retain(|_| false, now + 2 * recent, recent);
+        assert!(registry.last_seen(WorkerId(1), Incarnation(1), now).is_none());
+    }
+
+    #[test]
+    fn queue_is_bounded_and_emptied_by_a_new_incarnation() {
+        let (registry, now) = (WorkerRegistry::default(), Instant::now());
+        let many = (0..TASKS_MAX as u32 + 10).map(|i| {
+            let mut key = [0; 16];
+            key[..4].copy_from_slice(&i.to_le_bytes());
+            Work::Drop { file: FileKey(key) }
+        });
+        assert_eq!(registry.heartbeat(&heartbeat(0), many, now).len(), TASKS_PER_REPLY_MAX);
+        assert_eq!(registry.tasks_queued(), TASKS_MAX as u64);
+        registry.register(WorkerId(1), Incarnation(2), now);
+        assert_eq!(registry.tasks_queued(), 0);
+    }
+}

@@ -1,0 +1,111 @@
+//! Decides which worker is offered which task, and keeps the progress of running attempts. No I/O.
+//!
+//! Nothing here is logged: a new leader learns it again from the next polls and reports.
+
+use citius_wire::{ClientId, JobInfo, JobKind, JobState, LineageId, Tally, TaskId, TaskOffer, WorkerId};
+use hashbrown::HashMap;
+
+use crate::state::{Job, State, Task};
+
+/// How long an offered task is kept from other workers.
+const OFFER_MS: u64 = 1000;
+/// An attempt that does not report for this long loses its task, even if its worker is in the ring.
+const SILENCE_MS_MAX: u64 = 30_000;
+/// Tasks of one job on one worker: one can list its files while the other works.
+const TASKS_PER_WORKER_MAX: u16 = 2;
+/// Commands of lineage records on one worker: half of its tasks, because a command may wait for a job of its own.
+const COMMANDS_PER_WORKER_MAX: usize = 8;
+
+#[derive(Default)]
+pub(crate) struct TaskBoard {
+    /// By task and the number of its earlier attempts: to whom it is offered, and until when.
+    offers: HashMap<(TaskId, u32), (WorkerId, u64)>,
+    /// The last report of each attempt, with its time.
+    reports: HashMap<ClientId, (Tally, u64)>,
+    /// The workers that have polled.
+    abilities: HashMap<WorkerId, Vec<String>>,
+}
+
+impl TaskBoard {
+    /// Chooses a task of the job that has the fewest running, so that a large job does not hold up small ones.
+    pub(crate) fn offer(
+        &mut self,
+        state: &State,
+        worker: WorkerId,
+        abilities: &[String],
+        now_ms: u64,
+    ) -> Option<TaskOffer> {
+        if !state.is_in_ring(worker) {
+            return None;
+        }
+        self.abilities.insert(worker, abilities.to_vec());
+        let has_room = |job: &&Job| {
+            let held = job.tasks.iter().filter(|task| self.holder(task, now_ms) == Some(worker)).count();
+            held < usize::from(job.spec.parallelism.clamp(1, TASKS_PER_WORKER_MAX))
+        };
+        let commands = state.active_jobs().filter(|job| matches!(job.spec.kind, JobKind::Recompute(_)));
+        let commands =
+            commands.flat_map(|job| &job.tasks).filter(|task| self.holder(task, now_ms) == Some(worker)).count();
+        let may_start = |job: &Job| match job.spec.kind {
+            JobKind::Recompute(id) => commands < COMMANDS_PER_WORKER_MAX && !state.is_lineage_blocked(LineageId(id)),
+            _ => true,
+        };
+        let is_due = |task: &&Task| task.due_ms <= now_ms && self.holder(task, now_ms).is_none();
+        let (job, task) = state
+            .active_jobs()
+            .filter(|job| self.can_run(worker, job))
+            .filter(has_room)
+            .filter_map(|job| Some((job, job.tasks.iter().find(is_due)?)))
+            .filter(|(job, _)| may_start(job))
+            .min_by_key(|(job, _)| job.attempts().count())?;
+        self.offers.insert((task.id, task.spec.retries), (worker, now_ms + OFFER_MS));
+        Some(TaskOffer { id: task.id, job: job.spec.clone() })
+    }
+
+    pub(crate) fn record(&mut self, client: ClientId, tally: Tally, now_ms: u64) {
+        self.reports.insert(client, (tally, now_ms));
+    }
+
+    /// A job with the progress of its running attempts.
+    pub(crate) fn info(&self, state: &State, job: &Job) -> JobInfo {
+        let mut info = job.info();
+        for (tally, _) in job.attempts().filter_map(|(_, attempt)| self.reports.get(&attempt.client)) {
+            info.tally.add(tally);
+        }
+        info.lacks_worker = info.state == JobState::Waiting
+            && !state.ring().members.iter().any(|member| self.can_run(member.worker, job));
+        info
+    }
+
+    /// Whether a worker has an ability; `None` if none has, but some have not polled yet.
+    pub(crate) fn has_ability(&self, state: &State, ability: &str) -> Option<bool> {
+        let known: Vec<_> = state.ring().members.iter().map(|member| self.abilities.get(&member.worker)).collect();
+        let has_it = known.iter().flatten().any(|abilities| abilities.iter().any(|it| it == ability));
+        (has_it || !known.is_empty() && !known.contains(&None)).then_some(has_it)
+    }
+
+    /// Forgets what has ended, and returns the attempts that have been silent for too long.
+    pub(crate) fn sweep(&mut self, state: &State, now_ms: u64) -> Vec<(TaskId, ClientId)> {
+        self.offers.retain(|_, (_, until_ms)| now_ms < *until_ms);
+        self.abilities.retain(|worker, _| state.is_in_ring(*worker));
+        let (mut before, mut silent) = (std::mem::take(&mut self.reports), Vec::new());
+        for (task, attempt) in state.active_jobs().flat_map(Job::attempts) {
+            let (tally, reported_ms) = before.remove(&attempt.client).unwrap_or_else(|| (Tally::default(), now_ms));
+            if now_ms >= reported_ms + SILENCE_MS_MAX {
+                silent.push((task, attempt.client));
+            }
+            self.record(attempt.client, tally, reported_ms);
+        }
+        silent
+    }
+
+    /// The worker that runs a task, or is about to claim it.
+    fn holder(&self, task: &Task, now_ms: u64) -> Option<WorkerId> {
+        let offer = self.offers.get(&(task.id, task.spec.retries)).filter(|(_, until_ms)| now_ms < *until_ms);
+        task.attempt.map(|attempt| attempt.worker).or(offer.map(|(worker, _)| *worker))
+    }
+
+    fn can_run(&self, worker: WorkerId, job: &Job) -> bool {
+        self.abilities.get(&worker).is_some_and(|has| job.spec.ability.iter().all(|needed| has.contains(needed)))
+    }
+}

@@ -1,0 +1,12 @@
+//! The under-stores behind the mounts.
+//!
+//! | file | content |
+//! |---|---|
+//! | `table`, `changes` | the open under-stores; adding, changing and removing mounts |
+//! | `access` | which workers can use each under-store; whether they have the same folders as this master |
+//! | `checkup` | diagnosis of an under-store |
+
+pub(super) mod access;
+pub(super) mod changes;
+pub(super) mod checkup;
+pub(super) mod table;

@@ -1,0 +1,50 @@
+//! Owner, mode and times: setting them, and adding them to the replies of `stat`, `open` and listings.
+
+use citius_wire::{Attributes, Failure, FileInfo, NamespacePath};
+
+use super::batch::Prepared;
+use super::resolve::PathEntry;
+use crate::service::Service;
+use crate::state::{Change, State};
+
+impl Service {
+    /// Prepares a change of attributes. The path must exist or be written right now: Spark sets the mode of its event log
+    /// before it closes the file.
+    pub(crate) async fn prepare_set_attributes(
+        &self,
+        path: &NamespacePath,
+        attributes: &Attributes,
+    ) -> Result<Prepared, Failure> {
+        attributes.check()?;
+        let resolved = self.resolve_existing_or_written(path).await?;
+        let content_modified_ms = match resolved.entry {
+            PathEntry::Missing => 0,
+            PathEntry::Directory { modified_ms, .. } => modified_ms,
+            PathEntry::MemoryFile(file) => file.modified_ms,
+            PathEntry::StoredFile(file) => file.modified_ms,
+        };
+        let (path, attributes) = (path.as_str().to_owned(), Box::new(attributes.clone()));
+        Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms }.into())
+    }
+
+    /// Adds their attributes to the entries of a directory, whose path is relative to its mount.
+    pub(crate) fn add_listed_attributes(&self, directory: &str, entries: &mut [FileInfo]) {
+        self.state(|state| {
+            for info in entries.iter_mut().filter(|info| state.has_attributes(info.mount)) {
+                let store_path = if info.is_mount { String::new() } else { format!("{directory}/{}", info.path) };
+                add_attributes(state, store_path.trim_start_matches('/'), info);
+            }
+        });
+    }
+}
+
+/// Adds the attributes of a path to its metadata.
+#[inline]
+pub(crate) fn add_attributes(state: &State, store_path: &str, info: &mut FileInfo) {
+    if state.has_attributes(info.mount)
+        && let Some(attributes) = state.attributes(info.mount, store_path, info.modified_ms)
+    {
+        info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
+        info.attributes = Some(attributes);
+    }
+}

@@ -1,0 +1,50 @@
+//! Pins and quotas: setting them, and listing them with their use.
+//!
+//! Removing one does not ask the under-store: another program may have deleted the path, or the store may be down.
+
+use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
+
+use super::batch::Prepared;
+use super::resolve::{PathEntry, not_found};
+use crate::service::Service;
+use crate::state::Change;
+
+impl Service {
+    pub(crate) async fn prepare_set_pinned(&self, path: &NamespacePath, is_pinned: bool) -> Result<Prepared, Failure> {
+        if is_pinned && matches!(self.resolve_uncached(path).await?.entry, PathEntry::Missing) {
+            return Err(not_found(path));
+        }
+        Ok(Change::SetPinned { path: path.as_str().to_owned(), is_pinned }.into())
+    }
+
+    pub(crate) async fn prepare_set_quota(
+        &self,
+        path: &NamespacePath,
+        quota_bytes: Option<u64>,
+    ) -> Result<Prepared, Failure> {
+        if quota_bytes.is_some()
+            && !matches!(self.resolve_existing_or_written(path).await?.entry, PathEntry::Directory { .. })
+        {
+            let message = format!("{path} is a file: set the quota on a directory");
+            return Err(Failure::new(Status::NotADirectory, message));
+        }
+        Ok(Change::SetQuota { path: path.as_str().to_owned(), quota_bytes }.into())
+    }
+
+    /// All pins and quotas, sorted by path.
+    pub(crate) fn cache_rule_infos(&self) -> Vec<CacheRuleInfo> {
+        let used = self.cluster.registry.bytes_by_rule(&self.current_ring());
+        let mut infos: Vec<_> = self.state(|state| {
+            let infos = state.cache_rules().map(|rule| CacheRuleInfo {
+                mount: rule.mount,
+                path: state.path_of_rule(&rule),
+                is_pinned: rule.is_pinned,
+                quota_bytes: rule.quota_bytes,
+                used_bytes: used.get(&(rule.mount, rule.path)).copied().unwrap_or(0),
+            });
+            infos.collect()
+        });
+        infos.sort_by(|one, other| one.path.cmp(&other.path));
+        infos
+    }
+}

@@ -1,0 +1,146 @@
+//! Checks a mkdir, delete or rename, and fixes the versions that it may change, before its intent is logged.
+
+use std::sync::Arc;
+
+use citius_understore::Error as StoreError;
+use citius_wire::{Failure, MountId, NamespacePath, Status};
+use futures::StreamExt;
+
+use crate::service::namespace::batch::Prepared;
+use crate::service::namespace::batch_cache::{BatchCache, Directory};
+use crate::service::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
+use crate::service::write::conditions::check_replaceable;
+use crate::service::{Service, failure};
+use crate::state::{Action, Change, PriorVersions};
+
+impl Service {
+    /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is set.
+    pub(crate) async fn prepare_mkdir(
+        &self,
+        path: &NamespacePath,
+        parents: bool,
+        batch_cache: &BatchCache,
+    ) -> Result<Option<Prepared>, Failure> {
+        let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
+        match resolved.entry {
+            PathEntry::Missing => {}
+            PathEntry::Directory { is_mount: true, .. } if parents => return Ok(None),
+            PathEntry::Directory { .. } if parents => {}
+            PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
+                return Err(Failure::new(Status::AlreadyExists, format!("{path} already exists")));
+            }
+        }
+        if !parents {
+            self.check_parent(path, directory, batch_cache).await?;
+        }
+        if let Err(refusal) = resolved.mounted.check_writable(path) {
+            return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
+        }
+        let action = Action::Mkdir { path: path.as_str().to_owned(), parents };
+        Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
+    }
+
+    pub(crate) async fn prepare_delete(&self, path: &NamespacePath, recursive: bool) -> Result<Prepared, Failure> {
+        self.prepare_delete_of(&self.resolve_existing_or_written(path).await?, path, recursive).await
+    }
+
+    pub(crate) async fn prepare_delete_of(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        recursive: bool,
+    ) -> Result<Prepared, Failure> {
+        if !recursive && matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
+            self.check_empty(resolved, path).await?;
+        }
+        resolved.mounted.check_writable(path)?;
+        let action = Action::Delete { path: path.as_str().to_owned(), recursive };
+        let versions = PriorVersions { source: self.version_to_replace(resolved, path).await?, target: None };
+        Ok(begin_intent(resolved.mounted.id, action, versions))
+    }
+
+    pub(crate) async fn prepare_rename(
+        &self,
+        from: &NamespacePath,
+        to: &NamespacePath,
+        overwrite: bool,
+        batch_cache: &BatchCache,
+    ) -> Result<Prepared, Failure> {
+        let source = self.resolve_uncached(from).await?;
+        let is_directory = match source.entry {
+            PathEntry::Missing => return Err(not_found(from)),
+            PathEntry::Directory { .. } => true,
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => false,
+        };
+        let target = self.resolve_uncached(to).await?;
+        if target.mounted.id == source.mounted.id && from != to {
+            match target.entry {
+                PathEntry::Missing => self.check_parent(to, None, batch_cache).await?,
+                PathEntry::Directory { .. } => {
+                    return Err(Failure::new(
+                        Status::AlreadyExists,
+                        format!("{to} is a directory and cannot be overwritten: name a path inside it"),
+                    ));
+                }
+                PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if is_directory || !overwrite => {
+                    let message = format!(
+                        "{to} already exists: only a file can replace a file, and only with --force; delete it first"
+                    );
+                    return Err(Failure::new(Status::AlreadyExists, message));
+                }
+                PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {}
+            }
+        }
+        source.mounted.check_writable(from)?;
+        let versions = PriorVersions {
+            source: self.version_to_replace(&source, from).await?,
+            target: self.version_to_replace(&target, to).await?,
+        };
+        if target.mounted.id == source.mounted.id {
+            if is_directory {
+                self.prepare_files_for_rename(&source.mounted, from, to).await?;
+            } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {
+                check_replaceable(&target.mounted.store()?.capabilities(), to)?;
+            }
+        }
+        let (from, to) = (from.as_str().to_owned(), to.as_str().to_owned());
+        Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
+    }
+
+    /// Checks that the parent directory of a path exists. `known` is the directory if the caller has looked it up already.
+    pub(crate) async fn check_parent(
+        &self,
+        path: &NamespacePath,
+        known: Option<Arc<Directory>>,
+        batch_cache: &BatchCache,
+    ) -> Result<(), Failure> {
+        let directory = match known {
+            Some(directory) => Some(directory),
+            None => self.parent_directory(path, batch_cache).await,
+        };
+        directory.map_or(Ok(()), |directory| directory.existence.clone())
+    }
+
+    /// Checks that a directory has no entries, before an intent is logged.
+    async fn check_empty(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<(), Failure> {
+        let is_empty_in_state = self.state(|state| state.children(path, "").next().is_none());
+        let mut pages = resolved.mounted.store()?.list(&parse_store_path(&resolved.mounted, path)?, "");
+        let mut is_empty = is_empty_in_state;
+        while is_empty && let Some(page) = pages.next().await {
+            match page {
+                Ok(page) => is_empty = page.entries.is_empty() && page.refused.is_empty(),
+                Err(StoreError::NotFound { .. }) => break,
+                Err(error) => return Err(failure::of_store("listing", &error, path)),
+            }
+        }
+        if is_empty {
+            return Ok(());
+        }
+        let message = format!("{path} is a directory with entries: delete them first, or delete recursively");
+        Err(Failure::new(Status::NotEmpty, message))
+    }
+}
+
+fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Prepared {
+    Change::IntentBegin { mount, action, versions }.into()
+}

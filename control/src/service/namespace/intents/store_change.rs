@@ -1,0 +1,331 @@
+//! The requests of an intent to its under-store, and how to find out what they have done after an interruption.
+
+use citius_understore::{
+    Condition, Depth, Error as StoreError, Fence, Kind, Settled, Staged, StagedRecord, Stat, StorePath, UnderStore,
+};
+
+use crate::state::{Action, Intent};
+
+/// Which paths of the store a change affected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChangedScope {
+    /// None: the change did not happen, or not completely.
+    Nothing,
+    /// Single names, and nothing below them.
+    Name,
+    /// Possibly the whole subtree.
+    Tree,
+    /// The store looks the same whether the change happened or not.
+    Unknown,
+}
+
+pub(super) type StoreResult = citius_understore::Result<ChangedScope>;
+
+/// Handles the error of a small file that was perhaps not published: removes the temporary file, or finds out what happened.
+pub(super) async fn settle_failed_put(
+    store: &dyn UnderStore,
+    mut staged: Box<dyn Staged>,
+    error: StoreError,
+    fence: &Fence,
+) -> StoreResult {
+    if error.refuses_publication() {
+        // If this fails, the next sweep removes the temporary file.
+        let _ = staged.abandon().await;
+        return Err(error);
+    }
+    fence.wait_until_quiet(store).await?;
+    match store.settle(&staged.record().not_published_since(0)).await? {
+        Settled::Published(_) => Ok(ChangedScope::Name),
+        Settled::Absent => Err(error),
+    }
+}
+
+/// Finds out whether a small file was published, and makes sure that this stays true. No request for it may be in flight.
+async fn settle_put(store: &dyn UnderStore, record: &[u8]) -> StoreResult {
+    match store.settle(&StagedRecord::decode(record)?.not_published_since(0)).await? {
+        Settled::Published(_) => Ok(ChangedScope::Name),
+        Settled::Absent => Ok(ChangedScope::Nothing),
+    }
+}
+
+/// An intent with its store.
+#[derive(Clone, Copy)]
+pub(super) struct StoreChange<'a> {
+    pub(super) store: &'a dyn UnderStore,
+    pub(super) intent: &'a Intent,
+    pub(super) at: &'a StorePath,
+    /// The target of a rename.
+    pub(super) to: &'a StorePath,
+    /// Whether the source of a rename is a directory that may exist only in the state.
+    pub(super) may_be_missing: bool,
+}
+
+impl StoreChange<'_> {
+    /// Carries out the intent for the first time.
+    pub(super) async fn act(self) -> StoreResult {
+        let Self { store, intent, at, to, may_be_missing } = self;
+        match &intent.action {
+            Action::Put { record, .. } => settle_put(store, record).await,
+            Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
+            Action::Mkdir { parents: false, .. } => store.mkdir(at).await.map(|()| ChangedScope::Name),
+            Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
+                delete_hidden(store, at, intent.versions.source.as_deref()).await
+            }
+            Action::Delete { recursive, .. } => match self.delete(*recursive).await {
+                // The path existed only in the state, or another program deleted it first. Nothing is left below it either.
+                Err(error) if is_missing(&error) => Ok(ChangedScope::Name),
+                deleted => deleted,
+            },
+            Action::Rename { overwrite, .. } => match self.source_kind().await {
+                Ok(_) => rename(store, at, to, *overwrite).await,
+                Err(error) if may_be_missing && is_missing(&error) => Ok(ChangedScope::Tree),
+                Err(error) => Err(error),
+            },
+        }
+    }
+
+    /// Whether the source is a file or a directory. It counts as missing if it is not what was resolved: a file of another
+    /// program may be in the place of a directory that only the state has, and nobody has seen it.
+    async fn source_kind(self) -> citius_understore::Result<Kind> {
+        let stat = self.store.stat(self.at).await?;
+        if stat.is_file() != self.intent.versions.source.is_some() {
+            return Err(StoreError::NotFound { path: self.at.to_string() });
+        }
+        Ok(stat.kind)
+    }
+
+    async fn delete(self, recursive: bool) -> StoreResult {
+        if self.source_kind().await? == Kind::File {
+            return self.store.delete_file(self.at).await.map(|()| ChangedScope::Name);
+        }
+        let depth = if recursive { Depth::Recursive } else { Depth::Empty };
+        self.store.delete_dir(self.at, depth).await.map(|()| ChangedScope::Tree)
+    }
+
+    /// Finds out what became of an intent that was interrupted, by a crash or because the store did not answer. Nothing is
+    /// deleted, created or replaced now: other programs may have put new files at its paths since, and whoever asked for the
+    /// change has seen it fail. A client that still waits is told to try again.
+    ///
+    /// Only a rename that copies is continued, because its copies are already at the target. It moves the files that were
+    /// there at `began_ms`, by the clock of the store.
+    pub(super) async fn conclude(self, began_ms: u64) -> StoreResult {
+        let Self { store, intent, at, to, may_be_missing } = self;
+        let prior = &intent.versions;
+        let source = find(store, at).await?;
+        let is_prior = |stat: &Stat, version: &Option<Vec<u8>>| match version {
+            Some(version) => stat.is_file() && stat.token.as_bytes() == version,
+            None => !stat.is_file(),
+        };
+        match &intent.action {
+            Action::Mkdir { .. } if source.as_ref().is_some_and(|stat| !stat.is_file()) => {
+                return Ok(ChangedScope::Name);
+            }
+            Action::Mkdir { .. } => return Ok(ChangedScope::Nothing),
+            Action::Put { record, .. } => return settle_put(store, record).await,
+            Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
+                let may_be_left = prior.source.is_some() && source.is_some();
+                return Ok(if may_be_left { ChangedScope::Nothing } else { ChangedScope::Name });
+            }
+            // Another version may be a new file, or a wrong answer of a store that has trouble. Only an empty path proves a
+            // deletion.
+            Action::Delete { .. } => {
+                return Ok(if source.is_some() { ChangedScope::Nothing } else { ChangedScope::Tree });
+            }
+            Action::Rename { .. } => {}
+        }
+        let is_source_left = source.as_ref().is_some_and(|stat| is_prior(stat, &prior.source));
+        let target = find(store, to).await?;
+        let has_target_changed = target.as_ref().is_some_and(|stat| match &prior.target {
+            Some(_) => !is_prior(stat, &prior.target),
+            None => stat.is_file() == prior.source.is_some(),
+        });
+        match (is_source_left, has_target_changed) {
+            (false, false) if source.is_none() && may_be_missing => Ok(ChangedScope::Tree),
+            // In an object store, a version may be a digest: a file that is replaced by the same content keeps it. The source
+            // had another version if it was uploaded in parts, but also if another program deleted it before it was copied.
+            (false, false)
+                if source.is_none() && target.is_some_and(|stat| stat.is_file()) && prior.target.is_some() =>
+            {
+                let is_same_content = prior.source == prior.target && !store.capabilities().native_rename;
+                Ok(if is_same_content { ChangedScope::Name } else { ChangedScope::Unknown })
+            }
+            (_, false) => Ok(ChangedScope::Nothing),
+            // As for a deletion, another version at the source proves nothing.
+            (false, true) if source.is_some() => Ok(ChangedScope::Nothing),
+            (false, true) => Ok(ChangedScope::Tree),
+            (true, true) if !store.capabilities().native_rename => {
+                match store.finish_rename(at, to, began_ms).await {
+                    // The target is no copy of the source, so both stay.
+                    Err(StoreError::AlreadyExists { .. }) => Ok(ChangedScope::Nothing),
+                    // The store may have executed the delete of the first attempt only now.
+                    Err(error) if is_missing(&error) => Ok(ChangedScope::Unknown),
+                    finished => finished.map(|_| ChangedScope::Tree),
+                }
+            }
+            // The same file is still at the source, so another program has written the target.
+            (true, true) if prior.source.is_some() => Ok(ChangedScope::Nothing),
+            // The target of a directory did not exist before. So it has moved, and the source was made anew.
+            (true, true) => Ok(ChangedScope::Tree),
+        }
+    }
+}
+
+/// The file or directory at a path, if there is one.
+async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<Option<Stat>> {
+    match store.stat(path).await {
+        Ok(stat) => Ok(Some(stat)),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Creates a directory and its missing parents. Idempotent; a failure leaves at most some empty directories.
+pub(super) async fn mkdir_all(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
+    let mut missing = Vec::new();
+    let mut next = Some(path.clone());
+    while let Some(path) = next.filter(|path| !path.is_root()) {
+        match store.stat(&path).await {
+            Ok(stat) if stat.kind == Kind::Dir => break,
+            Ok(_) => return Err(StoreError::NotADirectory { path: path.to_string() }),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error),
+        }
+        next = path.parent();
+        missing.push(path);
+    }
+    for path in missing.iter().rev() {
+        match store.mkdir(path).await {
+            Err(error) if is_existing_directory(store, path, &error).await? => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}
+
+async fn is_existing_directory(
+    store: &dyn UnderStore,
+    path: &StorePath,
+    error: &StoreError,
+) -> citius_understore::Result<bool> {
+    Ok(matches!(error, StoreError::AlreadyExists { .. }) && store.stat(path).await?.kind == Kind::Dir)
+}
+
+/// Deletes the version that a file in memory hides, which must not reappear. Anything else at the path is another program's.
+async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<&[u8]>) -> StoreResult {
+    if let Some(hidden) = hidden
+        && find(store, path).await?.is_some_and(|stat| stat.is_file() && stat.token.as_bytes() == hidden)
+        && let Err(error) = store.delete_file(path).await
+        && !is_missing(&error)
+    {
+        return Err(error);
+    }
+    Ok(ChangedScope::Name)
+}
+
+async fn rename(store: &dyn UnderStore, from: &StorePath, to: &StorePath, overwrite: bool) -> StoreResult {
+    let condition = if overwrite { Condition::Any } else { Condition::MustNotExist };
+    let moved = store.rename(from, to, &condition).await?;
+    Ok(if moved.is_file() { ChangedScope::Name } else { ChangedScope::Tree })
+}
+
+fn is_missing(error: &StoreError) -> bool {
+    matches!(error, StoreError::NotFound { .. } | StoreError::NotADirectory { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use citius_testbed::Bucket;
+    use citius_wire::MountId;
+
+    use super::*;
+    use crate::state::{IntentId, PriorVersions};
+
+    fn intent(action: Action, versions: PriorVersions) -> Intent {
+        let mut paths = action.paths().map(|path| path[1..].to_owned());
+        let (store_path, store_path_to) = (paths.next().unwrap(), paths.next().unwrap_or_default());
+        drop(paths);
+        Intent {
+            id: IntentId(std::num::NonZero::<u64>::MIN),
+            caller: None,
+            mount: MountId(1),
+            action,
+            store_path,
+            store_path_to,
+            moves_overlay_file: false,
+            versions,
+            began_ms: 0,
+        }
+    }
+
+    fn rename_action() -> Action {
+        Action::Rename { from: "/from".into(), to: "/to".into(), overwrite: true }
+    }
+
+    fn paths(intent: &Intent) -> (StorePath, StorePath) {
+        (StorePath::parse(&intent.store_path).unwrap(), StorePath::parse(&intent.store_path_to).unwrap())
+    }
+
+    async fn conclude(store: &dyn UnderStore, intent: &Intent) -> ChangedScope {
+        let (at, to) = paths(intent);
+        StoreChange { store, intent, at: &at, to: &to, may_be_missing: false }.conclude(0).await.unwrap()
+    }
+
+    /// A rename once reported success if another program deleted the source between the check and the rename.
+    #[tokio::test]
+    async fn rename_of_a_deleted_source_fails() {
+        let (store, intent) = (Bucket::default().mount(""), intent(rename_action(), PriorVersions::default()));
+        let (at, to) = paths(&intent);
+        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
+        assert!(matches!(change.act().await, Err(StoreError::NotFound { .. })));
+        assert_eq!(StoreChange { may_be_missing: true, ..change }.act().await.unwrap(), ChangedScope::Tree);
+    }
+
+    /// `rm -r` and `mv` of a directory with pending files once took the file that another program had put at its path.
+    #[tokio::test]
+    async fn change_of_a_directory_spares_a_file_in_its_place() {
+        for action in [Action::Delete { path: "/from".into(), recursive: true }, rename_action()] {
+            let (bucket, intent) = (Bucket::default(), intent(action, PriorVersions::default()));
+            bucket.put_object("from", "theirs");
+            let (store, (at, to)) = (bucket.mount(""), paths(&intent));
+            StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true }
+                .act()
+                .await
+                .unwrap();
+            assert_eq!(bucket.all_keys(), ["from"]);
+        }
+    }
+
+    /// A delete that failed once was reported as done, because the store then named another version of the same file.
+    #[tokio::test]
+    async fn interrupted_delete_is_done_only_if_nothing_is_there() {
+        let bucket = Bucket::default();
+        let store = bucket.mount("");
+        let path = StorePath::parse("file").unwrap();
+        let versions = PriorVersions { source: Some(b"another".to_vec()), target: None };
+        let intent = intent(Action::Delete { path: "/file".into(), recursive: false }, versions);
+        bucket.put_object("file", "content");
+        assert_eq!(conclude(&*store, &intent).await, ChangedScope::Nothing);
+        store.delete_file(&path).await.unwrap();
+        assert_eq!(conclude(&*store, &intent).await, ChangedScope::Tree);
+    }
+
+    /// A rename onto the same content once counted as not done, so that the client's retry reported a missing source.
+    #[tokio::test]
+    async fn interrupted_rename_may_leave_the_version_of_its_target_unchanged() {
+        let bucket = Bucket::default();
+        let store = bucket.mount("");
+        let to = StorePath::parse("to").unwrap();
+        bucket.put_object("to", "content");
+        let version = store.stat(&to).await.unwrap().token.as_bytes().to_vec();
+        let conclude_with_source = async |source: &[u8]| {
+            let versions = PriorVersions { source: Some(source.to_vec()), target: Some(version.clone()) };
+            conclude(&*store, &intent(rename_action(), versions)).await
+        };
+        assert_eq!(conclude_with_source(&version).await, ChangedScope::Name);
+        assert_eq!(conclude_with_source(b"another").await, ChangedScope::Unknown);
+        bucket.put_object("from", "content");
+        assert_eq!(conclude_with_source(&version).await, ChangedScope::Nothing, "the source is still there");
+    }
+}

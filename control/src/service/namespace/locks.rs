@@ -1,0 +1,498 @@
+//! In-memory path locks: they serialise changes to one name, from preparation until the change is applied.
+//!
+//! A lock covers one name, or a name and its whole subtree (for new files, renames and deletes). Two locks conflict if
+//! they cover the same name, or if one covers a subtree that contains the other. A change takes all of its locks at once
+//! or none, so there is no deadlock; if one of them conflicts, the change waits until the conflicting lock is released.
+//! A change that waits for a subtree reserves it: later changes wait behind it. Otherwise it would never find a directory
+//! unlocked in which many clients create files.
+//!
+//! Readers take no locks. Only a rename makes them wait, because the under-store moves the content behind the name.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use citius_wire::NamespacePath;
+use hashbrown::{DefaultHashBuilder, HashSet};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
+
+/// Locks on siblings that are held at the same time. Each request is compared with all of them.
+const SIBLING_LOCKS_MAX: usize = 32;
+
+/// A path that a change needs to lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LockRequest {
+    pub(crate) path: NamespacePath,
+    pub(crate) scope: LockScope,
+}
+
+/// The paths that a lock covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LockScope {
+    /// One name.
+    Name,
+    /// The name and its subtree.
+    Tree,
+    /// The name and its subtree; readers wait too.
+    Rename,
+}
+
+#[derive(Default)]
+struct LockTable {
+    held: BTreeMap<Arc<str>, HeldLock>,
+    /// Held locks that cover a subtree. While there are none, a conflict check can skip the ancestors of a path.
+    subtree_locks: usize,
+    /// Of changes that wait for a subtree, in order of arrival. Usually there are none.
+    reservations: Vec<Reservation>,
+    next_turn: u64,
+    siblings: Vec<Arc<SiblingLock>>,
+    hasher: DefaultHashBuilder,
+}
+
+/// One lock on many names in one directory, with their subtrees.
+struct SiblingLock {
+    directory: NamespacePath,
+    /// The beginning of their paths: that of the directory, and a slash.
+    prefix: String,
+    /// Of their paths. A collision only makes another change wait.
+    hashes: HashSet<u64>,
+    released: Arc<Notify>,
+}
+
+impl SiblingLock {
+    /// Whether a path is one of the names, or below one.
+    fn covers(&self, path: &str, hasher: &DefaultHashBuilder) -> bool {
+        let Some(rest) = path.strip_prefix(&self.prefix) else { return false };
+        let end = self.prefix.len() + rest.find('/').unwrap_or(rest.len());
+        self.hashes.contains(&hasher.hash_one(&path[..end]))
+    }
+}
+
+/// Holds a lock on siblings until it is dropped.
+pub(crate) struct SiblingGuard<'a> {
+    shared: &'a Shared,
+    lock: Arc<SiblingLock>,
+}
+
+/// The subtrees that a waiting change needs.
+struct Reservation {
+    turn: u64,
+    subtrees: Vec<LockRequest>,
+    ended: Arc<Notify>,
+}
+
+/// Keeps a reservation until it is dropped.
+struct ReservationGuard<'a> {
+    shared: &'a Shared,
+    turn: u64,
+}
+
+struct HeldLock {
+    scope: LockScope,
+    /// Created by the first waiter.
+    released: Option<Arc<Notify>>,
+}
+
+/// The lock table. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct PathLocks {
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    table: Mutex<LockTable>,
+    renames: AtomicUsize,
+}
+
+/// Holds its locks until it is dropped.
+pub(crate) struct LockGuard {
+    shared: Arc<Shared>,
+    paths: Vec<(Arc<str>, LockScope)>,
+}
+
+impl LockRequest {
+    /// Whether the two locks cannot be held at the same time.
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
+        self.path == other.path
+            || self.scope >= LockScope::Tree && other.path.is_under(&self.path)
+            || other.scope >= LockScope::Tree && self.path.is_under(&other.path)
+    }
+}
+
+impl PathLocks {
+    /// Takes all locks of `requests`, waiting as long as necessary. The requests must not conflict with each other.
+    pub(crate) async fn lock(&self, requests: &[impl Borrow<LockRequest>]) -> LockGuard {
+        let mut reservation = None;
+        loop {
+            let turn = reservation.as_ref().map_or(u64::MAX, |reservation: &ReservationGuard<'_>| reservation.turn);
+            let blocked = match self.try_lock(requests, turn) {
+                Ok(guard) => return guard,
+                Err(blocked) => blocked,
+            };
+            if reservation.is_none() {
+                reservation = self.reserve(requests);
+            }
+            blocked.await;
+        }
+    }
+
+    /// As [`PathLocks::lock`], if that would not wait.
+    pub(crate) fn lock_if_free(&self, requests: &[impl Borrow<LockRequest>]) -> Option<LockGuard> {
+        self.try_lock(requests, u64::MAX).ok()
+    }
+
+    /// As [`PathLocks::lock`], but does not wait behind reservations.
+    pub(crate) async fn lock_ahead(&self, requests: &[LockRequest]) -> LockGuard {
+        loop {
+            match self.try_lock(requests, 0) {
+                Ok(guard) => return guard,
+                Err(blocked) => blocked.await,
+            }
+        }
+    }
+
+    /// Reserves the subtrees among `requests`, if there are any.
+    fn reserve(&self, requests: &[impl Borrow<LockRequest>]) -> Option<ReservationGuard<'_>> {
+        let subtrees = requests.iter().map(Borrow::borrow).filter(|request| request.scope >= LockScope::Tree);
+        let subtrees: Vec<LockRequest> = subtrees.cloned().collect();
+        if subtrees.is_empty() {
+            return None;
+        }
+        let mut table = self.shared.table.lock();
+        let turn = table.next_turn;
+        table.next_turn += 1;
+        table.reservations.push(Reservation { turn, subtrees, ended: Arc::default() });
+        Some(ReservationGuard { shared: &self.shared, turn })
+    }
+
+    /// Takes all locks of `requests`, or returns a future that resolves when the conflicting lock is released, or the
+    /// conflicting reservation of an earlier turn ends.
+    fn try_lock(&self, requests: &[impl Borrow<LockRequest>], turn: u64) -> Result<LockGuard, OwnedNotified> {
+        let mut table = self.shared.table.lock();
+        let earlier = table.reservations.iter().take_while(|reservation| reservation.turn < turn);
+        for Reservation { subtrees, ended, .. } in earlier {
+            if requests.iter().any(|request| subtrees.iter().any(|subtree| subtree.conflicts_with(request.borrow()))) {
+                return Err(Arc::clone(ended).notified_owned());
+            }
+        }
+        for request in requests {
+            if let Some(lock) = table.find_conflicting_siblings(request.borrow()) {
+                return Err(Arc::clone(&lock.released).notified_owned());
+            }
+            if let Some(path) = table.find_conflict(request.borrow()) {
+                return Err(table.release_signal(&path));
+            }
+        }
+        let mut paths = Vec::with_capacity(requests.len());
+        for request in requests {
+            let request: &LockRequest = request.borrow();
+            let path: Arc<str> = Arc::from(request.path.as_str());
+            let before = table.held.insert(Arc::clone(&path), HeldLock { scope: request.scope, released: None });
+            assert!(before.is_none(), "the lock requests of one change do not conflict");
+            table.subtree_locks += usize::from(request.scope >= LockScope::Tree);
+            if request.scope == LockScope::Rename {
+                self.shared.renames.fetch_add(1, Ordering::Release);
+            }
+            paths.push((path, request.scope));
+        }
+        Ok(LockGuard { shared: Arc::clone(&self.shared), paths })
+    }
+
+    /// Locks names in one directory, much cheaper than one by one; `None` if it would have to wait.
+    pub(crate) fn try_lock_siblings(&self, directory: &NamespacePath, paths: &[&str]) -> Option<SiblingGuard<'_>> {
+        let mut table = self.shared.table.lock();
+        let hashes: HashSet<u64> = paths.iter().map(|path| table.hasher.hash_one(path)).collect();
+        let lock = SiblingLock {
+            directory: directory.clone(),
+            prefix: prefix_below(directory),
+            hashes,
+            released: Arc::default(),
+        };
+        let covers = |path: &str| lock.covers(path, &table.hasher);
+        let is_reserved = |subtree: &LockRequest| directory.is_under(&subtree.path) || covers(subtree.path.as_str());
+        let overlaps = |other: &Arc<SiblingLock>| {
+            other.directory == *directory && !other.hashes.is_disjoint(&lock.hashes)
+                || covers(other.directory.as_str())
+                || other.covers(directory.as_str(), &table.hasher)
+        };
+        if table.siblings.len() == SIBLING_LOCKS_MAX
+            || table.reservations.iter().flat_map(|reservation| &reservation.subtrees).any(is_reserved)
+            || table.first_locked(ancestors(paths.first()?), LockScope::Tree).is_some()
+            || table.held_below(&lock.prefix).any(|path| covers(path))
+            || table.siblings.iter().any(overlaps)
+        {
+            return None;
+        }
+        let lock = Arc::new(lock);
+        table.siblings.push(Arc::clone(&lock));
+        Some(SiblingGuard { shared: &self.shared, lock })
+    }
+
+    /// Whether a reader of this path can go ahead because no rename covers it. Costs one atomic load if no rename runs.
+    #[inline]
+    pub(crate) fn is_readable(&self, path: &str) -> bool {
+        self.shared.renames.load(Ordering::Acquire) == 0 || self.shared.table.lock().find_rename(path).is_none()
+    }
+
+    /// Waits until no rename covers the path.
+    pub(crate) async fn wait_until_readable(&self, path: &str) {
+        while self.shared.renames.load(Ordering::Acquire) > 0 {
+            let blocked = {
+                let mut table = self.shared.table.lock();
+                table.find_rename(path).map(|path| table.release_signal(&path))
+            };
+            match blocked {
+                Some(blocked) => blocked.await,
+                None => return,
+            }
+        }
+    }
+}
+
+impl LockTable {
+    /// The path of a held lock that conflicts with this request.
+    fn find_conflict(&self, request: &LockRequest) -> Option<Arc<str>> {
+        let path = request.path.as_str();
+        if let Some((path, _)) = self.held.get_key_value(path) {
+            return Some(Arc::clone(path));
+        }
+        if self.subtree_locks > 0
+            && let Some(path) = self.first_locked(ancestors(path), LockScope::Tree)
+        {
+            return Some(path);
+        }
+        if request.scope == LockScope::Name {
+            return None;
+        }
+        self.held_below(&prefix_below(&request.path)).next().cloned()
+    }
+
+    /// The paths of the held locks below a directory, given its [`prefix_below`].
+    fn held_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<str>> {
+        let after = self.held.range::<str, _>((Bound::Excluded(prefix), Bound::Unbounded));
+        after.map(|(path, _)| path).take_while(move |path| path.starts_with(prefix))
+    }
+
+    fn find_conflicting_siblings(&self, request: &LockRequest) -> Option<&Arc<SiblingLock>> {
+        self.siblings.iter().find(|lock| {
+            lock.covers(request.path.as_str(), &self.hasher)
+                || request.scope >= LockScope::Tree && lock.directory.is_under(&request.path)
+        })
+    }
+
+    /// The path of the rename that covers this path.
+    fn find_rename(&self, path: &str) -> Option<Arc<str>> {
+        self.first_locked(std::iter::once(path).chain(ancestors(path)), LockScope::Rename)
+    }
+
+    /// The first of these paths that is locked with at least this scope.
+    fn first_locked<'a>(&self, mut paths: impl Iterator<Item = &'a str>, scope: LockScope) -> Option<Arc<str>> {
+        paths.find_map(|path| {
+            self.held.get_key_value(path).filter(|(_, held)| held.scope >= scope).map(|(path, _)| Arc::clone(path))
+        })
+    }
+
+    /// A future that resolves when the lock on a path is released. It cannot miss the release, because it is created under
+    /// the table's mutex.
+    fn release_signal(&mut self, path: &str) -> OwnedNotified {
+        let held = self.held.get_mut(path).expect("the path is locked");
+        Arc::clone(held.released.get_or_insert_default()).notified_owned()
+    }
+}
+
+/// The beginning of all paths below a directory.
+fn prefix_below(directory: &NamespacePath) -> String {
+    if directory.is_root() { "/".to_owned() } else { [directory.as_str(), "/"].concat() }
+}
+
+/// The ancestors of a path, nearest first.
+pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    let mut rest = path;
+    std::iter::from_fn(move || {
+        if rest.len() <= 1 {
+            return None;
+        }
+        let slash = rest.rfind('/')?;
+        rest = if slash == 0 { "/" } else { &rest[..slash] };
+        Some(rest)
+    })
+}
+
+impl Drop for ReservationGuard<'_> {
+    fn drop(&mut self) {
+        let mut table = self.shared.table.lock();
+        let at = table.reservations.iter().position(|reservation| reservation.turn == self.turn);
+        table.reservations.remove(at.expect("a reservation ends once")).ended.notify_waiters();
+    }
+}
+
+impl Drop for SiblingGuard<'_> {
+    fn drop(&mut self) {
+        self.shared.table.lock().siblings.retain(|lock| !Arc::ptr_eq(lock, &self.lock));
+        self.lock.released.notify_waiters();
+    }
+}
+
+impl Drop for LockGuard {
+    fn drop(&mut self) {
+        let mut table = self.shared.table.lock();
+        for (path, scope) in &self.paths {
+            let held = table.held.remove(path).expect("a lock is released once");
+            table.subtree_locks -= usize::from(*scope >= LockScope::Tree);
+            if *scope == LockScope::Rename {
+                self.shared.renames.fetch_sub(1, Ordering::Release);
+            }
+            if let Some(released) = held.released {
+                released.notify_waiters();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::prelude::*;
+
+    fn request(path: &str, scope: LockScope) -> LockRequest {
+        LockRequest { path: NamespacePath::parse(path).unwrap(), scope }
+    }
+
+    fn is_free(locks: &PathLocks, path: &str, scope: LockScope) -> bool {
+        locks.try_lock(&[request(path, scope)], u64::MAX).is_ok()
+    }
+
+    #[test]
+    fn overlapping_names_and_subtrees_conflict() {
+        let locks = PathLocks::default();
+        let name = locks.try_lock(&[request("/a/b", LockScope::Name)], u64::MAX).ok().unwrap();
+        assert!(!is_free(&locks, "/a/b", LockScope::Name));
+        assert!(is_free(&locks, "/a", LockScope::Name) && is_free(&locks, "/a/b/c", LockScope::Tree));
+        assert!(!is_free(&locks, "/a", LockScope::Tree) && !is_free(&locks, "/", LockScope::Tree));
+        assert!(is_free(&locks, "/a!", LockScope::Tree) && is_free(&locks, "/a/bc", LockScope::Tree));
+        drop(name);
+        let _tree = locks.try_lock(&[request("/a", LockScope::Tree)], u64::MAX).ok().unwrap();
+        assert!(!is_free(&locks, "/a/b/c", LockScope::Name) && !is_free(&locks, "/a", LockScope::Name));
+        assert!(is_free(&locks, "/ab", LockScope::Name) && is_free(&locks, "/", LockScope::Name));
+    }
+
+    #[test]
+    fn takes_all_locks_or_none() {
+        let locks = PathLocks::default();
+        let _held = locks.try_lock(&[request("/b", LockScope::Name)], u64::MAX).ok().unwrap();
+        assert!(locks.try_lock(&[request("/a", LockScope::Name), request("/b", LockScope::Name)], u64::MAX).is_err());
+        assert!(is_free(&locks, "/a", LockScope::Name));
+    }
+
+    #[tokio::test]
+    async fn release_wakes_the_next_change_and_only_renames_block_readers() {
+        let locks = PathLocks::default();
+        let name = locks.lock(&[request("/a", LockScope::Name)]).await;
+        assert!(locks.is_readable("/a"));
+        let next = tokio::spawn({
+            let locks = locks.clone();
+            async move { locks.lock(&[request("/a", LockScope::Rename), request("/c", LockScope::Rename)]).await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!next.is_finished());
+        drop(name);
+        let rename = next.await.unwrap();
+        assert!(!locks.is_readable("/a/x") && !locks.is_readable("/c") && locks.is_readable("/b"));
+        let reader = tokio::spawn({
+            let locks = locks.clone();
+            async move { locks.wait_until_readable("/c/y").await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!reader.is_finished());
+        drop(rename);
+        reader.await.unwrap();
+        let table = locks.shared.table.lock();
+        assert!(locks.is_readable("/a") && table.held.is_empty() && table.subtree_locks == 0);
+    }
+
+    /// A rename never got its turn while 200 clients created files in the directory.
+    #[tokio::test]
+    async fn later_changes_wait_behind_a_rename() {
+        let locks = PathLocks::default();
+        let create = locks.lock(&[request("/a/1", LockScope::Name)]).await;
+        let rename = |locks: PathLocks| async move { locks.lock(&[request("/a", LockScope::Rename)]).await };
+        let mut first = tokio::spawn(rename(locks.clone()));
+        let cancelled = tokio::spawn(rename(locks.clone()));
+        tokio::task::yield_now().await;
+        assert!(!is_free(&locks, "/a/2", LockScope::Name) && is_free(&locks, "/b", LockScope::Name));
+        drop(locks.lock_ahead(&[request("/a/2", LockScope::Name)]).await);
+        cancelled.abort();
+        assert!(cancelled.await.is_err() && !first.is_finished());
+        let next = tokio::spawn({
+            let locks = locks.clone();
+            async move { locks.lock(&[request("/a/2", LockScope::Name)]).await }
+        });
+        tokio::task::yield_now().await;
+        drop(create);
+        let renamed = (&mut first).await.unwrap();
+        assert!(!next.is_finished());
+        drop(renamed);
+        drop(next.await.unwrap());
+        assert!(is_free(&locks, "/a", LockScope::Rename));
+    }
+
+    #[tokio::test]
+    async fn locks_on_siblings_exclude_each_other_and_let_a_rename_have_its_turn() {
+        let (locks, directory) = (PathLocks::default(), NamespacePath::parse("/a").unwrap());
+        let lock = |name: usize| locks.try_lock_siblings(&directory, &[&format!("/a/{name}")]);
+        let mut held: Vec<_> = (0..100).map_while(lock).collect();
+        assert_eq!(held.len(), SIBLING_LOCKS_MAX);
+        held.truncate(1);
+        assert!(locks.try_lock_siblings(&NamespacePath::parse("/a/0/d").unwrap(), &["/a/0/d/f"]).is_none());
+        assert!(locks.try_lock_siblings(&NamespacePath::root(), &["/a"]).is_none());
+        assert!(lock(0).is_none() && lock(1).is_some());
+        let requests = [request("/a", LockScope::Rename)];
+        let mut rename = std::pin::pin!(locks.lock(&requests));
+        assert!(futures::poll!(&mut rename).is_pending() && lock(1).is_none());
+        drop(held);
+        assert!(futures::poll!(&mut rename).is_ready());
+    }
+
+    fn any_request() -> impl Strategy<Value = LockRequest> {
+        let scope = prop_oneof![Just(LockScope::Name), Just(LockScope::Tree), Just(LockScope::Rename)];
+        ("(/[ab!]){0,4}", scope).prop_map(|(path, scope)| request(if path.is_empty() { "/" } else { &path }, scope))
+    }
+
+    proptest! {
+        #[test]
+        fn a_lock_on_siblings_conflicts_like_locks_on_their_names(other in any_request(), prefix in "/([ab]/){0,2}") {
+            let (locks, directory) = (PathLocks::default(), NamespacePath::parse(&prefix).unwrap());
+            let paths = [&*format!("{prefix}a"), &*format!("{prefix}!")];
+            let conflicts = paths.iter().any(|path| other.conflicts_with(&request(path, LockScope::Tree)));
+            let siblings = locks.try_lock_siblings(&directory, &paths).unwrap();
+            prop_assert_eq!(locks.try_lock(&[&other], u64::MAX).is_err(), conflicts);
+            drop(siblings);
+            let _other = locks.try_lock(&[&other], u64::MAX).ok().unwrap();
+            prop_assert_eq!(locks.try_lock_siblings(&directory, &paths).is_none(), conflicts);
+        }
+
+        /// The table agrees with the definition: a lock is granted if and only if it conflicts with no held lock.
+        #[test]
+        fn grants_locks_without_conflict(requests in prop::collection::vec(any_request(), 1..12)) {
+            let locks = PathLocks::default();
+            let mut held: Vec<(LockRequest, LockGuard)> = Vec::new();
+            for request in requests {
+                let free = held.iter().all(|(other, _)| !request.conflicts_with(other));
+                match locks.try_lock(std::slice::from_ref(&request), u64::MAX) {
+                    Ok(guard) => {
+                        prop_assert!(free, "{request:?} was granted");
+                        held.push((request, guard));
+                    }
+                    Err(_) => prop_assert!(!free, "{request:?} was refused"),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The namespace: finds what a path names, and changes names.
+//!
+//! | file | content |
+//! |---|---|
+//! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
+//! | `reading` | `stat`, `open` and `ring` |
+//! | `pipelined_stats` | a shortcut for stats that arrive together |
+//! | `listing` | directory listings: pages of the under-store merged with names in the state |
+//! | `attributes` | owner, mode and times |
+//! | `cache_rules` | pins and quotas |
+//! | `batch` | batches of operations, executed in groups that share one log entry |
+//! | `batch_cache` | parent directories and file keys that the operations of a group share |
+//! | `create_many` | a shortcut for batches that create many files in one directory |
+//! | `join` | a bounded join of futures |
+//! | `locks`, `waits` | path locks; why an operation takes long |
+//! | `overlap` | refuses to copy or move data into itself, by whichever paths |
+//! | `settings` | refuses changes that would replace or drop a pin, a quota or a TTL |
+//! | `ttls` | ends the TTLs of paths that have vanished |
+//! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
+//! | `pending_intents` | intents that wait for their under-store, and why |
+
+pub(super) mod attributes;
+pub(super) mod batch;
+pub(super) mod batch_cache;
+pub(super) mod cache_rules;
+pub(super) mod create_many;
+pub(super) mod intents;
+pub(super) mod join;
+pub(super) mod listing;
+pub(super) mod locks;
+pub(super) mod overlap;
+pub(super) mod pending_intents;
+pub(super) mod pipelined_stats;
+pub(super) mod reading;
+pub(super) mod resolve;
+pub(super) mod settings;
+pub(super) mod ttls;
+pub(super) mod waits;
+
+use citius_understore::Staged;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use crate::metadata_cache::MetadataCache;
+use crate::state::IntentId;
+
+/// The memory of a leader about the namespace. Its successor starts without it.
+pub(crate) struct Namespace {
+    pub(super) cache: MetadataCache,
+    pub(super) locks: locks::PathLocks,
+    pub(super) lock_waits: waits::LockWaits,
+    pub(super) running_intents: waits::RunningIntents,
+    pub(super) pending_intents: pending_intents::PendingIntents,
+    /// Small files that are staged, by the intent that will publish them.
+    pub(super) staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
+}
+
+impl Namespace {
+    pub(super) fn new(cache_entries_max: usize) -> Self {
+        Self {
+            cache: MetadataCache::new(cache_entries_max),
+            locks: locks::PathLocks::default(),
+            lock_waits: waits::LockWaits::default(),
+            running_intents: waits::RunningIntents::default(),
+            pending_intents: pending_intents::PendingIntents::default(),
+            staged_files: Mutex::default(),
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! `stat`, `open` and `ring`. They are answered without waiting if the state, the metadata cache or a local file system
+//! has the answer.
+//!
+//! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
+
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{
+    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation, Origin,
+    Outcome, Persistence, Place, Right, Ring, Status, WriteType,
+};
+
+use super::attributes::add_attributes;
+use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
+use crate::metadata_cache::{Found, FoundFile, SyncInterval};
+use crate::service::Service;
+use crate::service::write::backlog::unpersisted_origin;
+use crate::state::{Caller, Resolution, State};
+
+/// The user in every capability. Citius has no users of its own yet.
+pub(crate) const CAPABILITY_USER: &str = "owner";
+/// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
+/// meanwhile.
+pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
+
+type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
+type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
+
+impl Service {
+    /// Answers a batch into `results` if no operation has to wait. Returns whether it did.
+    pub(crate) fn try_answer(
+        &self,
+        batch: &ArchivedBatch,
+        now_ms: u64,
+        results: &mut Vec<Result<Outcome, Failure>>,
+    ) -> bool {
+        if batch.operations.len() > INLINE_OPERATIONS_MAX || self.check_read_lease().is_err() {
+            return false;
+        }
+        for operation in batch.operations.iter() {
+            let result = match operation {
+                ArchivedOperation::Stat { path } => self.try_stat(path.as_str(), now_ms),
+                ArchivedOperation::Open { path, stale } if stale.is_none() => self.try_open(path.as_str(), now_ms),
+                ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
+                _ => None,
+            };
+            match result {
+                Some(result) => results.push(result),
+                None => return false,
+            }
+        }
+        true
+    }
+
+    fn try_stat(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+        let answer = || {
+            let path = NamespacePath::parse(path)?;
+            if !self.namespace.locks.is_readable(path.as_str()) {
+                return Ok(None);
+            }
+            let cached = self.state(|state| {
+                let resolution = state.resolve(&path)?;
+                (!resolution.is_changing).then(|| self.cached_info(state, &path, &resolution, now_ms)).transpose()
+            })?;
+            let info = match cached {
+                None => return Ok(None),
+                Some((_, Some(info))) => info,
+                Some((mount, None)) => match self.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
+                    Some(resolved) => self.resolved_info(&resolved, &path)?,
+                    None => return Ok(None),
+                },
+            };
+            Ok(Some(Outcome::Info(FileInfo { path: path.into_string(), ..info })))
+        };
+        answer().transpose()
+    }
+
+    /// The mount of a path, and its metadata without the path itself, from the state or the metadata cache. No metadata if
+    /// the under-store must be asked.
+    pub(crate) fn cached_info(
+        &self,
+        state: &State,
+        path: &NamespacePath,
+        resolution: &Resolution<'_>,
+        now_ms: u64,
+    ) -> Result<(MountId, Option<FileInfo>), Failure> {
+        let mount = resolution.mount.id;
+        let info = match state_answer(state, resolution) {
+            StateAnswer::Entry(entry) => entry_info(mount, &entry),
+            StateAnswer::AskStore if resolution.is_changing => return Ok((mount, None)),
+            StateAnswer::AskStore => {
+                let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+                let read = |found: &Found| found_info(mount, found);
+                match self.namespace.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
+                    Some(info) => info,
+                    None => return Ok((mount, None)),
+                }
+            }
+        };
+        let mut info = info.ok_or_else(|| not_found(path))?;
+        add_attributes(state, resolution.store_path, &mut info);
+        Ok((mount, Some(info)))
+    }
+
+    /// The reply to `stat`.
+    fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
+        let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry);
+        let mut info = info.ok_or_else(|| not_found(path))?;
+        self.state(|state| add_attributes(state, resolved.store_path(path), &mut info));
+        Ok(info)
+    }
+
+    fn try_open(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+        let answer = || {
+            let path = NamespacePath::parse(path)?;
+            let Some(answer) = self.try_query_state(&path)? else { return Ok(None) };
+            let Some(resolved) = self.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
+            self.grant_read(&resolved, &path, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
+        };
+        answer().transpose()
+    }
+
+    /// Answers a read-only operation. It may wait for an under-store.
+    pub(crate) async fn read(&self, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
+        let now_ms = self.now_ms();
+        match operation {
+            Operation::Stat { path } => {
+                let path = NamespacePath::parse(path)?;
+                Ok(Outcome::Info(self.resolved_info(&self.resolve(&path, now_ms).await?, &path)?))
+            }
+            Operation::CompareFolder(comparison) => Box::pin(self.compare_folder(comparison)).await,
+            Operation::ReportAccess(report) => Ok(self.record_access(report)),
+            Operation::Open { path, stale } => {
+                let path = NamespacePath::parse(path)?;
+                let mut resolved = self.resolve(&path, now_ms).await?;
+                if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == *stale) {
+                    resolved.entry = self.stat_uncached(&resolved.mounted, &path).await?.into();
+                }
+                Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, now_ms)?)))
+            }
+            Operation::Ring { epoch } => self.ring(*epoch),
+            Operation::MountCheck { path, may_write } => {
+                let path = NamespacePath::parse(path)?;
+                Ok(Outcome::Checkup(Box::new(self.check_mount(&path, *may_write).await?)))
+            }
+            Operation::CacheRules => Ok(Outcome::CacheRules(self.cache_rule_infos())),
+            Operation::Backlog { path, until_ms } => {
+                let path = NamespacePath::parse(path)?;
+                let info = self.backlog_info(&path, *until_ms);
+                if info.files == 0 {
+                    self.check_no_conflict(&path)?;
+                }
+                Ok(Outcome::Backlog(Box::new(info)))
+            }
+            Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
+            Operation::PersistCondition { attempt } => self.attempt_condition(*attempt),
+            Operation::WaitReason { path } => self.wait_reason(caller, &NamespacePath::parse(path)?),
+            Operation::WallClock { worker, time_ms } => {
+                self.record_worker_clock(*worker, *time_ms);
+                Ok(Outcome::Done)
+            }
+            Operation::PersistedKey { file } => self.persisted_key(*file),
+            Operation::Masters(operation) => Box::pin(self.execute_masters_operation(operation)).await,
+            Operation::Workers(operation) => Box::pin(self.operate_workers(operation)).await,
+            Operation::Lineage(operation) => self.read_lineage(operation),
+            Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
+            Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),
+            other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),
+        }
+    }
+
+    fn ring(&self, epoch: Epoch) -> Result<Outcome, Failure> {
+        let ring = self.state(|state| match epoch {
+            Epoch(0) => Some(Ring::clone(state.ring())),
+            epoch => state.ring_of(epoch).map(|ring| Ring::clone(ring)),
+        });
+        ring.map(|ring| Outcome::Ring(Box::new(ring))).ok_or_else(|| {
+            let message = format!(
+                "the ring of epoch {epoch} was deleted because no file uses it: open the file again, or restart its write"
+            );
+            Failure::new(Status::NotFound, message)
+        })
+    }
+
+    /// Issues a capability to read a resolved file.
+    fn grant_read(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) -> Result<Opened, Failure> {
+        let info = self.resolved_info(resolved, path)?;
+        let mount = resolved.mounted.id;
+        let store_path = resolved.store_path(path);
+        if let PathEntry::MemoryFile(file) = &resolved.entry {
+            self.open_output(file, path)?;
+        }
+        let (origin, place, epoch) = match &resolved.entry {
+            PathEntry::StoredFile(file) => {
+                let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
+                (origin, Place::of_path(mount, store_path), self.state(|state| state.ring().epoch))
+            }
+            PathEntry::MemoryFile(file) if file.is_lost => {
+                let message = format!(
+                    "{path} is lost: it was not persisted, and a part of it is in no worker's memory or journal. If a worker \
+                     had another --journal before, start it with that; otherwise write the file again, or delete it"
+                );
+                return Err(Failure::new(Status::DataLost, message));
+            }
+            PathEntry::MemoryFile(file) => (unpersisted_origin(file.write_type, file.epoch), file.place, file.epoch),
+            PathEntry::Missing | PathEntry::Directory { .. } => {
+                let message = format!("{path} is a directory, not a file: list it with `citius ls {path}`");
+                return Err(Failure::new(Status::IsADirectory, message));
+            }
+        };
+        let expires_ms = now_ms + self.config.capability_ms;
+        let right = Right {
+            file: info.version,
+            place,
+            mount,
+            path: store_path.to_owned(),
+            origin,
+            length: info.length,
+            block_bytes: info.block_bytes,
+            access: Access::Read,
+            user: CAPABILITY_USER.to_owned(),
+            expires_ms,
+        };
+        Ok(Opened {
+            info,
+            place,
+            epoch,
+            capability: self.sign(&right)?,
+            expires_ms,
+            read_type: resolved.mounted.read_type,
+        })
+    }
+
+    /// Signs a capability with the newest key.
+    pub(crate) fn sign(&self, right: &Right) -> Result<Vec<u8>, Failure> {
+        Ok(right.sign(&self.signing_key()?))
+    }
+
+    pub(crate) fn signing_key(&self) -> Result<MacKey, Failure> {
+        let key = self.state(|state| state.keys().first().cloned());
+        key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))
+    }
+}
+
+/// An entry of a listing, without its attributes; `None` if nothing exists at the path.
+pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Option<FileInfo> {
+    entry_info(mount, entry).map(|info| FileInfo { path, ..info })
+}
+
+// The functions below leave path and attributes empty, so they do not allocate.
+
+fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
+    match *entry {
+        PathEntry::Missing => None,
+        PathEntry::Directory { modified_ms, is_mount } => {
+            Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
+        }
+        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, is_lost, .. }) => {
+            Some(FileInfo {
+                kind: EntryKind::File,
+                length,
+                version: key,
+                persistence: match write_type {
+                    _ if is_lost => Persistence::Lost,
+                    WriteType::AsyncThrough => Persistence::Pending,
+                    _ => Persistence::MemoryOnly,
+                },
+                block_bytes,
+                ..directory_info(mount, modified_ms)
+            })
+        }
+        PathEntry::StoredFile(ref file) => Some(stored_file_info(mount, file)),
+    }
+}
+
+#[inline]
+pub(crate) fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
+    match found {
+        Found::Nothing => None,
+        Found::Directory { modified_ms } => Some(directory_info(mount, *modified_ms)),
+        Found::File(file) => Some(stored_file_info(mount, file)),
+    }
+}
+
+fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
+    FileInfo {
+        kind: EntryKind::File,
+        length: file.length,
+        version: file.version,
+        block_bytes: BLOCK_BYTES_DEFAULT,
+        ..directory_info(mount, file.modified_ms)
+    }
+}
+
+fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
+    FileInfo {
+        path: String::new(),
+        kind: EntryKind::Directory,
+        length: 0,
+        modified_ms,
+        version: FileKey([0; 16]),
+        persistence: Persistence::Persisted,
+        block_bytes: 0,
+        mount,
+        is_mount: false,
+        attributes: None,
+    }
+}

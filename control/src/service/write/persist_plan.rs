@@ -1,0 +1,115 @@
+//! Decides which files of the backlog a worker persists next. Pure: the time is an argument.
+//!
+//! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
+//! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
+//! the earlier files of its directory.
+
+use citius_wire::{Failure, FileKey, MountId, WorkerId};
+use hashbrown::HashMap;
+
+use crate::state::{State, WrittenFile};
+
+/// Slots of one mount on one worker.
+const SLOTS: u64 = 16;
+/// A file takes one slot, and one more for each this many bytes: a large file is uploaded in parallel parts.
+const SLOT_BYTES: u64 = 4 << 20;
+const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
+/// Pause after the first failure of a file; each further one doubles it, up to [`BACKOFF_MS_MAX`].
+const BACKOFF_MS_MIN: u64 = 250;
+const BACKOFF_MS_MAX: u64 = 30_000;
+
+/// Workers, by mount.
+pub(crate) type Excluded = HashMap<MountId, Vec<WorkerId>>;
+
+/// The failed attempts for one file.
+pub(crate) struct Failures {
+    count: u32,
+    pub(crate) last_ms: u64,
+    pub(crate) last: Failure,
+}
+
+impl Failures {
+    fn retry_at_ms(&self) -> u64 {
+        self.last_ms + BACKOFF_MS_MIN.saturating_mul(2_u64.saturating_pow(self.count - 1)).min(BACKOFF_MS_MAX)
+    }
+}
+
+/// The failures of the files in the backlog. They are not logged: a new master tries each file at once.
+#[derive(Default)]
+pub(crate) struct PersistPlan {
+    pub(crate) failures: HashMap<FileKey, Failures>,
+}
+
+impl PersistPlan {
+    pub(crate) fn record_failure(&mut self, file: FileKey, last: Failure, now_ms: u64) {
+        let count = self.failure_count(file).saturating_add(1);
+        self.failures.insert(file, Failures { count, last_ms: now_ms, last });
+    }
+
+    fn failure_count(&self, file: FileKey) -> u32 {
+        self.failures.get(&file).map_or(0, |failures| failures.count)
+    }
+
+    /// The files that `worker` should begin to persist. `excluded` has the workers that must not write to each mount.
+    pub(crate) fn next_files(
+        &mut self,
+        state: &State,
+        worker: WorkerId,
+        excluded: &Excluded,
+        now_ms: u64,
+    ) -> Vec<FileKey> {
+        let (backlog, ring) = (state.backlog(), state.persisting_ring());
+        self.failures.retain(|file, _| backlog.get(*file).is_some());
+        let mut used: HashMap<MountId, u64> = HashMap::new();
+        let running = backlog.attempts().filter(|(_, it)| it.publisher.is_some_and(|it| it.worker == worker));
+        for file in running.filter_map(|(key, _)| state.file(key)) {
+            *used.entry(file.mount).or_default() += slots(file);
+        }
+        let is_ready = |file: &WrittenFile| {
+            let Some(owner) = ring.owner(file.place, 0) else { return false };
+            let first = (owner.member + self.failure_count(file.key) as usize) % ring.members.len();
+            let mut turns = ring.members[first..].iter().chain(&ring.members[..first]).map(|member| member.worker);
+            let is_able = |it: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(it));
+            turns.find(is_able) == Some(worker)
+                && state.can_persist(*file)
+                && state.files_awaited_by(*file).next().is_none()
+        };
+        let mut due: Vec<_> = self.failures.iter().map(|(file, failures)| (failures.retry_at_ms(), *file)).collect();
+        due.retain(|(at_ms, _)| *at_ms <= now_ms);
+        due.sort_unstable();
+
+        let mut chosen = Vec::new();
+        for mount in state.mounts().map(|mount| mount.id) {
+            let due = due.iter().filter_map(|(_, key)| state.file(*key)).filter(|file| file.mount == mount);
+            let mut retried = due.filter(is_ready);
+            let new = backlog.of_mount(mount).filter(|key| !self.failures.contains_key(key));
+            let new = new.filter_map(|key| state.file(key)).filter(is_ready);
+            // One retry goes first, so that a steady flow of new files cannot starve it.
+            let mut candidates = retried.next().into_iter().chain(new).chain(retried);
+            let used = used.entry(mount).or_default();
+            while *used < SLOTS
+                && let Some(file) = candidates.next()
+            {
+                *used += slots(file);
+                chosen.push(file.key);
+            }
+        }
+        chosen
+    }
+}
+
+fn slots(file: WrittenFile) -> u64 {
+    (1 + file.length / SLOT_BYTES).min(SLOTS_PER_FILE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_wire::Status;
+
+    #[test]
+    fn backoff_doubles_up_to_its_limit() {
+        let pause = |count| Failures { count, last_ms: 0, last: Failure::new(Status::UnderStore, "") }.retry_at_ms();
+        assert_eq!([1, 2, 3, 8, u32::MAX].map(pause), [250, 500, 1000, BACKOFF_MS_MAX, BACKOFF_MS_MAX]);
+    }
+}

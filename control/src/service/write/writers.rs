@@ -1,0 +1,54 @@
+//! Reports the files that are being written, and the machines of their writers.
+
+use std::net::IpAddr;
+use std::num::NonZeroUsize;
+
+use citius_wire::{ClientId, NamespacePath, WRITERS_LISTED_MAX, WriterInfo};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use crate::service::Service;
+
+const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
+
+/// The addresses of the clients that have connected most recently. They are not logged.
+pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);
+
+impl Default for ClientAddresses {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(CLIENT_ADDRESSES_MAX)))
+    }
+}
+
+impl ClientAddresses {
+    pub(crate) fn record(&self, client: ClientId, address: IpAddr) {
+        self.0.lock().put(client, address);
+    }
+
+    pub(crate) fn get(&self, client: ClientId) -> Option<IpAddr> {
+        self.0.lock().get(&client).copied()
+    }
+}
+
+impl Service {
+    /// The files that are being written at or below a path, by path.
+    pub(crate) fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
+        let mut writers: Vec<_> = self.state(|state| {
+            let below = state
+                .being_written()
+                .filter_map(|file| Some((state.path_of(file), file, state.write_of(file)?.client)))
+                .filter(|(path, ..)| path.relative_to(top).is_some());
+            let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file, client)| WriterInfo {
+                path: path.to_string(),
+                client,
+                address: self.writes.client_addresses.get(client).as_ref().map(IpAddr::to_string),
+                write_type: file.write_type,
+                started_ms: file.modified_ms,
+                is_publishing: file.is_unsettled(),
+            });
+            infos.collect()
+        });
+        writers.sort_by(|one, other| one.path.cmp(&other.path));
+        writers
+    }
+}

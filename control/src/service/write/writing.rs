@@ -1,0 +1,299 @@
+//! Files being written: create, lease renewal, completion and publication.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use citius_understore::{FileId, SmallFile, VersionToken};
+use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
+use citius_wire::{
+    Access, Created, Epoch, Failure, FileKey, JobOutcome, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
+    PUT_BYTES_MAX, Place, Right, Status, WriteType,
+};
+
+use super::conditions::check_replaceable;
+use crate::metadata_cache::{Found, FoundFile};
+use crate::service::namespace::batch::{Prepared, PreparedFile};
+use crate::service::namespace::batch_cache::{BatchCache, Directory};
+use crate::service::namespace::reading::CAPABILITY_USER;
+use crate::service::namespace::resolve::{PathEntry, ResolvedPath, parse_store_path, relative_to_mount};
+use crate::service::{Service, failure};
+use crate::state::{AbortReason, Action, Change, Create, PriorVersions, Reply, WorkerIncarnation, WrittenFile};
+
+/// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
+/// that were forgotten.
+pub(crate) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// A file that was published in its under-store.
+pub(crate) struct Published {
+    pub(crate) mount: MountId,
+    pub(crate) store_path: String,
+    pub(crate) found: Found,
+}
+
+/// The options of a `create`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CreateOptions {
+    pub(crate) overwrite: bool,
+    pub(crate) parents: bool,
+    pub(crate) write_type: WriteType,
+    /// 0 for the default.
+    pub(crate) block_bytes: u32,
+}
+
+impl CreateOptions {
+    /// The path and the options of an operation, if it is a `create`.
+    pub(crate) fn of(operation: &Operation) -> Option<(&str, Self)> {
+        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes } = *operation else {
+            return None;
+        };
+        Some((path, Self { overwrite, parents, write_type, block_bytes }))
+    }
+}
+
+impl Service {
+    pub(crate) async fn prepare_create(
+        &self,
+        path: &NamespacePath,
+        options: CreateOptions,
+        batch_cache: &BatchCache,
+    ) -> Result<Prepared, Failure> {
+        let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
+        if !is_block_bytes(block_bytes) {
+            let message = format!("{path}: blocks of {block_bytes} bytes are not whole pages of 2 MiB up to 1 GiB");
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        if options.write_type == WriteType::AsyncThrough {
+            self.check_backlog_room(path)?;
+        }
+        let (resolved, replaces) = self.resolve_target(path, options.overwrite, options.parents, batch_cache).await?;
+        if replaces.is_some() && !options.write_type.is_persisted_at_close() {
+            check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
+        }
+        let create = Create {
+            path: path.as_str().to_owned(),
+            mount: resolved.mounted.id,
+            place: self.place_of_new_file(resolved.mounted.id, resolved.store_path(path), options.write_type),
+            file: batch_cache.new_file_key()?,
+            write_type: options.write_type,
+            block_bytes,
+            overwrite: options.overwrite,
+            replaces,
+            lease_ms: self.config.lease_ms,
+        };
+        Ok(Change::Create(create).into())
+    }
+
+    /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
+    async fn resolve_target(
+        &self,
+        path: &NamespacePath,
+        overwrite: bool,
+        parents: bool,
+        batch_cache: &BatchCache,
+    ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
+        let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
+        resolved.mounted.check_writable(path)?;
+        let exists = || {
+            Failure::new(
+                Status::AlreadyExists,
+                format!("{path} already exists: overwrite it with --force, or choose another name"),
+            )
+        };
+        let replaces = match &resolved.entry {
+            PathEntry::Directory { .. } => {
+                let message = format!("{path} is a directory: write to a name inside it");
+                return Err(Failure::new(Status::IsADirectory, message));
+            }
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => self.version_to_replace(&resolved, path).await?,
+            PathEntry::Missing => {
+                self.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
+                None
+            }
+        };
+        Ok((resolved, replaces))
+    }
+
+    /// Prepares the intent to publish a whole small file. The file is staged with the others of its group.
+    pub(crate) async fn prepare_put(
+        &self,
+        path: &NamespacePath,
+        overwrite: bool,
+        parents: bool,
+        content: &[u8],
+        batch_cache: &BatchCache,
+    ) -> Result<Prepared, Failure> {
+        if content.len() > PUT_BYTES_MAX {
+            let message = format!("{path} has {} bytes; only {PUT_BYTES_MAX} can be written at once", content.len());
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        let (resolved, source) = self.resolve_target(path, overwrite, parents, batch_cache).await?;
+        let store_path = parse_store_path(&resolved.mounted, path)?;
+        let file_id = FileId(batch_cache.new_file_key()?.0);
+        let file = SmallFile { path: store_path, file_id, content: Bytes::copy_from_slice(content) };
+        let action = Action::Put { path: path.as_str().to_owned(), overwrite, record: Vec::new() };
+        let versions = PriorVersions { source, target: None };
+        let change = Change::IntentBegin { mount: resolved.mounted.id, action, versions };
+        let small_file = Some(PreparedFile { mounted: resolved.mounted, file });
+        Ok(Prepared { change, small_file })
+    }
+
+    /// Checks that the parent directory of a new file exists, or creates it if `parents` is set.
+    async fn ensure_parent(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        directory: Option<Arc<Directory>>,
+        parents: bool,
+        batch_cache: &BatchCache,
+    ) -> Result<(), Failure> {
+        let missing = match self.check_parent(path, directory, batch_cache).await {
+            Err(failure) if parents && failure.status == Status::NotFound => path.parent(),
+            other => return other,
+        };
+        let Some(parent) = missing else { return Ok(()) };
+        // A directory at the path of an unpersisted file would keep it from being persisted. The lock keeps new files
+        // from appearing above the path.
+        self.state(|state| state.check_ancestors(path))?;
+        let store_path = parse_store_path(&resolved.mounted, &parent)?;
+        let created = self.make_directories(&**resolved.mounted.store()?, &store_path).await;
+        self.record_change(resolved.mounted.id, store_path.as_str(), None);
+        created.map_err(|error| failure::of_store("making", &error, &parent))?;
+        batch_cache.invalidate(&parent);
+        Ok(())
+    }
+
+    /// Prepares an operation on a file being written.
+    pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Prepared, Failure> {
+        Ok(match operation.clone() {
+            Operation::Renew { file } => Change::Renew { file, lease_ms: self.config.lease_ms }.into(),
+            Operation::Complete { file, length } => Change::Complete { file, length }.into(),
+            Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer }.into(),
+            Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None }.into(),
+            Operation::PublishIntent { file, length, record, worker, incarnation } => {
+                let publisher = WorkerIncarnation { worker, incarnation };
+                Change::PublishIntent { file, length, record, publisher }.into()
+            }
+            Operation::PublishDone { file, token } => Change::PublishDone { file, token }.into(),
+            Operation::PublishFailed { file } => Change::PublishFailed { file }.into(),
+            other => {
+                let message = format!("this master does not support {other:?}: it runs an older release");
+                return Err(Failure::new(Status::Unsupported, message));
+            }
+        })
+    }
+
+    /// The file as the under-store holds it once it is published with this token. Must be called before the publication is
+    /// logged, because the state then forgets the file. `None` if the log has no intent for it.
+    pub(crate) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
+        let answer = self.state(|state| {
+            let file = match state.backlog().attempt(file) {
+                Some((key, attempt)) => state.file(key).filter(|_| attempt.has_intent)?,
+                None => state.file(file).filter(WrittenFile::is_unsettled)?,
+            };
+            let path = state.path_of(file);
+            let mount = state.mount(file.mount)?;
+            let store_path = path.relative_to(&mount.path)?.to_owned();
+            Some((mount.id, store_path, file.length))
+        });
+        let Some((mount, store_path, length)) = answer else { return Ok(None) };
+        let token = VersionToken::new(token).map_err(|error| failure::of_mount(&error))?;
+        let version = FileKey::of_version(mount, &store_path, token.as_bytes());
+        let found = Found::File(FoundFile { length, modified_ms: self.time_of_day_ms(), token, version });
+        Ok(Some(Published { mount, store_path, found }))
+    }
+
+    /// Logs a publication that succeeded although its worker did not report it.
+    pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
+        self.log_publication_step(file, Change::PublishDone { file, token }).await.map(drop)
+    }
+
+    /// Converts a reply of the state, new or recorded, to the outcome for the client.
+    pub(crate) fn outcome(&self, reply: Reply) -> Result<Outcome, Failure> {
+        match reply {
+            Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
+            Reply::Created { file, .. } => self.outcome_of_retried_create(file),
+            Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
+            Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
+            Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
+            Reply::Lineage(id) => self.read_lineage(&citius_wire::LineageOperation::Get(id)),
+            Reply::Mount(mount) => self.mount_info(mount).map(|info| Outcome::Mount(Box::new(info))),
+        }
+    }
+
+    /// The outcome of a create that was just logged. Everything in it comes from the logged command.
+    pub(crate) fn outcome_of_create(
+        &self,
+        path: &NamespacePath,
+        create: &Create,
+        epoch: Epoch,
+    ) -> Result<Outcome, Failure> {
+        let mounted = self.mounts.find(create.mount)?;
+        let Create { file, mount, place, block_bytes, write_type, .. } = *create;
+        let path = relative_to_mount(&mounted, path).to_owned();
+        self.grant_write(StartedWrite { file, mount, place, epoch, block_bytes, write_type, path })
+    }
+
+    /// The outcome of a retried create that an earlier attempt logged.
+    fn outcome_of_retried_create(&self, file: FileKey) -> Result<Outcome, Failure> {
+        let started = self.state(|state| {
+            let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
+            let path = state.path_of(state.file(file)?);
+            let path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
+            Some(StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path })
+        });
+        self.grant_write(started.ok_or_else(|| {
+            let message = format!("the write of file {file} has been aborted: create the file again");
+            Failure::new(Status::Aborted, message)
+        })?)
+    }
+
+    /// Issues a capability to write a file.
+    fn grant_write(&self, started: StartedWrite) -> Result<Outcome, Failure> {
+        Ok(self.write_grantor()?.grant(started))
+    }
+
+    pub(crate) fn write_grantor(&self) -> Result<WriteGrantor, Failure> {
+        Ok(WriteGrantor { key: self.signing_key()?, now_ms: self.now_ms(), lease_ms: self.config.lease_ms })
+    }
+}
+
+/// Issues the capabilities of writes that start at the same time.
+pub(crate) struct WriteGrantor {
+    key: MacKey,
+    now_ms: u64,
+    lease_ms: u32,
+}
+
+impl WriteGrantor {
+    pub(crate) fn grant(&self, started: StartedWrite) -> Outcome {
+        let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
+        let right = Right {
+            file,
+            place,
+            mount,
+            path,
+            origin: Origin::Writer { write_type, epoch },
+            length: 0,
+            block_bytes,
+            access: Access::Write,
+            user: CAPABILITY_USER.to_owned(),
+            expires_ms: self.now_ms + WRITE_MS_MAX,
+        };
+        let (capability, lease_ms) = (right.sign(&self.key), self.lease_ms);
+        let created = Created { file, place, epoch, block_bytes, write_type, capability, lease_ms };
+        Outcome::Created(Box::new(created))
+    }
+}
+
+/// A file whose write has started.
+pub(crate) struct StartedWrite {
+    pub(crate) file: FileKey,
+    pub(crate) mount: MountId,
+    pub(crate) place: Place,
+    pub(crate) epoch: Epoch,
+    pub(crate) block_bytes: u32,
+    pub(crate) write_type: WriteType,
+    /// Relative to the mount.
+    pub(crate) path: String,
+}

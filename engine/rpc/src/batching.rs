@@ -1,0 +1,162 @@
+//! Lets changes that are asked for at the same moment share one request to the master.
+//!
+//! The first call opens a batch and yields once. Calls that are polled meanwhile join it, and the first sends it. So nobody
+//! waits for company, and a lone call pays one turn of its executor. The master locks, resolves and logs a batch together.
+//!
+//! A batch is only the first attempt of its operations. Each keeps its own serial, so a call that gets no result from it goes
+//! on alone, with its own time limit and retries, and the master still executes it once.
+
+use crate::deadline::Deadline;
+use crate::fault::Fault;
+use crate::masters::Masters;
+use crate::peer::Usage;
+use crate::runtime::yield_now;
+use citius_wire::{Batch, Failure, Operation, Outcome, Serial};
+use core::mem::discriminant;
+use core::time::Duration;
+use futures::channel::oneshot;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+
+/// Calls that share a batch.
+const CALLS_MAX: usize = 256;
+/// A batch is answered when its slowest operation has ended. After this time the others ask for their results alone.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Longer records of staged writes travel alone, so that every batch fits into a header.
+const RECORD_BYTES_MAX: usize = 8 << 10;
+
+/// The end of an attempt to share a batch.
+#[derive(Debug)]
+pub enum SharedCall {
+    /// No other call was there. Nothing was sent.
+    Alone,
+    /// The result of the operation.
+    Answered(Result<Outcome, Failure>),
+    /// The operation may have been sent, and must be repeated with the same serial.
+    Unanswered,
+}
+
+/// The batch that calls may join. It ends with the call that has opened it.
+#[derive(Default)]
+pub(crate) struct OpenBatch(Mutex<Weak<Mutex<Gathered>>>);
+
+struct Gathered {
+    /// Without operations once it has been sent.
+    batch: Batch,
+    /// One for each operation but the first.
+    joined: Vec<oneshot::Sender<Result<Outcome, Failure>>>,
+}
+
+enum Seat {
+    First(Arc<Mutex<Gathered>>),
+    Joined(oneshot::Receiver<Result<Outcome, Failure>>),
+}
+
+impl OpenBatch {
+    fn enter(&self, serial: Serial, operation: &Operation) -> Seat {
+        let mut open = self.0.lock();
+        if let Some(gathered) = open.upgrade() {
+            let Gathered { batch, joined } = &mut *gathered.lock();
+            if can_join(batch, serial, operation) {
+                let (sender, result) = oneshot::channel();
+                batch.operations.push(operation.clone());
+                joined.push(sender);
+                return Seat::Joined(result);
+            }
+        }
+        let batch = Batch { first: serial, operations: vec![operation.clone()] };
+        let gathered = Arc::new(Mutex::new(Gathered { batch, joined: Vec::new() }));
+        *open = Arc::downgrade(&gathered);
+        Seat::First(gathered)
+    }
+}
+
+fn can_join(batch: &Batch, serial: Serial, operation: &Operation) -> bool {
+    let count = batch.operations.len();
+    let is_alike = |first| discriminant(first) == discriminant(operation) && scope(first) == scope(operation);
+    count < CALLS_MAX && serial.0 == batch.first.0 + count as u64 && batch.operations.first().is_some_and(is_alike)
+}
+
+/// The directory of an operation that may share a batch; empty if it needs only the log. Changes of one kind in one directory
+/// take about equally long. Those of whole trees do not, and reads gain nothing: they need no lock and no log.
+fn scope(operation: &Operation) -> Option<&str> {
+    match operation {
+        Operation::Create { path, .. }
+        | Operation::Mkdir { path, .. }
+        | Operation::Delete { path, recursive: false }
+        | Operation::SetAttributes { path, .. } => path.rsplit_once('/').map(|(directory, _)| directory),
+        Operation::PublishIntent { record, .. } => (record.len() <= RECORD_BYTES_MAX).then_some(""),
+        Operation::PublishDone { .. } | Operation::Complete { .. } | Operation::Abort { .. } => Some(""),
+        _ => None,
+    }
+}
+
+impl Masters {
+    /// Makes the first attempt at an operation, if other calls are there to share it.
+    pub async fn share_batch(&self, serial: Serial, operation: &Operation, deadline: Deadline) -> SharedCall {
+        if scope(operation).is_none() {
+            return SharedCall::Alone;
+        }
+        let deadline = deadline.at_most(WAIT_MAX);
+        let result = match self.open_batch.enter(serial, operation) {
+            Seat::Joined(result) => deadline.timeout(result).await.and_then(Result::ok),
+            Seat::First(gathered) => {
+                yield_now().await;
+                let (operations, joined) = {
+                    let Gathered { batch, joined } = &mut *gathered.lock();
+                    (core::mem::take(&mut batch.operations), core::mem::take(joined))
+                };
+                if joined.is_empty() {
+                    return SharedCall::Alone;
+                }
+                let results = Box::pin(self.send(&Batch { first: serial, operations }, deadline)).await;
+                let mut results = results.unwrap_or_default().into_iter();
+                let own = results.next();
+                joined.into_iter().zip(results).for_each(|(call, result)| drop(call.send(result)));
+                own
+            }
+        };
+        result.map_or(SharedCall::Unanswered, SharedCall::Answered)
+    }
+
+    async fn send(&self, batch: &Batch, deadline: Deadline) -> Result<Vec<Result<Outcome, Failure>>, Fault> {
+        let mut leader = self.checkout(Usage::Small, deadline).await?;
+        let results = deadline.limit(self.call(&mut leader, batch)).await?.results;
+        if results.len() != batch.operations.len() {
+            return Err(Fault::Unexpected("its reply to a batch has another number of results"));
+        }
+        Ok(results)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mkdir(path: &str) -> Operation {
+        Operation::Mkdir { path: path.into(), parents: false }
+    }
+
+    #[test]
+    fn a_batch_takes_the_next_serial_of_the_same_kind_in_the_same_directory() {
+        let batch = Batch { first: Serial(5), operations: vec![mkdir("/d/a"), mkdir("/d/b")] };
+        assert!(can_join(&batch, Serial(7), &mkdir("/d/c")));
+        assert!(!can_join(&batch, Serial(8), &mkdir("/d/c")));
+        assert!(!can_join(&batch, Serial(7), &mkdir("/e/c")));
+        assert!(!can_join(&batch, Serial(7), &Operation::Delete { path: "/d/c".into(), recursive: false }));
+        let full = Batch { first: Serial(0), operations: vec![mkdir("/d/a"); CALLS_MAX] };
+        assert!(!can_join(&full, Serial(CALLS_MAX as u64), &mkdir("/d/c")));
+        let sent = Batch { first: Serial(5), operations: Vec::new() };
+        assert!(!can_join(&sent, Serial(5), &mkdir("/d/c")));
+    }
+
+    #[test]
+    fn a_cancelled_first_call_releases_those_that_have_joined() {
+        let open = OpenBatch::default();
+        let first = open.enter(Serial(1), &mkdir("/a"));
+        let Seat::Joined(mut joined) = open.enter(Serial(2), &mkdir("/b")) else { panic!("it did not join") };
+        drop(first);
+        assert!(joined.try_recv().is_err());
+        assert!(matches!(open.enter(Serial(3), &mkdir("/c")), Seat::First(_)));
+    }
+}

@@ -1,0 +1,384 @@
+//! One socket, shared by any number of channels. The upper half of a request id is the number of its channel.
+//!
+//! ```text
+//! channels ──queue──► outgoing ──flush──► socket ──► head ──► the inbox of its channel
+//!                                           │
+//!                                           └──► payload ──► the caller's buffer, if no other channel waits
+//!                                                       └──► else the inbox
+//! ```
+//!
+//! No task belongs to a connection. A channel that is alone is woken when bytes arrive, and reads them itself. If several wait,
+//! the thread that learns of the bytes sorts them, and wakes only the channels that got a reply.
+//!
+//! Invariants:
+//! - No channel depends on another being polled, except while that sends a payload. Anybody can move a payload that its channel
+//!   has not read yet into that channel's inbox.
+//! - While a channel waits, the socket has [`Connection::on_readable`] or [`Connection::on_writable`] to wake.
+//! - The first fault closes the socket, and every channel gets it after the replies that had arrived.
+
+use crate::fault::Fault;
+use crate::handles::Handles;
+use crate::runtime::Socket;
+use citius_wire::{Encoder, Failure, Flags, FrameBuffer, Prelude, Welcome};
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Context, Poll, Waker, ready};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, IoSlice};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+use std::task::Wake;
+
+/// Bytes requested from the socket at a time while replies are small, so that one system call receives many.
+const RECEIVE_BYTES: usize = 64 << 10;
+/// A connection takes no new channels after this many, well before their numbers run out.
+const CHANNELS_MAX: u32 = 1 << 31;
+
+/// The number of a channel on its connection. No channel has 0, which a server uses for failures of the whole connection.
+pub(crate) type ChannelNumber = u32;
+
+pub(crate) struct Connection {
+    pub(crate) state: Mutex<State>,
+    /// Not in `state`, because a socket may wake while that is locked.
+    waiting: Mutex<BTreeMap<ChannelNumber, Waker>>,
+    on_readable: Waker,
+    on_writable: Waker,
+    is_retired: AtomicBool,
+    pub(crate) is_unix: bool,
+    /// The end of the handshake, with its payload.
+    pub(crate) welcome: (Welcome, Vec<u8>),
+}
+
+pub(crate) struct State {
+    socket: Result<Box<dyn Socket>, Fault>,
+    pub(crate) outgoing: Outgoing,
+    pub(crate) handles: Handles,
+    pub(crate) frames: FrameBuffer,
+    /// The channel of the last head, and the bytes of its payload that are still in `frames` or in the socket.
+    arriving: (ChannelNumber, usize),
+    inboxes: BTreeMap<ChannelNumber, Inbox>,
+    last_channel: ChannelNumber,
+}
+
+/// Frames that wait to be sent.
+#[derive(Default)]
+pub(crate) struct Outgoing {
+    pub(crate) encoder: Encoder,
+    pub(crate) bytes: Vec<u8>,
+    sent: usize,
+    /// The position in `bytes` at which a channel is sending a payload from its own buffer. Later frames wait for that.
+    pub(crate) payload_at: Option<usize>,
+}
+
+/// The replies that have arrived for one channel.
+#[derive(Default)]
+struct Inbox {
+    replies: VecDeque<Reply>,
+    /// Their payloads in a row, as far as they were taken from the socket, from `payloads_read` on.
+    payloads: Vec<u8>,
+    payloads_read: usize,
+    payloads_filled: usize,
+}
+
+/// The head of a reply.
+pub(crate) struct Reply {
+    pub(crate) prelude: Prelude,
+    pub(crate) header: Vec<u8>,
+    pub(crate) descriptor: Option<OwnedFd>,
+}
+
+impl Connection {
+    pub(crate) fn new(socket: Box<dyn Socket>, is_unix: bool, welcome: (Welcome, Vec<u8>)) -> Arc<Self> {
+        let state = State {
+            socket: Ok(socket),
+            outgoing: Outgoing::default(),
+            handles: Handles::default(),
+            frames: FrameBuffer::new(RECEIVE_BYTES),
+            arriving: (0, 0),
+            inboxes: BTreeMap::new(),
+            last_channel: 0,
+        };
+        Arc::new_cyclic(|connection| Self {
+            state: Mutex::new(state),
+            waiting: Mutex::default(),
+            on_readable: Arc::new(OnReadable(Weak::clone(connection))).into(),
+            on_writable: Arc::new(OnWritable(Weak::clone(connection))).into(),
+            is_retired: AtomicBool::new(false),
+            is_unix,
+            welcome,
+        })
+    }
+
+    pub(crate) fn add_channel(&self) -> ChannelNumber {
+        let state = &mut *self.state.lock();
+        state.last_channel += 1;
+        if state.last_channel >= CHANNELS_MAX {
+            self.retire();
+        }
+        state.inboxes.insert(state.last_channel, Inbox::default());
+        state.last_channel
+    }
+
+    /// Replies that arrive for it later are discarded.
+    pub(crate) fn remove_channel(&self, channel: ChannelNumber) {
+        self.state.lock().inboxes.remove(&channel);
+        self.waiting.lock().remove(&channel);
+    }
+
+    /// Makes the connection end with its present channels.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    /// Closes the socket. All channels fail with `fault`, unless an earlier one has closed it.
+    pub(crate) fn close(&self, state: &mut State, fault: &Fault) {
+        if state.socket.is_ok() {
+            state.socket = Err(fault.clone());
+        }
+        self.retire();
+        self.wake_all();
+    }
+
+    /// Runs a step of a channel. If it has to wait, the channel is woken when it can go on.
+    pub(crate) fn poll<T>(
+        &self,
+        channel: ChannelNumber,
+        context: &Context<'_>,
+        step: impl FnOnce(&mut State) -> Poll<Result<T, Fault>>,
+    ) -> Poll<Result<T, Fault>> {
+        let state = &mut *self.state.lock();
+        self.waiting.lock().insert(channel, context.waker().clone());
+        let result = ready!(step(state));
+        self.waiting.lock().remove(&channel);
+        match &result {
+            // The step may have taken the replies of others from the socket, which wakes nobody for them.
+            Ok(_) => self.sort_replies(state),
+            Err(fault) => self.close(state, fault),
+        }
+        Poll::Ready(result)
+    }
+
+    /// Sends the queued frames. If the caller has set [`Outgoing::payload_at`], it passes the rest of its payload.
+    pub(crate) fn poll_send(&self, state: &mut State, mut payload: Option<&mut &[u8]>) -> Poll<Result<(), Fault>> {
+        loop {
+            let (socket, out) = (state.socket.as_mut().map_err(|fault| fault.clone())?, &mut state.outgoing);
+            let frames = &out.bytes[out.sent..out.payload_at.unwrap_or(out.bytes.len())];
+            let rest = payload.as_deref().copied().unwrap_or_default();
+            if frames.is_empty() && rest.is_empty() {
+                if payload.is_some() {
+                    out.payload_at = None;
+                    self.wake_all();
+                } else if out.payload_at.is_some() {
+                    return Poll::Pending;
+                }
+                out.bytes.drain(..core::mem::take(&mut out.sent));
+                return Poll::Ready(Ok(()));
+            }
+            let parts = [IoSlice::new(frames), IoSlice::new(rest)];
+            let Poll::Ready(count) = socket.poll_send(&mut Context::from_waker(&self.on_writable), &parts)? else {
+                // A server reads no requests while too many of its replies are unread.
+                self.sort_replies(state);
+                return Poll::Pending;
+            };
+            let of_frames = count.min(frames.len());
+            out.sent += of_frames;
+            if let Some(payload) = &mut payload {
+                **payload = &payload[count - of_frames..];
+            }
+        }
+    }
+
+    /// Takes the next reply of a channel, which has read all of the previous payload. A head of up to `head_bytes` is received
+    /// without its payload.
+    pub(crate) fn poll_reply(
+        &self,
+        state: &mut State,
+        channel: ChannelNumber,
+        head_bytes: usize,
+    ) -> Poll<Result<Reply, Fault>> {
+        loop {
+            if let Some(reply) = state.inbox(channel).replies.pop_front() {
+                return Poll::Ready(Ok(reply));
+            }
+            if let Some(other) = ready!(state.poll_frame(&self.on_readable, head_bytes))?.filter(|it| *it != channel) {
+                self.wake(other);
+            }
+        }
+    }
+
+    /// Reads some bytes of the payload of a channel's last reply. At least as many as `buffer` holds must be left.
+    pub(crate) fn poll_payload(
+        &self,
+        state: &mut State,
+        channel: ChannelNumber,
+        buffer: &mut [u8],
+    ) -> Poll<Result<usize, Fault>> {
+        let count = state.inbox(channel).read(buffer);
+        if count > 0 {
+            return Poll::Ready(Ok(count));
+        }
+        debug_assert!(state.arriving.0 == channel && state.arriving.1 >= buffer.len());
+        let count = ready!(poll_bytes(&mut state.socket, &mut state.frames, &self.on_readable, buffer))?;
+        state.arriving.1 -= count;
+        Poll::Ready(Ok(count))
+    }
+
+    /// Moves replies into their inboxes until no channel waits, or the socket has no more.
+    fn sort_replies(&self, state: &mut State) {
+        while !self.waiting.lock().is_empty() {
+            match state.poll_frame(&self.on_readable, usize::MAX) {
+                Poll::Ready(Ok(complete)) => complete.into_iter().for_each(|channel| self.wake(channel)),
+                Poll::Ready(Err(fault)) => return self.close(state, &fault),
+                Poll::Pending => return,
+            }
+        }
+    }
+
+    fn wake(&self, channel: ChannelNumber) {
+        let waker = self.waiting.lock().remove(&channel);
+        waker.into_iter().for_each(Waker::wake);
+    }
+
+    fn wake_all(&self) {
+        let waiting = core::mem::take(&mut *self.waiting.lock());
+        waiting.into_values().for_each(Waker::wake);
+    }
+}
+
+impl State {
+    pub(crate) fn is_shared(&self) -> bool {
+        self.inboxes.len() > 1
+    }
+
+    /// Fails if the socket is closed.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        self.socket.as_ref().map(drop).map_err(Fault::clone)
+    }
+
+    fn inbox(&mut self, channel: ChannelNumber) -> &mut Inbox {
+        self.inboxes.get_mut(&channel).expect("a channel has an inbox until it is dropped")
+    }
+
+    /// Moves a part of a frame into its inbox. Returns its channel if the frame is complete now.
+    fn poll_frame(&mut self, waker: &Waker, head_bytes: usize) -> Poll<Result<Option<ChannelNumber>, Fault>> {
+        match self.arriving {
+            (_, 0) => ready!(self.poll_head(waker, head_bytes))?,
+            (channel, left) => {
+                let mut discarded = Inbox::default();
+                let inbox = self.inboxes.get_mut(&channel).unwrap_or(&mut discarded);
+                let count = ready!(poll_bytes(&mut self.socket, &mut self.frames, waker, inbox.room(left)))?;
+                inbox.payloads_filled += count;
+                self.arriving.1 -= count;
+            }
+        }
+        Poll::Ready(Ok((self.arriving.1 == 0).then_some(self.arriving.0)))
+    }
+
+    fn poll_head(&mut self, waker: &Waker, head_bytes: usize) -> Poll<Result<(), Fault>> {
+        self.check()?;
+        loop {
+            if let Some(head) = self.frames.next_head()? {
+                let prelude = head.prelude;
+                let channel = (prelude.request_id >> 32) as ChannelNumber;
+                if !prelude.flags.has(Flags::REPLY) {
+                    return Poll::Ready(Err(Fault::Unexpected("it sent a request instead of a reply")));
+                } else if channel == 0 && prelude.flags.has(Flags::FAILED) {
+                    return Poll::Ready(Err(head.read::<Failure>()?.into()));
+                } else if !(1..=self.last_channel).contains(&channel) {
+                    return Poll::Ready(Err(Fault::UNKNOWN_REPLY));
+                }
+                let socket = self.socket.as_mut().ok().filter(|_| prelude.flags.has(Flags::DESCRIPTOR));
+                let descriptor = socket.and_then(|socket| socket.take_descriptor());
+                if let Some(inbox) = self.inboxes.get_mut(&channel) {
+                    inbox.replies.push_back(Reply { prelude, header: head.header.to_vec(), descriptor });
+                }
+                self.arriving = (channel, prelude.payload_len as usize);
+                return Poll::Ready(Ok(()));
+            }
+            // A longer head than expected, such as that of a failure, is received without a limit.
+            let wanted = head_bytes.checked_sub(self.frames.buffered()).filter(|it| *it > 0).unwrap_or(usize::MAX);
+            let spare = self.frames.spare();
+            let wanted = wanted.min(spare.len());
+            let count = ready!(poll_socket(&mut self.socket, waker, &mut spare[..wanted]))?;
+            self.frames.filled(count);
+        }
+    }
+}
+
+impl Inbox {
+    /// Room for the next bytes of a payload.
+    fn room(&mut self, bytes: usize) -> &mut [u8] {
+        if self.payloads_read > self.payloads_filled / 2 {
+            self.payloads.copy_within(self.payloads_read..self.payloads_filled, 0);
+            self.payloads_filled -= core::mem::take(&mut self.payloads_read);
+        }
+        let end = self.payloads_filled + bytes;
+        self.payloads.resize(self.payloads.len().max(end), 0);
+        &mut self.payloads[self.payloads_filled..end]
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> usize {
+        let count = buffer.len().min(self.payloads_filled - self.payloads_read);
+        buffer[..count].copy_from_slice(&self.payloads[self.payloads_read..][..count]);
+        self.payloads_read += count;
+        count
+    }
+}
+
+/// Takes bytes of a payload: those that came with its head, or else from the socket.
+fn poll_bytes(
+    socket: &mut Result<Box<dyn Socket>, Fault>,
+    frames: &mut FrameBuffer,
+    waker: &Waker,
+    buffer: &mut [u8],
+) -> Poll<Result<usize, Fault>> {
+    match frames.take_payload(buffer.len()) {
+        [] => poll_socket(socket, waker, buffer),
+        bytes => {
+            buffer[..bytes.len()].copy_from_slice(bytes);
+            Poll::Ready(Ok(bytes.len()))
+        }
+    }
+}
+
+fn poll_socket(
+    socket: &mut Result<Box<dyn Socket>, Fault>,
+    waker: &Waker,
+    buffer: &mut [u8],
+) -> Poll<Result<usize, Fault>> {
+    let socket = socket.as_mut().map_err(|fault| fault.clone())?;
+    Poll::Ready(match ready!(socket.poll_receive(&mut Context::from_waker(waker), buffer))? {
+        0 => Err(closed_by_peer()),
+        count => Ok(count),
+    })
+}
+
+pub(crate) fn closed_by_peer() -> Fault {
+    Fault::Broken(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed it"))
+}
+
+struct OnReadable(Weak<Connection>);
+
+impl Wake for OnReadable {
+    fn wake(self: Arc<Self>) {
+        let Some(connection) = self.0.upgrade() else { return };
+        match connection.state.try_lock().filter(|state| state.is_shared()) {
+            Some(mut state) => connection.sort_replies(&mut state),
+            None => connection.wake_all(),
+        }
+    }
+}
+
+struct OnWritable(Weak<Connection>);
+
+impl Wake for OnWritable {
+    fn wake(self: Arc<Self>) {
+        if let Some(connection) = self.0.upgrade() {
+            connection.wake_all();
+        }
+    }
+}

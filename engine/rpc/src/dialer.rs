@@ -1,0 +1,84 @@
+//! Makes connections, and runs their handshake.
+
+use crate::channel::Channel;
+use crate::connection::{Connection, closed_by_peer};
+use crate::deadline::Deadline;
+use crate::fault::Fault;
+use crate::runtime::{Address, Runtime, Socket};
+use citius_wire::{
+    ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Nonce, Target, Token, Welcome,
+};
+use core::future::poll_fn;
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::io::{self, IoSlice};
+
+/// Makes the connections of one client, worker or master.
+#[derive(Debug)]
+pub struct Dialer {
+    /// The clock and the sockets.
+    pub runtime: &'static dyn Runtime,
+    /// The secret that both sides must have.
+    pub token: Token,
+    /// The identity of the caller.
+    pub client: ClientId,
+    /// The user who runs it; empty for workers and masters.
+    pub user: String,
+    /// Time limit of one attempt to connect, including authentication.
+    pub connect_timeout: Duration,
+    /// Connections to one peer, from which on calls share them. At least 1.
+    pub connections_max: usize,
+    pub(crate) connects: AtomicU64,
+}
+
+impl Dialer {
+    /// A dialer without a user, which allows 5 s for connecting, and whose calls to a peer all share one connection.
+    pub fn new(runtime: &'static dyn Runtime, token: Token, client: ClientId) -> Self {
+        let connect_timeout = Duration::from_secs(5);
+        Self { runtime, token, client, user: String::new(), connect_timeout, connections_max: 1, connects: 0.into() }
+    }
+
+    /// The number of connections that pools have made.
+    pub fn connects(&self) -> u64 {
+        self.connects.load(Ordering::Relaxed)
+    }
+
+    /// Makes a connection that belongs to no pool, and ends with its channel.
+    ///
+    /// # Errors
+    /// `Refused` or `TimedOut`; as [`Dialer::greet`].
+    pub async fn connect(&self, address: &Address, target: Target, deadline: Deadline) -> Result<Channel, Fault> {
+        deadline.remaining().ok_or(Fault::TimedOut(deadline.allowed()))?;
+        let deadline = deadline.at_most(self.connect_timeout);
+        let socket = deadline.timeout(self.runtime.connect(address)).await;
+        let mut socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())).map_err(Fault::Refused)?;
+        let welcome = deadline.limit(self.greet(&mut *socket, target)).await?;
+        Ok(Channel::new(Connection::new(socket, matches!(address, Address::Unix(_)), welcome)))
+    }
+
+    /// Runs the handshake on a new socket, and returns the welcome with its payload. A server sends nothing more by itself.
+    ///
+    /// # Errors
+    /// `Broken`; `Failed` as [`ClientHandshake::advance`].
+    pub async fn greet(&self, socket: &mut dyn Socket, target: Target) -> Result<(Welcome, Vec<u8>), Fault> {
+        let mut nonce = Nonce::default();
+        self.runtime.fill_random(&mut nonce).map_err(Fault::Refused)?;
+        let credentials =
+            Credentials { token: self.token.clone(), client: self.client, user: self.user.clone(), target };
+        let mut handshake = ClientHandshake::new(&credentials, nonce);
+        let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
+        loop {
+            if let Some(welcome) = handshake.advance(&mut input, &mut output)? {
+                return Ok(welcome);
+            }
+            while !output.is_empty() {
+                let count = poll_fn(|context| socket.poll_send(context, &[IoSlice::new(&output)])).await?;
+                output.drain(..count);
+            }
+            match poll_fn(|context| socket.poll_receive(context, input.spare())).await? {
+                0 => return Err(closed_by_peer()),
+                count => input.filled(count),
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Calls to masters and workers, for clients and for the servers themselves.
+//!
+//! ```text
+//! Masters ──► Peer ──checkout──► Channel ─┐
+//! Peers   ──► Peer ──checkout──► Channel ─┼─► Connection ──► Socket ──► Runtime: System │ Tokio │ a simulator
+//!  who         pool               one caller's requests      one socket
+//! ```
+//!
+//! A call is a future, and dropping it cancels the call. No task runs for a connection: whoever waits for a reply reads the
+//! socket. Clock, sockets and randomness come from a [`Runtime`], so nothing else here does I/O.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `runtime` | the clock, sockets and tasks that everything else is given |
+//! | `system`, `tokio` | the runtime of programs, with [`block_on`]; that of servers |
+//! | `deadline` | time limits, and the backoff between attempts |
+//! | `connection` | one socket: sends queued frames, and sorts replies by channel |
+//! | `channel` | the requests and replies of one caller |
+//! | `handles`, `checksum` | the capabilities that are attached to a connection; verification of received sectors |
+//! | `dialer`, `peer` | connects; decides which calls share a connection |
+//! | `masters` | finds and follows the leader |
+//! | `batching` | lets concurrent changes share a request to the master |
+//! | `fault` | why a request has failed |
+
+#![forbid(unsafe_code)]
+
+mod batching;
+mod channel;
+mod checksum;
+mod connection;
+mod deadline;
+mod dialer;
+mod fault;
+mod handles;
+mod masters;
+mod peer;
+mod runtime;
+mod system;
+#[cfg(test)]
+mod tests;
+#[cfg(feature = "tokio")]
+mod tokio;
+
+#[cfg(feature = "tokio")]
+pub use self::tokio::Tokio;
+pub use batching::SharedCall;
+pub use channel::Channel;
+pub use deadline::{Backoff, Deadline};
+pub use dialer::Dialer;
+pub use fault::Fault;
+pub use masters::Masters;
+pub use peer::{Checkout, Peer, Peers, Usage};
+pub use runtime::{Address, Runtime, Socket, race, yield_now};
+pub use system::{STOP_CHECK_INTERVAL, System, block_on, block_on_until, unblock};

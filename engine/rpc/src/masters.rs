@@ -1,0 +1,161 @@
+//! Finds and follows the leader among the masters.
+
+use crate::batching::OpenBatch;
+use crate::deadline::Deadline;
+use crate::dialer::Dialer;
+use crate::fault::Fault;
+use crate::peer::{Checkout, Peer, Usage};
+use crate::runtime::race;
+use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status};
+use core::time::Duration;
+use futures::lock::Mutex as AsyncMutex;
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The masters of one cluster.
+pub struct Masters {
+    dialer: Arc<Dialer>,
+    known: Arc<Mutex<KnownMasters>>,
+    /// The last leader.
+    leader: Mutex<Arc<Peer>>,
+    /// Held while the masters are asked who leads, so that thousands of calls do not all ask them.
+    search: AsyncMutex<Option<Probe>>,
+    pub(crate) open_batch: OpenBatch,
+}
+
+/// The last time that the others were asked whether they have replaced a silent leader.
+struct Probe {
+    silent: Arc<Peer>,
+    ended: Instant,
+    /// The payload of the welcome of the leader that was found.
+    found: Option<Vec<u8>>,
+}
+
+impl Masters {
+    /// Connects with the first call.
+    pub fn new(dialer: Arc<Dialer>, known: KnownMasters) -> Self {
+        let first = known.addresses()[0].clone();
+        let known = Arc::new(Mutex::new(known));
+        let leader = Mutex::new(Peer::leader(&dialer, first, &known));
+        Self { dialer, known, leader, search: AsyncMutex::new(None), open_batch: OpenBatch::default() }
+    }
+
+    /// The master that led at the last call.
+    pub fn leader(&self) -> Arc<Peer> {
+        Arc::clone(&self.leader.lock())
+    }
+
+    /// `HOST:PORT` of all masters that are known, the most likely leader first.
+    pub fn addresses(&self) -> Vec<String> {
+        self.known.lock().addresses().to_vec()
+    }
+
+    /// A channel to the leader. If that has changed, each master is asked once.
+    ///
+    /// # Errors
+    /// The most telling fault of all masters; `NotLeader` if only followers answer.
+    pub async fn checkout(&self, usage: Usage, deadline: Deadline) -> Result<Checkout, Fault> {
+        let last = self.leader();
+        match last.checkout(usage, self.attempt(deadline)).await {
+            Ok(leader) => Ok(leader),
+            Err(fault) => Box::pin(self.checkout_successor(&last, fault, usage, deadline)).await,
+        }
+    }
+
+    async fn checkout_successor(
+        &self,
+        last: &Arc<Peer>,
+        fault: Fault,
+        usage: Usage,
+        deadline: Deadline,
+    ) -> Result<Checkout, Fault> {
+        let Some(search) = deadline.timeout(self.search.lock()).await else { return Err(fault) };
+        let leader = self.leader();
+        if Arc::ptr_eq(&leader, last) {
+            return self.search_others(last, fault, usage, deadline).await;
+        }
+        drop(search);
+        leader.checkout(usage, self.attempt(deadline)).await
+    }
+
+    /// Sends a request to the leader, and waits as [`Masters::receive`].
+    ///
+    /// # Errors
+    /// Any [`Fault`].
+    pub async fn call<R: Request>(&self, leader: &mut Checkout, request: &R) -> Result<R::Reply, Fault> {
+        leader.queue(request);
+        self.receive(leader).await?;
+        leader.reply::<R>()
+    }
+
+    /// Sends the queued requests, and waits for the next reply of the leader. A leader that has lost its power or its network
+    /// closes no connection, so while it is silent the others are asked whether they have replaced it.
+    ///
+    /// # Errors
+    /// `Broken` if they have; as [`Channel::receive`](crate::Channel::receive).
+    pub async fn receive(&self, leader: &mut Checkout) -> Result<Prelude, Fault> {
+        let (peer, connection) = (Arc::clone(leader.peer()), Arc::clone(leader.connection()));
+        let replaced = async {
+            loop {
+                self.dialer.runtime.sleep(LEADER_PROBE_INTERVAL).await;
+                let found = Box::pin(self.probe(&peer)).await;
+                // The same master may be known by two names.
+                if found.is_some_and(|found| found != connection.welcome.1) {
+                    return Err(Fault::Broken(io::Error::other("another master has become the leader")));
+                }
+            }
+        };
+        let reply = async {
+            leader.flush().await?;
+            leader.receive(0).await
+        };
+        race(reply, replaced).await
+    }
+
+    /// The payload of the welcome of a leader other than `silent`, if there is one.
+    async fn probe(&self, silent: &Arc<Peer>) -> Option<Vec<u8>> {
+        let (runtime, mut last) = (self.dialer.runtime, self.search.lock().await);
+        let is_recent = |probe: &&Probe| runtime.elapsed(probe.ended) < LEADER_PROBE_INTERVAL / 2;
+        if let Some(probe) = last.as_ref().filter(is_recent).filter(|probe| Arc::ptr_eq(&probe.silent, silent)) {
+            return probe.found.clone();
+        }
+        let silence = Fault::TimedOut(LEADER_PROBE_INTERVAL);
+        let other = self.search_others(silent, silence, Usage::Small, Deadline::on(runtime, Duration::MAX)).await;
+        let found = other.ok().map(|other| other.welcome_payload().to_vec());
+        last.insert(Probe { silent: Arc::clone(silent), ended: runtime.now(), found }).found.clone()
+    }
+
+    /// Asks all masters but `last`, which has failed with `fault`. The caller holds `search`.
+    async fn search_others(
+        &self,
+        last: &Peer,
+        mut fault: Fault,
+        usage: Usage,
+        deadline: Deadline,
+    ) -> Result<Checkout, Fault> {
+        let mut tried = vec![last.name().to_owned()];
+        loop {
+            let Some(address) = self.known.lock().next(&tried) else { return Err(fault) };
+            tried.push(address.clone());
+            let peer = Peer::leader(&self.dialer, address, &self.known);
+            match peer.checkout(usage, self.attempt(deadline)).await {
+                Ok(checkout) => {
+                    *self.leader.lock() = peer;
+                    return Ok(checkout);
+                }
+                // An answer says more than silence, and a follower's says that the cluster is there.
+                Err(answer @ Fault::Failed(_)) if fault.status() != Status::NotLeader => fault = answer,
+                // A silent master may only be slow, which is worth waiting for.
+                Err(silence @ Fault::TimedOut(_)) if matches!(fault, Fault::Refused(_)) => fault = silence,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// The time that one master gets before others are asked.
+    fn attempt(&self, deadline: Deadline) -> Deadline {
+        if self.known.lock().addresses().len() > 1 { deadline.at_most(LEADER_PROBE_INTERVAL) } else { deadline }
+    }
+}

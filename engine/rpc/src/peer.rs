@@ -1,0 +1,299 @@
+//! Pools of connections to shards and masters, which decide which calls share a connection.
+//!
+//! No call waits for another. It gets a connection of its own while there are few, so that its thread reads the socket and its
+//! payloads land in its buffers. It shares one if that is cheaper or the limit is reached: see [`Usage`].
+
+use crate::channel::Channel;
+use crate::connection::Connection;
+use crate::deadline::Deadline;
+use crate::dialer::Dialer;
+use crate::fault::Fault;
+use crate::runtime::Address;
+use citius_wire::{KnownMasters, Target, WorkerId};
+use core::fmt;
+use core::ops::{Deref, DerefMut};
+use core::sync::atomic::Ordering;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Channels that share a connection by choice. A master lets twice as many requests of a connection wait, and then reads no
+/// more from it.
+const SHARERS_MAX: usize = 32;
+
+/// The kind of traffic on a channel, which decides with whom it shares a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// A short request with a short reply. It joins the other small calls of its thread, and shares their system calls.
+    Small,
+    /// Many requests, or long payloads. It shares a connection only at [`Dialer::connections_max`].
+    Bulk,
+    /// Small files, and writes of one of many open files. They share connections only with each other, because a worker reads no further request
+    /// while a write waits for memory.
+    SharedWrites,
+    /// Never shared, and not limited: for writes, and for listings, which the master sends no faster than they are read.
+    Exclusive,
+}
+
+/// The server that must answer at an address.
+#[derive(Clone)]
+enum Identity {
+    Shard(WorkerId, u16),
+    /// The leader. So a pool holds only connections that were made while their master led.
+    Leader(Arc<Mutex<KnownMasters>>),
+}
+
+/// A shard or the leader, with the pool of connections to it.
+pub struct Peer {
+    dialer: Arc<Dialer>,
+    address: Address,
+    identity: Identity,
+    name: String,
+    pool: Mutex<Pool>,
+}
+
+#[derive(Default)]
+struct Pool {
+    entries: Vec<Entry>,
+    last_id: u64,
+}
+
+/// A connection, or the attempt to make it, which any of its users drives.
+type Connecting = Shared<BoxFuture<'static, Result<Arc<Connection>, Fault>>>;
+
+struct Entry {
+    id: u64,
+    connection: Connecting,
+    users: usize,
+    /// Usage and thread of the first of the present users.
+    usage: Usage,
+    thread: usize,
+}
+
+impl Entry {
+    fn is_usable(&self) -> bool {
+        match self.connection.peek() {
+            Some(connected) => connected.as_ref().is_ok_and(|connection| !connection.is_retired()),
+            None => self.users > 0,
+        }
+    }
+}
+
+impl Pool {
+    /// The position of the connection for a new channel, or `None` for a new connection.
+    fn choose(&self, usage: Usage, thread: usize, connections_max: usize) -> Option<usize> {
+        let usable = || self.entries.iter().enumerate().filter(|(_, entry)| entry.is_usable());
+        let can_join = |entry: &Entry| match usage {
+            Usage::Small => entry.usage == usage && entry.thread == thread,
+            Usage::SharedWrites => entry.usage == usage,
+            Usage::Bulk | Usage::Exclusive => false,
+        };
+        let is_call = |usage| matches!(usage, Usage::Small | Usage::Bulk);
+        let calls = || usable().filter(|(_, entry)| is_call(entry.usage));
+        let joined = usable().find(|(_, entry)| (1..SHARERS_MAX).contains(&entry.users) && can_join(entry));
+        let chosen = joined.or_else(|| usable().find(|(_, entry)| entry.users == 0)).or_else(|| {
+            calls()
+                .min_by_key(|(_, entry)| entry.users)
+                .filter(|_| is_call(usage) && calls().count() >= connections_max)
+        });
+        chosen.map(|(position, _)| position)
+    }
+}
+
+impl Peer {
+    fn new(dialer: &Arc<Dialer>, address: Address, identity: Identity) -> Arc<Self> {
+        let (dialer, name) = (Arc::clone(dialer), address.to_string());
+        Arc::new(Self { dialer, address, identity, name, pool: Mutex::default() })
+    }
+
+    /// The master at an address, as long as it leads. Its answers are recorded in `known`.
+    pub(crate) fn leader(dialer: &Arc<Dialer>, address: String, known: &Arc<Mutex<KnownMasters>>) -> Arc<Self> {
+        Self::new(dialer, Address::Tcp(address), Identity::Leader(Arc::clone(known)))
+    }
+
+    /// `HOST:PORT` or the path of the Unix socket, for messages.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the connections are Unix sockets.
+    pub fn is_unix(&self) -> bool {
+        matches!(self.address, Address::Unix(_))
+    }
+
+    /// A channel on a connection of the pool, or on a new one.
+    ///
+    /// # Errors
+    /// As [`Dialer::connect`]; `Refused` if another server answers at the address; `NotLeader` from a follower.
+    pub async fn checkout(self: &Arc<Self>, usage: Usage, deadline: Deadline) -> Result<Checkout, Fault> {
+        let (seat, connecting) = self.take_seat(usage, deadline);
+        let (connection, was_idle) = match connecting.peek() {
+            Some(connected) => (connected.clone()?, true),
+            None => (deadline.limit(connecting).await?, false),
+        };
+        Ok(Checkout { channel: Channel::new(connection), seat, was_idle })
+    }
+
+    /// A channel on a new connection that is not part of the pool.
+    ///
+    /// # Errors
+    /// As [`Peer::checkout`].
+    pub async fn connect(&self, deadline: Deadline) -> Result<Channel, Fault> {
+        connect(Arc::clone(&self.dialer), self.address.clone(), self.identity.clone(), deadline).await.map(Channel::new)
+    }
+
+    fn take_seat(self: &Arc<Self>, usage: Usage, deadline: Deadline) -> (Seat, Connecting) {
+        let (pool, thread) = (&mut *self.pool.lock(), thread_identity());
+        let position = pool.choose(usage, thread, self.dialer.connections_max).unwrap_or_else(|| {
+            let connect = connect(Arc::clone(&self.dialer), self.address.clone(), self.identity.clone(), deadline);
+            pool.last_id += 1;
+            pool.entries.push(Entry {
+                id: pool.last_id,
+                connection: connect.boxed().shared(),
+                users: 0,
+                usage,
+                thread,
+            });
+            pool.entries.len() - 1
+        });
+        let entry = &mut pool.entries[position];
+        if entry.users == 0 {
+            (entry.usage, entry.thread) = (usage, thread);
+        }
+        entry.users += 1;
+        (Seat { peer: Arc::clone(self), entry: entry.id }, entry.connection.clone())
+    }
+
+    /// Closes all idle connections. Called when one of them was found broken, since the others are likely to be broken
+    /// too.
+    pub fn close_idle(&self) {
+        self.pool.lock().entries.retain(|entry| entry.users > 0);
+    }
+}
+
+/// Connects, and checks who has answered.
+async fn connect(
+    dialer: Arc<Dialer>,
+    address: Address,
+    identity: Identity,
+    deadline: Deadline,
+) -> Result<Arc<Connection>, Fault> {
+    let channel = match identity {
+        Identity::Shard(worker, shard) => {
+            // The master has accepted the token and named this address, which may have been given away since.
+            let channel = dialer
+                .connect(&address, Target::Shard(shard), deadline)
+                .await
+                .map_err(Fault::unreachable_if_stranger)?;
+            if channel.welcome().worker != worker {
+                return Err(Fault::stranger(&format_args!("it is not worker {worker}")));
+            }
+            channel
+        }
+        Identity::Leader(known) => {
+            let connected = dialer.connect(&address, Target::Master, deadline).await;
+            let (mut known, name) = (known.lock(), address.to_string());
+            let channel = connected.map_err(|fault| {
+                known.demote(&name);
+                if known.is_admitted() { fault.unreachable_if_stranger() } else { fault }
+            })?;
+            known.learn(&name, channel.welcome_payload())?;
+            channel
+        }
+    };
+    dialer.connects.fetch_add(1, Ordering::Relaxed);
+    Ok(Arc::clone(channel.connection()))
+}
+
+/// A number that no other running thread has.
+fn thread_identity() -> usize {
+    thread_local!(static MARKER: u8 = const { 0 });
+    MARKER.with(|marker| core::ptr::from_ref(marker).addr())
+}
+
+impl fmt::Debug for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Peer({})", self.name)
+    }
+}
+
+/// Counts as a user of a connection of a pool, until it is dropped.
+struct Seat {
+    peer: Arc<Peer>,
+    entry: u64,
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let entries = &mut self.peer.pool.lock().entries;
+        let idle = entries.iter().filter(|entry| entry.users == 0).count();
+        let position = entries.iter().position(|entry| entry.id == self.entry).expect("entries with users stay");
+        let entry = &mut entries[position];
+        entry.users -= 1;
+        if entry.users == 0 && (!entry.is_usable() || idle >= self.peer.dialer.connections_max) {
+            entries.remove(position);
+        }
+    }
+}
+
+/// A channel on a connection of a pool. Dereferences to [`Channel`].
+pub struct Checkout {
+    /// Dropped first, because that may retire the connection.
+    channel: Channel,
+    seat: Seat,
+    was_idle: bool,
+}
+
+impl Checkout {
+    /// Whether the connection is older than this channel. If it is broken, the peer may have restarted and be up again.
+    pub fn was_idle(&self) -> bool {
+        self.was_idle
+    }
+
+    /// The peer at the other end.
+    pub fn peer(&self) -> &Arc<Peer> {
+        &self.seat.peer
+    }
+}
+
+impl Deref for Checkout {
+    type Target = Channel;
+
+    fn deref(&self) -> &Channel {
+        &self.channel
+    }
+}
+
+impl DerefMut for Checkout {
+    fn deref_mut(&mut self) -> &mut Channel {
+        &mut self.channel
+    }
+}
+
+/// The shards that a client or worker has called.
+pub struct Peers {
+    dialer: Arc<Dialer>,
+    by_address: Mutex<HashMap<(Address, WorkerId, u16), Arc<Peer>>>,
+}
+
+impl Peers {
+    /// No peers yet.
+    pub fn new(dialer: Arc<Dialer>) -> Self {
+        Self { dialer, by_address: Mutex::default() }
+    }
+
+    /// A shard of the worker at an address.
+    pub fn shard(&self, address: Address, worker: WorkerId, shard: u16) -> Arc<Peer> {
+        let mut peers = self.by_address.lock();
+        let new =
+            |(address, ..): &(Address, _, _)| Peer::new(&self.dialer, address.clone(), Identity::Shard(worker, shard));
+        Arc::clone(peers.entry((address, worker, shard)).or_insert_with_key(new))
+    }
+
+    /// Removes the peers to which nothing else refers, and closes their connections.
+    pub fn remove_unused(&self) {
+        self.by_address.lock().retain(|_, peer| Arc::strong_count(peer) > 1);
+    }
+}

@@ -1,0 +1,286 @@
+//! Waits for sockets, timers and wakers on behalf of the futures of one thread, with one `poll(2)`.
+
+use super::io_thread::IoThread;
+use core::cell::{Cell, RefCell};
+use core::pin::Pin;
+use core::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
+use parking_lot::Mutex;
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+use std::task::Wake;
+use std::time::Instant;
+
+/// Turns in a row in which a future may wake itself before sockets and timers are looked at.
+const BUSY_TURNS_MAX: u32 = 64;
+/// How often a thread looks for wakes if the process has no descriptor left for an eventfd.
+const WAKE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+const RUNNING: u8 = 0;
+const WOKEN: u8 = 1;
+const SLEEPING: u8 = 2;
+
+thread_local! {
+    /// The driver of the innermost `block_on` of this thread.
+    static CURRENT: RefCell<Option<Arc<Driver>>> = const { RefCell::new(None) };
+    /// The driver of the previous one, with its eventfd.
+    static SPARE: Cell<Option<Arc<Driver>>> = const { Cell::new(None) };
+}
+
+/// A non-blocking socket that drivers can watch.
+pub(super) struct Source {
+    pub(super) socket: OwnedFd,
+    /// Set by a driver that finds bytes. While it is not, a `recv` would be in vain.
+    pub(super) is_readable: AtomicBool,
+}
+
+#[derive(Default)]
+pub(super) struct Driver {
+    signal: AtomicU8,
+    /// Ends the thread's `poll`. It comes with the process that has made it, since a forked one needs its own.
+    eventfd: Mutex<Option<(u32, Arc<OwnedFd>)>>,
+    waits: Mutex<Waits>,
+}
+
+#[derive(Default)]
+struct Waits {
+    sockets: Vec<Interest>,
+    timers: BTreeMap<TimerKey, Waker>,
+    last_timer: u64,
+}
+
+type TimerKey = (Instant, u64);
+
+struct Interest {
+    source: Weak<Source>,
+    events: PollFlags,
+    waker: Waker,
+}
+
+impl Interest {
+    fn is_for(&self, source: &Arc<Source>) -> bool {
+        core::ptr::eq(self.source.as_ptr(), Arc::as_ptr(source))
+    }
+}
+
+impl Driver {
+    /// Calls `register` with the driver that waits for the calling future, and makes sure that it does. `register` returns
+    /// whether a sleeping driver must look at its waits again.
+    fn with_current(register: impl FnOnce(&Arc<Self>) -> bool) -> io::Result<()> {
+        if let Some(own) = CURRENT.try_with(|current| current.borrow().clone()).ok().flatten() {
+            register(&own);
+            return Ok(());
+        }
+        let thread = IoThread::get();
+        if register(&thread.driver) {
+            thread.driver.wake_by_ref();
+        }
+        thread.start()
+    }
+
+    /// Has `waker` woken once, when the socket has these events. Adds the driver that watches it to `watchers`.
+    pub(super) fn watch(
+        source: &Arc<Source>,
+        events: PollFlags,
+        waker: &Waker,
+        watchers: &mut Vec<Weak<Self>>,
+    ) -> io::Result<()> {
+        Self::with_current(|driver| {
+            if !watchers.iter().any(|known| core::ptr::eq(known.as_ptr(), Arc::as_ptr(driver))) {
+                watchers.retain(|known| known.strong_count() > 0);
+                watchers.push(Arc::downgrade(driver));
+            }
+            let sockets = &mut driver.waits.lock().sockets;
+            let known = sockets.iter_mut().find(|known| known.is_for(source) && known.events == events);
+            let is_new = known.is_none();
+            match known {
+                Some(known) => known.waker.clone_from(waker),
+                None => sockets.push(Interest { source: Arc::downgrade(source), events, waker: waker.clone() }),
+            }
+            is_new
+        })
+    }
+
+    /// Stops watching a socket. A sleeping driver would keep it open.
+    pub(super) fn unwatch(self: &Arc<Self>, source: &Arc<Source>) {
+        let removed: Vec<_> = self.waits.lock().sockets.extract_if(.., |known| known.is_for(source)).collect();
+        if !removed.is_empty() {
+            self.wake_by_ref();
+        }
+    }
+
+    pub(super) fn has_waits(&self) -> bool {
+        let waits = self.waits.lock();
+        !waits.sockets.is_empty() || !waits.timers.is_empty()
+    }
+
+    /// Waits up to `wait_max` for any event, and wakes the futures that wait for those that have occurred.
+    fn poll_events(&self, eventfd: Option<&OwnedFd>, wait_max: Option<Duration>) {
+        let (sources, first_timer) = {
+            let waits = self.waits.lock();
+            let sources = waits.sockets.iter().filter_map(|known| Some((known.source.upgrade()?, known.events)));
+            (sources.collect::<Vec<_>>(), waits.timers.first_key_value().map(|((at, _), _)| *at))
+        };
+        let until_timer = first_timer.map(|at| at.saturating_duration_since(Instant::now()));
+        let limits = [wait_max, until_timer, eventfd.is_none().then_some(WAKE_CHECK_INTERVAL)];
+        let timeout = limits.into_iter().flatten().min().and_then(|time| Timespec::try_from(time).ok());
+        let sockets = sources.iter().map(|(source, events)| PollFd::new(&source.socket, *events));
+        let mut polled: Vec<_> = sockets.chain(eventfd.map(|fd| PollFd::new(fd, PollFlags::IN))).collect();
+        // After a signal, the caller's loop comes back here.
+        let _ = poll(&mut polled, timeout.as_ref());
+        self.signal.store(WOKEN, Ordering::SeqCst);
+        if let Some(eventfd) = eventfd.filter(|_| !polled[sources.len()].revents().is_empty()) {
+            let _ = rustix::io::read(eventfd, &mut [0; 8]);
+        }
+        for ((source, events), _) in sources.iter().zip(&polled).filter(|(_, fd)| !fd.revents().is_empty()) {
+            source.is_readable.fetch_or(*events == PollFlags::IN, Ordering::Release);
+            let is_due = |known: &mut Interest| known.is_for(source) && known.events == *events;
+            let due = self.waits.lock().sockets.extract_if(.., is_due).next();
+            due.into_iter().for_each(|due| due.waker.wake());
+        }
+        let now = Instant::now();
+        while let Some(waker) = self.take_timer(now) {
+            waker.wake();
+        }
+    }
+
+    fn take_timer(&self, now: Instant) -> Option<Waker> {
+        self.waits.lock().timers.first_entry().filter(|first| first.key().0 <= now).map(|first| first.remove())
+    }
+
+    /// The eventfd of this process. `None` if there is no descriptor left for it.
+    fn eventfd(&self) -> Option<Arc<OwnedFd>> {
+        let (mut known, process) = (self.eventfd.lock(), std::process::id());
+        if known.as_ref().is_none_or(|(owner, _)| *owner != process) {
+            *known = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).ok().map(|fd| (process, Arc::new(fd)));
+        }
+        known.as_ref().map(|(_, fd)| Arc::clone(fd))
+    }
+}
+
+impl Wake for Driver {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.signal.swap(WOKEN, Ordering::SeqCst) == SLEEPING
+            && let Some((_, eventfd)) = self.eventfd.lock().clone()
+        {
+            // Fails only if the counter is full, which wakes the thread too.
+            let _ = rustix::io::write(eventfd, &1_u64.to_ne_bytes());
+        }
+    }
+}
+
+/// A driver while it is the current one of its thread.
+pub(super) struct Entered {
+    driver: Arc<Driver>,
+    outer: Option<Arc<Driver>>,
+    /// Whether the driver is only borrowed for one `block_on`.
+    is_spare: bool,
+    busy_turns: u32,
+}
+
+impl Entered {
+    /// Enters a driver that has no waits.
+    pub(super) fn any() -> Self {
+        let mut entered = Self::new(SPARE.try_with(Cell::take).ok().flatten().unwrap_or_default());
+        entered.is_spare = true;
+        entered
+    }
+
+    pub(super) fn new(driver: Arc<Driver>) -> Self {
+        driver.signal.store(RUNNING, Ordering::SeqCst);
+        let outer = CURRENT.try_with(|current| current.replace(Some(Arc::clone(&driver)))).ok().flatten();
+        Self { driver, outer, is_spare: false, busy_turns: 0 }
+    }
+
+    /// The waker that ends [`Entered::wait`].
+    pub(super) fn waker(&self) -> Waker {
+        Arc::clone(&self.driver).into()
+    }
+
+    /// Returns when a future may go on, or after `wait_max`.
+    pub(super) fn wait(&mut self, wait_max: Option<Duration>) {
+        let driver = &self.driver;
+        self.busy_turns += 1;
+        if driver.signal.load(Ordering::SeqCst) == RUNNING || self.busy_turns >= BUSY_TURNS_MAX {
+            self.busy_turns = 0;
+            let eventfd = driver.eventfd();
+            let may_sleep =
+                driver.signal.compare_exchange(RUNNING, SLEEPING, Ordering::SeqCst, Ordering::SeqCst).is_ok();
+            driver.poll_events(eventfd.as_deref(), if may_sleep { wait_max } else { Some(Duration::ZERO) });
+        }
+        driver.signal.swap(RUNNING, Ordering::SeqCst);
+    }
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        let _ = CURRENT.try_with(|current| current.replace(self.outer.take()));
+        if !self.is_spare {
+            return;
+        }
+        // These belong to futures that outlive this call, or share a socket with it. They must look for another driver.
+        let (sockets, timers) = {
+            let waits = &mut *self.driver.waits.lock();
+            let timers = (!waits.timers.is_empty()).then(|| core::mem::take(&mut waits.timers));
+            (waits.sockets.drain(..).collect::<Vec<_>>(), timers.unwrap_or_default())
+        };
+        sockets.into_iter().map(|interest| interest.waker).chain(timers.into_values()).for_each(Waker::wake);
+        let _ = SPARE.try_with(|spare| spare.set(Some(Arc::clone(&self.driver))));
+    }
+}
+
+/// Completes at a point in time.
+pub(super) struct Sleep {
+    at: Instant,
+    timer: Option<(Arc<Driver>, TimerKey)>,
+}
+
+impl Sleep {
+    pub(super) fn until(at: Instant) -> Self {
+        Self { at, timer: None }
+    }
+
+    fn cancel(&mut self) {
+        if let Some((driver, key)) = self.timer.take() {
+            let _waker = driver.waits.lock().timers.remove(&key);
+        }
+    }
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        self.cancel();
+        if Instant::now() >= self.at {
+            return Poll::Ready(());
+        }
+        let registered = Driver::with_current(|driver| {
+            let waits = &mut *driver.waits.lock();
+            waits.last_timer += 1;
+            let key = (self.at, waits.last_timer);
+            waits.timers.insert(key, context.waker().clone());
+            self.timer = Some((Arc::clone(driver), key));
+            waits.timers.first_key_value().is_some_and(|(first, _)| *first == key)
+        });
+        if registered.is_err() {
+            // The next poll tries again to start the I/O thread.
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        self.cancel();
+    }
+}

@@ -1,0 +1,89 @@
+//! The thread that waits for the futures of other executors, and runs background tasks.
+
+use super::driver::{Driver, Entered};
+use core::panic::AssertUnwindSafe;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use once_cell::race::OnceBox;
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use std::task::Wake as _;
+use std::time::Instant;
+
+/// How long the thread keeps running with nothing to wait for.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct IoThread {
+    process: u32,
+    pub(super) driver: Arc<Driver>,
+    state: Mutex<State>,
+    /// That of a forked process. The locks above may have been held at the fork, so it is found without any.
+    of_child: OnceBox<IoThread>,
+}
+
+#[derive(Default)]
+struct State {
+    is_running: bool,
+    new_tasks: Vec<BoxFuture<'static, ()>>,
+}
+
+impl IoThread {
+    /// That of this process, whether it runs or not.
+    pub(super) fn get() -> &'static Self {
+        static FIRST: OnceBox<IoThread> = OnceBox::new();
+        let process = std::process::id();
+        let new =
+            || Box::new(Self { process, driver: Arc::default(), state: Mutex::default(), of_child: OnceBox::new() });
+        let mut thread = FIRST.get_or_init(new);
+        while thread.process != process || thread.of_child.get().is_some() {
+            thread = thread.of_child.get_or_init(new);
+        }
+        thread
+    }
+
+    pub(super) fn spawn(&'static self, task: BoxFuture<'static, ()>) -> io::Result<()> {
+        let mut state = self.state.lock();
+        self.start_locked(&mut state)?;
+        state.new_tasks.push(task);
+        drop(state);
+        self.driver.wake_by_ref();
+        Ok(())
+    }
+
+    /// Makes sure that the thread runs. Call it after giving its driver something to wait for.
+    pub(super) fn start(&'static self) -> io::Result<()> {
+        self.start_locked(&mut self.state.lock())
+    }
+
+    fn start_locked(&'static self, state: &mut State) -> io::Result<()> {
+        if !state.is_running {
+            std::thread::Builder::new().name("citius-io".into()).spawn(|| self.run())?;
+            state.is_running = true;
+        }
+        Ok(())
+    }
+
+    fn run(&self) {
+        let mut driver = Entered::new(Arc::clone(&self.driver));
+        let (waker, mut tasks, mut busy_at) = (driver.waker(), FuturesUnordered::new(), Instant::now());
+        loop {
+            {
+                let mut state = self.state.lock();
+                // The panic hook has reported a panic, and the other tasks go on.
+                tasks.extend(state.new_tasks.drain(..).map(|task| AssertUnwindSafe(task).catch_unwind().map(drop)));
+                if !tasks.is_empty() || self.driver.has_waits() {
+                    busy_at = Instant::now();
+                } else if busy_at.elapsed() >= IDLE_TIMEOUT {
+                    state.is_running = false;
+                    return;
+                }
+            }
+            while tasks.poll_next_unpin(&mut Context::from_waker(&waker)) == Poll::Ready(Some(())) {}
+            driver.wait(Some(IDLE_TIMEOUT));
+        }
+    }
+}

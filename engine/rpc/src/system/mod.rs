@@ -1,0 +1,89 @@
+//! The runtime of programs: the system's clock and sockets, under any executor or none.
+//!
+//! ```text
+//! a future that has to wait ──inside block_on──► the driver of its own thread: no other thread takes part
+//!                           └─anywhere else────► the driver of the I/O thread, which also runs background tasks
+//! ```
+//!
+//! A process has at most one I/O thread. It starts when it is needed, and ends when it is idle. A forked process shares nothing
+//! with the drivers of its parent, and can make calls on new connections.
+
+mod driver;
+mod io_thread;
+mod socket;
+
+use crate::runtime::{Address, Runtime, Socket};
+use core::pin::pin;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use driver::{Entered, Sleep};
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use io_thread::IoThread;
+use std::io;
+use std::time::Instant;
+
+/// The longest time for which [`block_on_until`] waits without asking whether to stop.
+pub const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The system's clock and sockets. Its futures need no particular executor.
+#[derive(Clone, Copy, Debug)]
+pub struct System;
+
+impl Runtime for System {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn sleep_until(&self, at: Instant) -> BoxFuture<'static, ()> {
+        Box::pin(Sleep::until(at))
+    }
+
+    fn connect<'a>(&self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
+        Box::pin(async move { Ok(Box::new(socket::connect(address).await?) as Box<dyn Socket>) })
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> io::Result<()> {
+        IoThread::get().spawn(task)
+    }
+}
+
+/// Runs a future on this thread, which also waits for the sockets and timers of [`System`] itself. Calls may be nested.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    run(future, None, || false).expect("nothing stops it")
+}
+
+/// As [`block_on`], but cancels the future once `should_stop` returns true. That is asked whenever the future has to wait, and
+/// every [`STOP_CHECK_INTERVAL`].
+pub fn block_on_until<T>(future: impl Future<Output = T>, should_stop: impl FnMut() -> bool) -> Option<T> {
+    run(future, Some(STOP_CHECK_INTERVAL), should_stop)
+}
+
+fn run<T>(
+    future: impl Future<Output = T>,
+    wait_max: Option<Duration>,
+    mut should_stop: impl FnMut() -> bool,
+) -> Option<T> {
+    let mut driver = Entered::any();
+    let waker = driver.waker();
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
+        }
+        if should_stop() {
+            return None;
+        }
+        driver.wait(wait_max);
+    }
+}
+
+/// Runs work that blocks, or computes for long, on a thread of its own. The work goes on if this is cancelled.
+///
+/// # Errors
+/// If no thread can be started, or the work panics.
+pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    std::thread::Builder::new().name("citius-work".into()).spawn(move || drop(sender.send(work())))?;
+    receiver.await.map_err(|_| io::Error::other("a thread of Citius has panicked"))
+}

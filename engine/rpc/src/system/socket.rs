@@ -1,0 +1,170 @@
+//! Non-blocking TCP and Unix sockets.
+
+use super::driver::{Driver, Sleep, Source};
+use super::unblock;
+use crate::fault::Fault;
+use crate::runtime::{Address, Socket};
+use core::future::poll_fn;
+use core::mem::MaybeUninit;
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Context, Poll};
+use core::time::Duration;
+use rustix::event::PollFlags;
+use rustix::io::Errno;
+use rustix::net::{
+    self, AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendFlags,
+    SocketFlags, SocketType, sockopt,
+};
+use std::collections::VecDeque;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+/// Idle time before the kernel sends keepalive probes to the peer.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+/// File descriptors that may be received ahead of their frames. More violate the protocol.
+const DESCRIPTORS_MAX: usize = 64;
+/// File descriptors received by one system call.
+const DESCRIPTORS_PER_CALL: usize = 4;
+/// Pause between attempts to connect to a Unix socket whose backlog is full. The kernel has no event for the end of that.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
+
+/// A socket, with the file descriptors received on it.
+pub(super) struct SystemSocket {
+    source: Arc<Source>,
+    /// The drivers that have watched it.
+    watchers: Vec<Weak<Driver>>,
+    is_unix: bool,
+    descriptors: VecDeque<OwnedFd>,
+}
+
+/// Connects, trying all addresses of a host name in turn.
+pub(super) async fn connect(address: &Address) -> io::Result<SystemSocket> {
+    let name = match address {
+        Address::Unix(path) => return connect_unix(path).await,
+        Address::Tcp(name) => name.clone(),
+    };
+    let addresses = match name.parse() {
+        Ok(address) => vec![address].into_iter(),
+        Err(_) => unblock(move || name.to_socket_addrs()).await??,
+    };
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
+    for address in addresses {
+        match connect_tcp(address).await {
+            Ok(socket) => return Ok(socket),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+async fn connect_tcp(address: SocketAddr) -> io::Result<SystemSocket> {
+    let mut this = SystemSocket::new(if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 })?;
+    // A further call returns the result of the first.
+    poll_fn(|context| match net::connect(&this.source.socket, &address) {
+        Ok(()) | Err(Errno::ISCONN) => Poll::Ready(Ok(())),
+        Err(Errno::INPROGRESS | Errno::ALREADY) => this.wait_for(PollFlags::OUT, context),
+        Err(error) => Poll::Ready(Err(error.into())),
+    })
+    .await?;
+    let socket = &this.source.socket;
+    sockopt::set_tcp_nodelay(socket, true)?;
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    Ok(this)
+}
+
+async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
+    let (address, this) = (net::SocketAddrUnix::new(path)?, SystemSocket::new(AddressFamily::UNIX)?);
+    while let Err(error) = net::connect(&this.source.socket, &address) {
+        if error != Errno::AGAIN {
+            return Err(error.into());
+        }
+        Sleep::until(Instant::now() + BACKLOG_PAUSE).await;
+    }
+    // The socket may lie in a folder that all users can write.
+    let peer = sockopt::socket_peercred(&this.source.socket)?.uid;
+    if peer != rustix::process::geteuid() && !peer.is_root() {
+        return Err(Errno::PERM.into());
+    }
+    Ok(this)
+}
+
+impl SystemSocket {
+    fn new(family: AddressFamily) -> io::Result<Self> {
+        let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+        Ok(Self {
+            source: Arc::new(Source { socket, is_readable: AtomicBool::new(false) }),
+            watchers: Vec::new(),
+            is_unix: family == AddressFamily::UNIX,
+            descriptors: VecDeque::new(),
+        })
+    }
+
+    fn wait_for<T>(&mut self, events: PollFlags, context: &Context<'_>) -> Poll<io::Result<T>> {
+        Driver::watch(&self.source, events, context.waker(), &mut self.watchers)?;
+        Poll::Pending
+    }
+
+    /// Calls `recvmsg` once. The inner result is that of the system call; the outer one is an error if the peer
+    /// violated the protocol.
+    fn receive_with_descriptors(&mut self, buffer: &mut [u8]) -> Result<Result<usize, Errno>, Fault> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_PER_CALL))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let mut slices = [IoSliceMut::new(buffer)];
+        let message = match net::recvmsg(&self.source.socket, &mut slices, &mut control, RecvFlags::CMSG_CLOEXEC) {
+            Ok(message) => message,
+            Err(error) => return Ok(Err(error)),
+        };
+        for ancillary in control.drain() {
+            if let RecvAncillaryMessage::ScmRights(descriptors) = ancillary {
+                self.descriptors.extend(descriptors);
+            }
+        }
+        if message.flags.contains(net::ReturnFlags::CTRUNC) || self.descriptors.len() > DESCRIPTORS_MAX {
+            return Err(Fault::Unexpected("it sent unexpected file descriptors"));
+        }
+        Ok(Ok(message.bytes))
+    }
+}
+
+impl Socket for SystemSocket {
+    fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
+        if self.source.is_readable.swap(false, Ordering::Acquire) {
+            let received = if self.is_unix {
+                self.receive_with_descriptors(buffer)?
+            } else {
+                net::recv(&self.source.socket, &mut *buffer, RecvFlags::empty()).map(|(_, count)| count)
+            };
+            match received {
+                Ok(count) => {
+                    self.source.is_readable.fetch_or(count == buffer.len(), Ordering::Release);
+                    return Poll::Ready(Ok(count));
+                }
+                Err(Errno::AGAIN) => {}
+                Err(error) => return Poll::Ready(Err(Fault::Broken(error.into()))),
+            }
+        }
+        self.wait_for(PollFlags::IN, context).map_err(Fault::Broken)
+    }
+
+    fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
+        // The program that uses this library may not ignore SIGPIPE.
+        match net::sendmsg(&self.source.socket, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL) {
+            Err(Errno::AGAIN) => self.wait_for(PollFlags::OUT, context).map_err(Fault::Broken),
+            sent => Poll::Ready(sent.map_err(|error| Fault::Broken(error.into()))),
+        }
+    }
+
+    fn take_descriptor(&mut self) -> Option<OwnedFd> {
+        self.descriptors.pop_front()
+    }
+}
+
+impl Drop for SystemSocket {
+    fn drop(&mut self) {
+        self.watchers.iter().filter_map(Weak::upgrade).for_each(|driver| driver.unwatch(&self.source));
+    }
+}

@@ -1,0 +1,107 @@
+//! Lets the publications of a local folder share their syncs.
+//!
+//! Few calls to a folder run at a time, and each takes all files that have arrived meanwhile. A lone file waits for nobody.
+
+use citius_wire::{Failure, MountId, Status};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+/// Files of one call.
+const FILES_MAX: usize = 128;
+/// Calls to one folder at a time: one writes while the other waits for the disk.
+const CALLS_MAX: usize = 2;
+/// After this time a file stops waiting for its turn. The calls before it may hang on a file system below the folder.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The files of each mount that wait for one kind of call.
+pub(super) struct GroupCommit<File, Done>(Mutex<HashMap<MountId, Arc<Queue<File, Done>>>>);
+
+struct Queue<File, Done> {
+    waiting: Mutex<VecDeque<(File, oneshot::Sender<Done>)>>,
+    turns: Semaphore,
+}
+
+impl<File, Done> Default for GroupCommit<File, Done> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<File, Done> GroupCommit<File, Done> {
+    /// Passes `file` to this caller's `call` or to that of another, and returns its result. `call` returns one result for each
+    /// file, in order.
+    ///
+    /// # Errors
+    /// `Unavailable` if the caller that had the file was cancelled, which happens when the worker stops.
+    pub(super) async fn run<Call: Future<Output = Vec<Done>>>(
+        &self,
+        mount: MountId,
+        file: File,
+        call: impl Fn(Vec<File>) -> Call,
+    ) -> Result<Done, Failure> {
+        let (queue, (sender, mut done)) = (self.queue(mount), oneshot::channel());
+        queue.waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back((file, sender));
+        let done = loop {
+            let turn = tokio::select! {
+                biased;
+                done = &mut done => break done,
+                turn = timeout(WAIT_MAX, queue.turns.acquire()) => turn,
+            };
+            let (files, senders) = queue.take_group();
+            if files.is_empty() {
+                drop(turn);
+                break done.await;
+            }
+            senders.into_iter().zip(call(files).await).for_each(|(sender, result)| drop(sender.send(result)));
+        };
+        done.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))
+    }
+
+    fn queue(&self, mount: MountId) -> Arc<Queue<File, Done>> {
+        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.retain(|other, queue| *other == mount || Arc::strong_count(queue) > 1);
+        let new = || Arc::new(Queue { waiting: Mutex::default(), turns: Semaphore::new(CALLS_MAX) });
+        Arc::clone(queues.entry(mount).or_insert_with(new))
+    }
+}
+
+impl<File, Done> Queue<File, Done> {
+    fn take_group(&self) -> (Vec<File>, Vec<oneshot::Sender<Done>>) {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = waiting.len().min(FILES_MAX);
+        waiting.drain(..count).unzip()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::future::join_all;
+
+    /// The sizes of the calls for `count` files that arrive together, if a call with file 0 or 1 takes `time`.
+    async fn calls(count: usize, time: Duration) -> Vec<usize> {
+        let (groups, sizes) = (GroupCommit::default(), Mutex::new(Vec::new()));
+        let double = async |files: Vec<usize>| {
+            tokio::time::sleep(if files[0] < 2 { time } else { Duration::from_millis(1) }).await;
+            sizes.lock().unwrap().push(files.len());
+            files.iter().map(|file| 2 * file).collect()
+        };
+        let results = join_all((0..count).map(|file| groups.run(MountId(1), file, &double))).await;
+        assert_eq!(results, (0..count).map(|file| Ok(2 * file)).collect::<Vec<_>>());
+        sizes.into_inner().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn files_that_arrive_during_a_call_share_the_next() {
+        assert_eq!(calls(1, WAIT_MAX / 2).await, [1]);
+        assert_eq!(calls(20, WAIT_MAX / 2).await, [1, 1, 18]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_hang_hold_up_no_other_file() {
+        assert_eq!(calls(20, 100 * WAIT_MAX).await, [18, 1, 1]);
+    }
+}

@@ -1,0 +1,227 @@
+//! The steps by which a file gets into its under-store, for writers that wait (`publish`) and for the backlog (`persist`).
+//!
+//! ```text
+//!  write... | write_whole | copy ──▶ seal ──▶ log_intent ──▶ publish ──▶ log_done
+//!        an upload id is logged      durable                 visible     may be acknowledged
+//! ```
+//!
+//! The master can settle everything that a crashed worker leaves behind: an upload id is in the log, and the name of a temporary
+//! file follows from the id of the publication.
+//!
+//! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share all four.
+
+use super::Node;
+use super::group_commit::GroupCommit;
+use super::master::unexpected_outcome;
+use bytes::Bytes;
+use citius_understore::{
+    Condition, Error as StoreError, FileId, SmallFile, Staged, StagedBody, StagedRecord, StorePath, UnderStore,
+    VersionToken,
+};
+use citius_wire::{Failure, FileKey, MountId, Operation, Outcome, Status};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a step tries to reach the master before it fails.
+pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The operations that error messages name.
+const WRITING: &str = "writing";
+pub(super) const PUBLISHING: &str = "publishing";
+const COPYING: &str = "copying";
+
+/// A version of a file in an under-store.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct CopySource {
+    pub(crate) path: StorePath,
+    pub(crate) token: VersionToken,
+    pub(crate) length: u64,
+}
+
+type StagedWrite = Box<dyn Staged>;
+
+/// The calls to local folders that the publications of a worker share.
+#[derive(Default)]
+pub(crate) struct SharedSyncs {
+    staging: GroupCommit<SmallFile, Result<StagedWrite, StoreError>>,
+    publishing: GroupCommit<(StagedWrite, Condition), (StagedWrite, Result<VersionToken, StoreError>)>,
+}
+
+/// A failed step, by who has failed.
+pub(super) enum StepError {
+    Store(Failure),
+    Master(Failure),
+}
+
+/// One attempt to put a file at its path in an under-store.
+pub(super) struct Publication<'a> {
+    node: &'a Arc<Node>,
+    mount: MountId,
+    path: &'a str,
+    /// The name of this attempt in the log.
+    id: FileKey,
+    /// The length of the file, if it is known already.
+    length: Option<u64>,
+    staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
+    is_upload_logged: bool,
+}
+
+impl<'a> Publication<'a> {
+    pub(super) fn new(node: &'a Arc<Node>, mount: MountId, path: &'a str, id: FileKey, length: Option<u64>) -> Self {
+        Self { node, mount, path, id, length, staged: None, is_upload_logged: false }
+    }
+
+    /// Starts the staged write, unless that has been done. It can be repeated after a failure.
+    pub(super) async fn begin(&mut self) -> Result<&mut StagedWrite, StepError> {
+        let staged = match self.staged.take() {
+            Some(staged) => staged,
+            None => {
+                let (store, path) = self.target().await?;
+                let staged = store.stage(&path, FileId(self.id.0), self.length).await;
+                (store, staged.map_err(|error| self.store_error(WRITING, &error))?)
+            }
+        };
+        Ok(&mut self.staged.insert(staged).1)
+    }
+
+    /// Appends bytes.
+    pub(super) async fn write(&mut self, bytes: Bytes) -> Result<(), StepError> {
+        let written = self.begin().await?.write(bytes).await;
+        // Also after a failure: a store that refused the parts may refuse their removal too, and the master can retry that.
+        let logged = self.log_upload().await;
+        written.map_err(|error| self.store_error(WRITING, &error)).and(logged)
+    }
+
+    /// Writes all of a small file.
+    pub(super) async fn write_whole(&mut self, content: Bytes) -> Result<(), StepError> {
+        let (store, path) = self.target().await?;
+        if store.local().is_none() {
+            self.length = Some(content.len() as u64);
+            return self.write(content).await;
+        }
+        let file = SmallFile { path, file_id: FileId(self.id.0), content };
+        let staged = self.node.shared_syncs.staging.run(self.mount, file, |files| store.stage_all(files)).await;
+        let staged = staged.map_err(StepError::Store)?.map_err(|error| self.store_error(WRITING, &error))?;
+        self.staged = Some((store, staged));
+        Ok(())
+    }
+
+    /// Has the under-store fill the file with a copy of another one, and waits until it has.
+    pub(super) async fn copy(&mut self, source: &CopySource) -> Result<(), StepError> {
+        let begun = self.begin().await?.copy(&source.path, &source.token, source.length).await;
+        // Before the long wait for the copy.
+        let logged = self.log_upload().await;
+        begun.map_err(|error| self.copy_error(&error)).and(logged)?;
+        let sealed = self.begin().await?.seal().await;
+        sealed.map(drop).map_err(|error| self.copy_error(&error))
+    }
+
+    /// Makes all bytes durable, and returns the record for the intent.
+    pub(super) async fn seal(&mut self) -> Result<StagedRecord, StepError> {
+        let sealed = self.begin().await?.seal().await;
+        let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
+        self.log_upload().await?;
+        // This worker may have lost the right to write there meanwhile.
+        self.target().await.map(|_| record)
+    }
+
+    /// Logs that the file is about to appear. The log may have the intent even if this fails.
+    pub(super) async fn log_intent(&self, record: StagedRecord, length: u64) -> Result<Outcome, StepError> {
+        let (worker, incarnation, record) = (self.node.worker, self.node.incarnation, self.export(record));
+        let intent = Operation::PublishIntent { file: self.id, length, record, worker, incarnation };
+        self.node.master.operate(intent, MASTER_TIMEOUT).await.map_err(StepError::Master)
+    }
+
+    /// The condition that the master has set for the publication.
+    pub(super) fn condition_of(&self, outcome: Outcome) -> Result<Condition, Failure> {
+        match outcome {
+            Outcome::Intent { replaces: None } => Ok(Condition::MustNotExist),
+            Outcome::Intent { replaces: Some(token) } => {
+                VersionToken::new(&token).map(Condition::Replaces).map_err(|error| self.failure(PUBLISHING, &error))
+            }
+            other => Err(unexpected_outcome(&other, self.id)),
+        }
+    }
+
+    /// Makes the sealed file visible. After an error the outcome is unknown until the record is settled.
+    pub(super) async fn publish(&mut self, condition: Condition) -> Result<VersionToken, StoreError> {
+        let cancelled = || StoreError::Cancelled { path: self.path.to_owned() };
+        let (store, mut staged) = self.staged.take().ok_or_else(cancelled)?;
+        let (staged, published) = if store.local().is_some() {
+            let publishing = &self.node.shared_syncs.publishing;
+            let published = publishing.run(self.mount, (staged, condition), |files| publish_all(&*store, files)).await;
+            published.map_err(|_| cancelled())?
+        } else {
+            let published = staged.publish(&condition).await;
+            (staged, published)
+        };
+        self.staged = published.is_err().then_some((store, staged));
+        published
+    }
+
+    /// Logs that the file is in its under-store, and returns its new key.
+    pub(super) async fn log_done(&self, token: &VersionToken, timeout: Duration) -> Result<FileKey, Failure> {
+        let done = Operation::PublishDone { file: self.id, token: token.as_bytes().to_vec() };
+        match self.node.master.operate(done, timeout).await? {
+            Outcome::Persisted { file } => Ok(file),
+            other => Err(unexpected_outcome(&other, self.id)),
+        }
+    }
+
+    /// Removes the staged data. May be cancelled and repeated.
+    pub(super) async fn abandon(&mut self) {
+        if let Some((_, mut staged)) = self.staged.take()
+            && let Err(error) = staged.abandon().await
+        {
+            tracing::warn!(file = %self.id, %error, "cannot remove staged data; the master will remove it");
+        }
+    }
+
+    /// The failure for an error of the under-store.
+    pub(super) fn failure(&self, doing: &str, error: &StoreError) -> Failure {
+        error.to_failure(doing, self.path)
+    }
+
+    async fn target(&self) -> Result<(Arc<dyn UnderStore>, StorePath), StepError> {
+        let store = self.node.store_to_write(self.mount).await.map_err(StepError::Store)?;
+        Ok((store, StorePath::parse(self.path).map_err(|error| self.store_error(WRITING, &error))?))
+    }
+
+    /// Logs an upload as soon as it has an id.
+    async fn log_upload(&mut self) -> Result<(), StepError> {
+        let Some((_, staged)) = self.staged.as_ref().filter(|_| !self.is_upload_logged) else { return Ok(()) };
+        let record = staged.record();
+        if matches!(record.body, StagedBody::Upload { .. }) {
+            let started = Operation::StageStarted { file: self.id, record: self.export(record) };
+            self.node.master.report(started, self.id, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
+            self.is_upload_logged = true;
+        }
+        Ok(())
+    }
+
+    /// Encodes a record for the log, with its time limit by the master's clock.
+    fn export(&self, record: StagedRecord) -> Vec<u8> {
+        record.exported(self.node.clock.now_ms()).encode()
+    }
+
+    fn store_error(&self, doing: &str, error: &StoreError) -> StepError {
+        StepError::Store(self.failure(doing, error))
+    }
+
+    /// A missing source is reported as changed, as it is to readers: the master may not know yet that it is gone, and is then
+    /// asked again.
+    fn copy_error(&self, error: &StoreError) -> StepError {
+        let failure = self.failure(COPYING, error);
+        let status = if error.is_not_found() { Status::VersionChanged } else { failure.status };
+        StepError::Store(Failure { status, ..failure })
+    }
+}
+
+/// Publishes files together, and hands each back with its result.
+async fn publish_all(
+    store: &dyn UnderStore,
+    mut files: Vec<(StagedWrite, Condition)>,
+) -> Vec<(StagedWrite, Result<VersionToken, StoreError>)> {
+    let results = store.publish_all(&mut files).await;
+    files.into_iter().map(|(staged, _)| staged).zip(results).collect()
+}

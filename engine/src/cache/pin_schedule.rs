@@ -1,0 +1,90 @@
+//! When a worker compares its cache with the pinned files.
+
+use super::event::PinState;
+
+/// The time between rounds while nothing happens. Only a round finds what other programs have changed.
+const ROUND_INTERVAL_MS: u64 = 60_000;
+/// The least time from a change to its round, so that one round covers a burst of changes.
+const DELAY_MS: u64 = 1_000;
+/// The pause after a round is this many times as long as the round, which bounds the cost of large pins.
+const PAUSE_FACTOR: u64 = 10;
+const PAUSE_MS_MAX: u64 = 300_000;
+
+/// A round that is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PinRound {
+    /// Whether files that were complete in an earlier round may lack blocks now.
+    pub may_have_lost: bool,
+}
+
+/// Decides when a round begins. Times are milliseconds on a monotonic clock.
+#[derive(Debug, Default)]
+pub struct PinSchedule {
+    /// The view and the counters at the start of the last round.
+    seen: Option<(u64, PinState)>,
+    changed_ms: Option<u64>,
+    begun_ms: u64,
+    ended_ms: u64,
+    /// Doubles with each incomplete round; 0 after a complete one.
+    retry_ms: u64,
+}
+
+impl PinSchedule {
+    /// Begins a round if one is due. `view` is the version of the worker's view of the cluster.
+    pub fn begin(&mut self, view: u64, state: PinState, now_ms: u64) -> Option<PinRound> {
+        let (seen_view, seen) = self.seen.unzip();
+        let (is_new_view, seen) = (seen_view != Some(view), seen.unwrap_or_default());
+        let may_have_lost = is_new_view || state.losses != seen.losses;
+        let changed_ms = match may_have_lost || state.arrivals != seen.arrivals || self.retry_ms > 0 {
+            true => *self.changed_ms.get_or_insert(now_ms) + DELAY_MS,
+            false => self.ended_ms + ROUND_INTERVAL_MS,
+        };
+        // Other pins or workers are a reason to try at once.
+        let pause_ms = ((self.ended_ms - self.begun_ms) * PAUSE_FACTOR).min(PAUSE_MS_MAX).max(self.retry_ms);
+        if now_ms < changed_ms || !is_new_view && now_ms < self.ended_ms + pause_ms {
+            return None;
+        }
+        (self.seen, self.changed_ms, self.begun_ms) = (Some((view, state)), None, now_ms);
+        Some(PinRound { may_have_lost })
+    }
+
+    /// Ends the round. One that has not loaded everything is repeated.
+    pub fn end(&mut self, is_complete: bool, now_ms: u64) {
+        self.ended_ms = now_ms;
+        self.retry_ms = if is_complete { 0 } else { (2 * self.retry_ms).clamp(DELAY_MS, ROUND_INTERVAL_MS) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs the next round, which takes `duration_ms`. Returns how long it was waited for, and whether it follows a loss.
+    fn next(
+        schedule: &mut PinSchedule,
+        view: u64,
+        state: PinState,
+        duration_ms: u64,
+        is_complete: bool,
+    ) -> (u64, bool) {
+        let from_ms = schedule.ended_ms;
+        let mut times = (from_ms..).step_by(100);
+        let (now_ms, round) = times.find_map(|now_ms| Some((now_ms, schedule.begin(view, state, now_ms)?))).unwrap();
+        schedule.end(is_complete, now_ms + duration_ms);
+        (now_ms - from_ms, round.may_have_lost)
+    }
+
+    #[test]
+    fn rounds_follow_changes_and_leave_pauses() {
+        let (schedule, mut state) = (&mut PinSchedule::default(), PinState::default());
+        assert_eq!(next(schedule, 1, state, 0, true), (DELAY_MS, true));
+        assert_eq!(next(schedule, 1, state, 0, true), (ROUND_INTERVAL_MS, false));
+        state.arrivals += 1;
+        assert_eq!(next(schedule, 1, state, 3_000, true), (DELAY_MS, false));
+        state.losses += 1;
+        assert_eq!(next(schedule, 1, state, 0, false), (30_000, true));
+        let retries = [(); 8].map(|()| next(schedule, 1, state, 0, false).0 / 1_000);
+        assert_eq!(retries, [1, 2, 4, 8, 16, 32, 60, 60]);
+        assert_eq!(next(schedule, 2, state, 0, true), (DELAY_MS, true));
+    }
+}

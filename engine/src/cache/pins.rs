@@ -1,0 +1,74 @@
+//! The limit of pins in memory, and the end of blocks that no name leads to.
+//!
+//! The cache learns that a version is gone in three ways: another version is cached at its path, the master reports that the
+//! path was deleted or renamed, or a listing of a pin lacks it. Its blocks then lose their pin, and are the next victims.
+
+use super::Cache;
+use super::entries::Class;
+use super::event::{EntryId, FilePath, PinListing, PinState, Refusal};
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+
+/// Pins leave one part in this many of the memory to writers, but no more than a block.
+const WRITER_PART: u64 = 4;
+
+impl Cache {
+    pub(crate) fn pin_state(&self) -> PinState {
+        self.entries.pin_state()
+    }
+
+    /// Why a block of a pinned file has no pin, if that is the limit.
+    pub(crate) fn pin_refusal(&self, id: EntryId) -> Option<Refusal> {
+        let limit_bytes = self.pinned_bytes_max();
+        self.entries.get(id)?.is_over_pin_limit.then_some(Refusal::PinLimit { limit_bytes })
+    }
+
+    /// In a memory of less than four blocks, the room for writers grows with the block that waits for it.
+    fn pinned_bytes_max(&self) -> u64 {
+        let (capacity, block) = (self.budget.capacity_bytes, u64::from(BLOCK_BYTES_DEFAULT));
+        capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_queued(block)))
+    }
+
+    /// Takes the pin from the block that got it last, if pins exceed their limit and no device takes them. Returns whether it did.
+    pub(super) fn limit_pins(&mut self) -> bool {
+        let Some(id) = self.entries.newest_pin() else { return false };
+        let is_over = self.entries.memory().of(Class::Pinned) > self.pinned_bytes_max() && !self.can_move_pins();
+        if is_over {
+            self.entries.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (false, true));
+        }
+        is_over
+    }
+
+    /// Ends the versions at or below a path. Idle pinned copies are dropped at once, so that the use of their pin is right.
+    pub(super) fn free_path(&mut self, path: &FilePath) {
+        for key in self.entries.versions_within(path) {
+            let was_pinned = self.is_pinned(key);
+            for id in self.entries.retire(key) {
+                if was_pinned && self.entries.get(id).is_some_and(|entry| entry.class() == Class::Evictable) {
+                    self.discard(id);
+                }
+            }
+        }
+    }
+
+    /// Leaves the pin to the listed blocks. The listing says nothing about copies that were pinned after it began.
+    pub(super) fn apply_listing(&mut self, listing: &PinListing) {
+        for key in self.entries.versions_within(&FilePath::new(listing.mount, &listing.path)) {
+            let is_newer = self.entries.of_file(key).any(|(_, entry)| entry.pinned_at > listing.serial);
+            if !is_newer && !listing.files.contains_key(&key) {
+                self.entries.retire(key);
+            }
+        }
+        for (key, listed) in &listing.files {
+            let is_owned = |index: u32| listed.owned_blocks.binary_search(&index).is_ok();
+            let copies: Vec<_> = self.entries.of_file(*key).map(|(id, it)| (id, is_owned(it.block.index))).collect();
+            let file = FilePath::new(listing.mount, &listed.path);
+            if let Some((id, _)) = copies.first().filter(|_| self.entries.version_at(&file).is_none()) {
+                self.entries.confirm_at(*id, &file);
+            }
+            let is_current = self.entries.version_at(&file) == Some(*key);
+            for (id, is_owned) in copies {
+                self.entries.set_pinned(id, is_current && is_owned);
+            }
+        }
+    }
+}

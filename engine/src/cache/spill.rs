@@ -1,0 +1,72 @@
+//! Which unfinished blocks leave memory for a file on the worker's disk.
+//!
+//! Waiting helps a writer only if others finish their blocks. A program with many open files finishes none before it has
+//! written all. So blocks whose writers pause are *spilled*: they go on in a file, and need memory again only when they are
+//! sealed. Writers that wait for an under-store are not spilled, because that wait is what slows them to its pace.
+
+use super::Cache;
+use super::event::{Command, Refusal, Ticket, WriterId};
+use super::writers::{STALL_MS, TURN_MS};
+
+/// How long a writer waits for other unfinished blocks, before its own is spilled.
+pub(super) const WAIT_MS_MAX: u64 = 2_000;
+/// How long nothing is spilled after the disk has refused a block.
+const FAILURE_PAUSE_MS: u64 = 60_000;
+/// Stalled writers are spilled, for the sake of readers, while unfinished blocks take more than one part in this many of the room.
+const UNFINISHED_PART: u64 = 2;
+
+#[derive(Default)]
+pub(super) struct Spills {
+    paused_until_ms: u64,
+    /// When written blocks were last on their way to an under-store, or writers waited for evictions.
+    pub(super) draining_ms: u64,
+}
+
+impl Cache {
+    fn can_spill(&self) -> bool {
+        self.now_ms >= self.spills.paused_until_ms
+    }
+
+    /// Spills idle blocks, so that each queued writer could finish its own.
+    pub(super) fn spill_for_queued(&mut self) {
+        self.spill(self.writers.lacking_bytes(self.room()), TURN_MS);
+    }
+
+    pub(super) fn tick_spills(&mut self) {
+        self.spill(self.writers.held_bytes().saturating_sub(self.room() / UNFINISHED_PART), STALL_MS);
+    }
+
+    /// Has at least `bytes` on their way out, as far as writers have been idle for `idle_ms`.
+    fn spill(&mut self, bytes: u64, idle_ms: u64) {
+        if bytes > 0 && self.can_spill() {
+            let chosen = self.writers.begin_spills(bytes, idle_ms, self.now_ms);
+            self.commands.extend(chosen.into_iter().map(|(shard, writer)| Command::Spill { shard, writer }));
+        }
+    }
+
+    /// A queued request that has waited long enough, or for writers that all wait too.
+    pub(super) fn request_to_spill(&self) -> Option<Ticket> {
+        if self.writers.queued.is_empty() || !self.can_spill() {
+            return None;
+        }
+        let is_deadlocked = self.writers.is_deadlocked();
+        let due = self.writers.spillable_requests().filter(|request| {
+            is_deadlocked && self.writers.bytes_after(request) > request.bytes
+                || self.now_ms >= request.since_ms.max(self.spills.draining_ms) + WAIT_MS_MAX
+        });
+        due.max_by_key(|request| request.writer).map(|request| request.ticket)
+    }
+
+    /// Answers a request with the order to spill its block.
+    pub(super) fn spill_instead(&mut self, ticket: Ticket) {
+        self.writers.withdraw_to_spill(ticket);
+        self.commands.push(Command::Refuse(ticket, Refusal::Spill));
+    }
+
+    pub(super) fn cancel_spill(&mut self, writer: WriterId, has_failed: bool) {
+        self.writers.cancel_spill(writer, self.now_ms);
+        if has_failed {
+            self.spills.paused_until_ms = self.now_ms + FAILURE_PAUSE_MS;
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The index of a shard: which bytes of which blocks are in its memory, and where.
+//!
+//! - [`BlockIndex`]: the blocks of a shard, their valid grains and checksums, and fetches in flight. It is pure: it holds memory
+//!   as a value, and never touches it.
+//! - [`sector_crcs`], [`SectorCrcs`], [`verify_sectors`]: checksums of sectors, computed as bytes arrive.
+
+mod block_index;
+mod checksum;
+mod entry;
+mod grains;
+pub(crate) mod key_hash;
+mod prefetch;
+#[cfg(test)]
+mod tests;
+
+pub use block_index::{BlockIndex, Fetch, Fetched, Hit, Located, Miss};
+pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};
+pub(crate) use entry::sectors_of;
+pub use entry::{BlockStat, BlockState};

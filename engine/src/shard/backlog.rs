@@ -1,0 +1,103 @@
+//! The shard's part of `async-through`: hands sealed blocks to the journal, and fetches blocks of files that are not
+//! persisted yet.
+
+use super::read::ColdReply;
+use super::write::stopping;
+use super::{AttachedFile, BlockRange};
+use super::{Shard, ShardMessage};
+use crate::agent::{Node, subject_of};
+use crate::index::SectorCrcs;
+use crate::uring::{Span, SpanMut};
+use bytes::Bytes;
+use citius_slow_log::Timer;
+use citius_wire::units::PAGE_BYTES;
+use citius_wire::{BlockId, Failure, Origin, ReadReply, Status, WriteType};
+use std::ops::Range;
+use std::sync::Arc;
+
+impl Shard {
+    /// Starts to write a sealed block to the journal, if its file is `async-through`.
+    ///
+    /// # Errors
+    /// The failure of the journal for an earlier block of the file.
+    pub(crate) fn journal(&self, file: &AttachedFile, index: u32) -> Result<(), Failure> {
+        if !matches!(file.right.origin, Origin::Writer { write_type: WriteType::AsyncThrough, .. }) {
+            return Ok(());
+        }
+        let (block, inbox) = (BlockId { file: file.right.file, index }, Arc::clone(&self.inbox));
+        let release = move || inbox.send_unbounded(ShardMessage::Staged { block, keep: true });
+        self.node()?.journal.append(block, self.share_block(block)?, release)
+    }
+
+    /// Answers [`citius_wire::Commit`], for all shards of the worker.
+    ///
+    /// # Errors
+    /// The failure of the journal.
+    pub(crate) async fn commit(&self, file: &AttachedFile, must_sync: bool) -> Result<(), Failure> {
+        let key = file.for_writing()?.file;
+        let _timer = Timer::start("journal-commit", || subject_of(&file.right));
+        self.on_agent(move |node| async move { node.journal.commit(key, must_sync).await }).await
+    }
+
+    /// Fetches a range of a block from the journal or from another worker, and returns it with its checksums.
+    pub(super) async fn fetch_unpersisted(
+        &self,
+        file: &AttachedFile,
+        offset: u64,
+        into: SpanMut,
+    ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        let right = Arc::clone(&file.right);
+        let read = move |node: Arc<Node>, range| {
+            let right = Arc::clone(&right);
+            async move { node.read_unpersisted(&right, range).await }
+        };
+        self.fetch_on_agent(offset, into, read).await
+    }
+
+    /// Fills memory with what `read` returns on the agent's threads for each page of it, and returns it with its checksums.
+    pub(super) async fn fetch_on_agent<Read: Future<Output = Result<Bytes, Failure>> + Send>(
+        &self,
+        offset: u64,
+        into: SpanMut,
+        read: impl Fn(Arc<Node>, Range<u64>) -> Read + Send + 'static,
+    ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        let busy = |_| Failure::new(Status::Busy, "too many fetches at once: try again");
+        let (mut loaned, loan) = self.loans.lend(into).map_err(busy)?;
+        let fill = move |node: Arc<Node>| async move {
+            let mut crcs = SectorCrcs::with_capacity(loaned.len());
+            for (piece, start) in loaned.bytes_mut().chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
+                let reading = read(Arc::clone(&node), start..start + piece.len() as u64);
+                let bytes = reading.await?;
+                crcs.push(&bytes);
+                piece.copy_from_slice(&bytes);
+            }
+            Ok(crcs.finish())
+        };
+        let crcs = self.on_agent(fill).await?;
+        let in_use = |_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use");
+        Ok((vec![loan.reclaim().map_err(in_use)?], crcs))
+    }
+
+    /// Serves this worker's copy of a block to another worker, past the cache.
+    pub(super) async fn read_own_copy(&self, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
+        let (right, offset, length) = (Arc::clone(&file.right), wanted.offset(), wanted.range.len() as u64);
+        let read = move |node: Arc<Node>| async move {
+            let bytes = node.read_own_copy(&right, offset..offset + length).await?;
+            Ok((crate::index::sector_crcs(&bytes), Vec::from(bytes)))
+        };
+        let (crcs, bytes) = self.on_agent(read).await?;
+        Ok(ColdReply { reply: ReadReply { offset, crcs: crcs.into() }, payload: vec![Span::from(bytes)] })
+    }
+
+    /// Runs work on the agent's threads, and waits for its result.
+    pub(super) async fn on_agent<T: Send + 'static, Work>(
+        &self,
+        work: impl FnOnce(Arc<Node>) -> Work,
+    ) -> Result<T, Failure>
+    where
+        Work: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let node = self.node()?;
+        node.runtime.spawn(work(Arc::clone(node))).await.map_err(|_| stopping())?
+    }
+}

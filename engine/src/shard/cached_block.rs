@@ -1,0 +1,245 @@
+//! A block in the index of a shard, with its entry in the cache. The types here report to the cache when they are created,
+//! changed and dropped, so no path through the driver can forget to.
+
+use super::shared_cache::SharedCache;
+use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, Size, WriterId};
+use crate::tier::mem::Memory;
+use citius_wire::{BlockId, Place};
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+/// The connection of a shard to the cache.
+pub(super) struct CacheLink {
+    pub(super) shared: Arc<SharedCache>,
+    shard: u16,
+    entries: RefCell<HashMap<EntryId, Weak<CacheEntry>>>,
+    /// Blocks that were read again since the last event. Has capacity for all, so that a warm read allocates nothing.
+    reread: RefCell<Vec<EntryId>>,
+    /// Counts how often `reread` was sent.
+    batch: Cell<u64>,
+}
+
+impl CacheLink {
+    pub(super) fn new(shared: Arc<SharedCache>, shard: u16) -> Rc<Self> {
+        Rc::new(Self { shared, shard, entries: RefCell::default(), reread: RefCell::default(), batch: Cell::new(1) })
+    }
+
+    /// Sends events, after the reads since the last ones.
+    pub(super) fn send(&self, events: impl IntoIterator<Item = Event>) {
+        self.batch.update(|batch| batch + 1);
+        self.shared.send(self.reread.borrow_mut().drain(..).map(Event::Read).chain(events));
+    }
+
+    pub(super) fn send_reads(&self) {
+        if !self.reread.borrow().is_empty() {
+            self.send([]);
+        }
+    }
+
+    pub(super) fn entry(&self, id: EntryId) -> Option<Rc<CacheEntry>> {
+        self.entries.borrow().get(&id)?.upgrade()
+    }
+
+    /// Enters a block that a reader is about to fill.
+    pub(super) fn insert_fetched(
+        self: &Rc<Self>,
+        block: BlockId,
+        key: Key,
+        place: Place,
+        file: FilePath,
+        memory: &Memory,
+    ) -> Hold {
+        let entry = self.insert(block, place, file, memory, Arrival::Fetched(key));
+        entry.holds.set(1);
+        Hold(entry)
+    }
+
+    pub(super) fn insert(
+        self: &Rc<Self>,
+        block: BlockId,
+        place: Place,
+        file: FilePath,
+        memory: &Memory,
+        arrival: Arrival,
+    ) -> Rc<CacheEntry> {
+        let (id, size) = (EntryId(self.shared.next_number()), size_of(memory));
+        let entry = Rc::new(CacheEntry {
+            id,
+            block: Cell::new(block),
+            place,
+            file: file.clone(),
+            growing: tokio::sync::Mutex::default(),
+            is_load_waiting: Cell::new(false),
+            is_in_file_map: Cell::new(false),
+            link: Rc::clone(self),
+            size: Cell::new(size),
+            retention: Cell::new(match arrival {
+                Arrival::Fetched(_) => Retention::Clean,
+                Arrival::Written(_, retention) => retention,
+            }),
+            holds: Cell::new(0),
+            shares: Cell::new(0),
+            read_end: Cell::new(0),
+            reread_in_batch: Cell::new(0),
+        });
+        self.entries.borrow_mut().insert(id, Rc::downgrade(&entry));
+        self.send([Event::Inserted { id, shard: self.shard, block, file, size, arrival }]);
+        self.reread.borrow_mut().reserve(self.entries.borrow().len());
+        entry
+    }
+
+    pub(super) fn begin_write(self: &Rc<Self>) -> Rc<OpenWrite> {
+        Rc::new(OpenWrite { id: WriterId(self.shared.next_number()), link: Rc::clone(self) })
+    }
+}
+
+fn size_of(memory: &Memory) -> Size {
+    Size { bytes: memory.bytes_allocated(), has_file: matches!(memory, Memory::Block(_)) }
+}
+
+/// A block in the index. The memory is dropped first, so its pages are on their way back when the cache hears of it.
+#[derive(Clone)]
+pub(super) struct CachedBlock {
+    pub(super) memory: Memory,
+    pub(super) entry: Rc<CacheEntry>,
+}
+
+/// The cache counts a block as long as this lives, which may be longer than the block is in the index.
+pub(super) struct CacheEntry {
+    pub(super) id: EntryId,
+    pub(super) block: Cell<BlockId>,
+    pub(super) place: Place,
+    pub(super) file: FilePath,
+    /// Held while pages are requested for the block, so that many readers do not request the same ones.
+    pub(super) growing: tokio::sync::Mutex<()>,
+    /// Whether a load holds `growing`, which may take long.
+    pub(super) is_load_waiting: Cell<bool>,
+    /// Whether a client has mapped it with its whole file. Such a mapping cannot be recalled.
+    pub(super) is_in_file_map: Cell<bool>,
+    link: Rc<CacheLink>,
+    size: Cell<Size>,
+    retention: Cell<Retention>,
+    holds: Cell<u32>,
+    shares: Cell<u32>,
+    /// End of the last read.
+    read_end: Cell<u32>,
+    reread_in_batch: Cell<u64>,
+}
+
+impl CacheEntry {
+    /// Records a read that ends at `end`. Reads that go on through the block are one use: otherwise a scan would look like
+    /// the most frequent use there is.
+    pub(super) fn record_read(&self, end: u32) {
+        let batch = self.link.batch.get();
+        if end <= self.read_end.replace(end) && self.reread_in_batch.replace(batch) != batch {
+            self.link.reread.borrow_mut().push(self.id);
+        }
+    }
+
+    /// Reports that the block has got pages, or other memory.
+    pub(super) fn resize(&self, memory: &Memory) {
+        let size = size_of(memory);
+        if self.size.replace(size) != size {
+            self.link.send([Event::Resized(self.id, size)]);
+        }
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.retention.get() != Retention::Clean
+    }
+
+    pub(super) fn can_evict(&self) -> bool {
+        self.holds.get() == 0 && self.effective_retention() == Retention::Clean
+    }
+
+    pub(super) fn set_retention(&self, retention: Retention) {
+        self.change_retention(|| self.retention.set(retention));
+    }
+
+    /// Keeps the block from being evicted.
+    pub(super) fn hold(self: &Rc<Self>) -> Hold {
+        if self.holds.replace(self.holds.get() + 1) == 0 {
+            self.link.send([Event::Held(self.id, true)]);
+        }
+        Hold(Rc::clone(self))
+    }
+
+    /// Counts the block as draining while another thread reads it. The client of an under-store keeps staged parts until it
+    /// no longer has to send them again, and evicting them would free nothing.
+    pub(super) fn share(self: &Rc<Self>) -> Share {
+        self.change_retention(|| self.shares.update(|shares| shares + 1));
+        Share(Rc::clone(self))
+    }
+
+    fn effective_retention(&self) -> Retention {
+        match self.retention.get() {
+            Retention::Clean if self.shares.get() > 0 => Retention::Draining,
+            retention => retention,
+        }
+    }
+
+    fn change_retention(&self, change: impl FnOnce()) {
+        let before = self.effective_retention();
+        change();
+        if self.effective_retention() != before {
+            self.link.send([Event::Retained(self.id, self.effective_retention())]);
+        }
+    }
+}
+
+impl Drop for CacheEntry {
+    fn drop(&mut self) {
+        self.link.entries.borrow_mut().remove(&self.id);
+        self.link.send([Event::Removed(self.id)]);
+    }
+}
+
+/// See [`CacheEntry::hold`].
+pub(super) struct Hold(Rc<CacheEntry>);
+
+impl Deref for Hold {
+    type Target = Rc<CacheEntry>;
+
+    fn deref(&self) -> &Rc<CacheEntry> {
+        &self.0
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if self.holds.replace(self.holds.get() - 1) == 1 {
+            self.link.send([Event::Held(self.id, false)]);
+        }
+    }
+}
+
+/// See [`CacheEntry::share`].
+pub(super) struct Share(Rc<CacheEntry>);
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.0.change_retention(|| self.0.shares.update(|shares| shares - 1));
+    }
+}
+
+/// An unfinished block, for the admission of writers.
+pub(super) struct OpenWrite {
+    pub(super) id: WriterId,
+    link: Rc<CacheLink>,
+}
+
+impl OpenWrite {
+    /// The purpose of its next pages.
+    pub(super) fn purpose(&self, claim_bytes: usize) -> Purpose {
+        Purpose::Write { shard: self.link.shard, writer: self.id, claim_bytes: claim_bytes as u64 }
+    }
+}
+
+impl Drop for OpenWrite {
+    fn drop(&mut self) {
+        self.link.send([Event::WriteEnded(self.id)]);
+    }
+}

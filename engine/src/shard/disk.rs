@@ -1,0 +1,226 @@
+//! A shard's part in the disk tiers: it reads from the files of blocks, and lends blocks in memory to the devices.
+//!
+//! A read from an open file costs one operation of the io_uring and no copy: the device fills the buffer that the reply is sent
+//! from, or the page of the block. Every failure is a miss.
+
+use super::read::ColdReply;
+use super::shared_block::SharedBlocks;
+use super::shared_cache::{DEVICE_TIMEOUT, Move, StoredBlock};
+use super::{AttachedFile, BlockRange};
+use super::{Shard, add};
+use crate::cache::{EntryId, Event};
+use crate::index::{BlockState, sectors_of};
+use crate::tier::disk::{DiskError, Piece, ReadBuffers, verify};
+use crate::uring::SpanMut;
+use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{BlockId, ReadMode, ReadReply, ResidentBlock, ResidentReply};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Files that were not read for one such interval are closed, and the use of the others is reported to the cache.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Open files of one shard. Each has its checksums in memory, 64 KiB for a whole block.
+const OPEN_FILES_MAX: usize = 1024;
+
+/// The files of blocks that a shard has open.
+pub(super) struct DiskFiles {
+    open: RefCell<HashMap<BlockId, Rc<DiskFile>>>,
+    open_max: usize,
+    is_sweeping: Cell<bool>,
+    buffers: Rc<ReadBuffers>,
+    /// Memory that devices are writing.
+    pub(super) lent: SharedBlocks,
+}
+
+impl DiskFiles {
+    pub(super) fn new(descriptors: usize, lent: SharedBlocks) -> Self {
+        let open_max = descriptors.clamp(1, OPEN_FILES_MAX);
+        Self { open: RefCell::default(), open_max, is_sweeping: Cell::new(false), buffers: Rc::default(), lent }
+    }
+}
+
+/// The file of a block, opened by its first read.
+pub(super) struct DiskFile {
+    pub(super) stored: Arc<StoredBlock>,
+    opened: tokio::sync::OnceCell<(Rc<File>, Vec<u32>)>,
+    is_used: Cell<bool>,
+}
+
+impl DiskFile {
+    fn is_deleted(&self) -> bool {
+        self.stored.is_deleted.load(Ordering::Relaxed)
+    }
+}
+
+impl Shard {
+    /// The file of a block, if a device has one.
+    pub(super) fn disk_file(self: &Rc<Self>, wanted: &BlockRange) -> Option<Rc<DiskFile>> {
+        if !self.cache.shared.has_devices() {
+            return None;
+        }
+        let mut open = self.disk.open.borrow_mut();
+        if let Some(file) = open.get(&wanted.block).filter(|file| !file.is_deleted()) {
+            file.is_used.set(true);
+            return Some(Rc::clone(file));
+        }
+        let stored =
+            self.cache.shared.stored(wanted.block).filter(|stored| stored.file.length == wanted.block_length)?;
+        self.cache.send([Event::Read(stored.id)]);
+        if open.len() >= self.disk.open_max {
+            // A quarter at once, and by chance, which is as good as any order for random reads and for scans.
+            let mut count = 0..;
+            open.retain(|_, _| count.next().is_some_and(|count| count % 4 != 0));
+        }
+        let file = Rc::new(DiskFile { stored, opened: tokio::sync::OnceCell::new(), is_used: Cell::new(false) });
+        open.insert(wanted.block, Rc::clone(&file));
+        if !self.disk.is_sweeping.replace(true) {
+            self.executor.spawn(Rc::clone(self).sweep_disk_files());
+        }
+        Some(file)
+    }
+
+    async fn sweep_disk_files(self: Rc<Self>) {
+        while self.sleep(SWEEP_INTERVAL).await.is_ok() {
+            let mut open = self.disk.open.borrow_mut();
+            open.retain(|_, file| file.is_used.take() && !file.is_deleted());
+            if open.is_empty() {
+                break;
+            }
+            self.cache.send(open.values().map(|file| Event::Read(file.stored.id)));
+        }
+        self.disk.buffers.clear();
+        self.disk.is_sweeping.set(false);
+    }
+
+    async fn open_disk_file<'a>(&self, file: &'a DiskFile) -> Result<&'a (Rc<File>, Vec<u32>), DiskError> {
+        let open = async || {
+            let stopping = || DiskError::Busy(std::io::ErrorKind::BrokenPipe.into());
+            let (stored, runtime) = (Arc::clone(&file.stored), &self.node().map_err(|_| stopping())?.runtime);
+            let opening = {
+                let _context = runtime.enter();
+                tokio::time::timeout(DEVICE_TIMEOUT, runtime.spawn_blocking(move || stored.file.open(&stored.folder)))
+            };
+            let opened = opening.await.map_err(|elapsed| DiskError::Failed(elapsed.into()))?;
+            opened.map_err(|_| stopping())?.map(|(descriptor, crcs)| (Rc::new(descriptor), crcs))
+        };
+        // Boxed, so that the tasks of all other reads stay small.
+        match file.opened.get() {
+            Some(opened) => Ok(opened),
+            None => Box::pin(file.opened.get_or_try_init(open)).await,
+        }
+    }
+
+    /// Answers a read from a file that contains its range. The reader verifies the bytes; the shard does only if they were wrong once.
+    pub(super) async fn serve_from_disk(
+        &self,
+        file: &DiskFile,
+        wanted: &BlockRange,
+        mode: ReadMode,
+    ) -> Option<ColdReply> {
+        let (range, folder) = (&wanted.range, &file.stored.folder);
+        folder.served_bytes.fetch_add(range.len() as u64, Ordering::Relaxed);
+        let read = async {
+            let (descriptor, crcs) = self.open_disk_file(file).await?;
+            let buffer = self.disk.buffers.take(range.len());
+            let sectors = folder.read_async(&self.uring, descriptor, buffer, u64::from(range.start)).await?;
+            let (bytes, crcs) = (sectors.split_at(range.len()).0, &crcs[sectors_of(range)]);
+            if mode == ReadMode::Refetch {
+                verify(bytes.bytes(), crcs)?;
+            }
+            add(&self.counters.read_bytes, range.len() as u64);
+            Ok(ColdReply {
+                reply: ReadReply { offset: wanted.offset(), crcs: crcs.into() },
+                payload: vec![bytes.into()],
+            })
+        };
+        read.await.inspect_err(|error| self.cache.shared.read_failed(&file.stored, error)).ok()
+    }
+
+    /// Reads a range that a file contains into the memory of its block, verifies it, and returns its checksums.
+    pub(super) async fn promote_from_disk(
+        &self,
+        file: &DiskFile,
+        range: &Range<u32>,
+        into: SpanMut,
+    ) -> Option<Vec<u32>> {
+        let read = async {
+            let (descriptor, crcs) = self.open_disk_file(file).await?;
+            let read =
+                |into, at| file.stored.folder.read_async(&self.uring, descriptor, into, u64::from(range.start) + at);
+            let (crcs, whole) = (&crcs[sectors_of(range)], range.len() / SECTOR_BYTES);
+            let (sectors, mut tail) = into.split_at(whole * SECTOR_BYTES);
+            if whole > 0 {
+                verify(read(sectors, 0).await?.bytes(), crcs)?;
+            }
+            if !tail.is_empty() {
+                let last = read(self.disk.buffers.take(tail.len()), (whole * SECTOR_BYTES) as u64).await?;
+                let bytes = &last.bytes()[..tail.len()];
+                verify(bytes, &crcs[whole..])?;
+                tail.bytes_mut().copy_from_slice(bytes);
+            }
+            add(&self.counters.promoted_bytes, range.len() as u64);
+            Ok(crcs.to_vec())
+        };
+        read.await.inspect_err(|error| self.cache.shared.read_failed(&file.stored, error)).ok()
+    }
+
+    /// Lends the valid bytes of a block to a device. The block goes on serving meanwhile.
+    pub(super) fn demote(&self, id: EntryId, to: Move) {
+        let Some(cached) = self.indexed(id) else { return self.cache.shared.skip(&to) };
+        let (blocks, block) = (self.blocks.borrow(), cached.entry.block.get());
+        let lend = |range: Range<u32>| {
+            let crcs = blocks.lookup(block, range.start, range.end - range.start).ok()?.crcs.to_vec();
+            let span = cached.memory.span(range.start as usize..range.end as usize);
+            Some(Piece { range, bytes: Box::new(self.disk.lent.share(span, Box::default(), ())?), crcs })
+        };
+        let pieces: Vec<_> = blocks.valid_ranges(block).into_iter().filter_map(lend).collect();
+        match blocks.stat(block) {
+            Some(stat) if !pieces.is_empty() => self.cache.shared.store(to, stat.length, pieces),
+            _ => self.cache.shared.skip(&to),
+        }
+    }
+
+    /// The blocks of a file on devices that this shard would read. Any shard could, but each block is to be reported once.
+    pub(super) fn own_stored_blocks(&self, file: &AttachedFile) -> Vec<(u32, Arc<StoredBlock>)> {
+        let (view, mut blocks) = (self.view(), self.cache.shared.stored_blocks(file.right.file));
+        let worker = self.node.get().map(|node| node.worker);
+        let member = view.ring.members.iter().position(|member| Some(member.worker) == worker);
+        let shard_of = |index| member.map_or(0, |member| view.ring.copy_holder(member, file.right.place, index).shard);
+        blocks.retain(|(index, _)| shard_of(*index) == self.number);
+        blocks
+    }
+
+    /// The blocks of a file, in all tiers.
+    pub(crate) fn resident(&self, file: &AttachedFile) -> ResidentReply {
+        let (index, key) = (self.blocks.borrow(), file.right.file);
+        let mut blocks = BTreeMap::<u32, ResidentBlock>::new();
+        for stat in index.blocks_of(key) {
+            let block = blocks.entry(stat.id.index).or_insert_with(|| absent(stat.id.index));
+            (block.memory_bytes, block.cached_bytes) = (stat.bytes_valid.into(), stat.bytes_valid.into());
+            block.complete = stat.state != BlockState::Filling;
+            block.dirty = index.memory(stat.id).is_some_and(|cached| cached.entry.is_dirty());
+        }
+        for (number, stored) in self.own_stored_blocks(file) {
+            let in_memory = index.valid_ranges(BlockId { file: key, index: number });
+            let parts = in_memory.into_iter().flat_map(|range| stored.file.cut(range));
+            let only_in_memory: usize = parts.filter(|part| !stored.file.contains(part)).map(|part| part.len()).sum();
+            let block = blocks.entry(number).or_insert_with(|| absent(number));
+            block.disk_tier = self.cache.shared.tier_of(&stored).to_owned();
+            block.disk_bytes = stored.file.valid_bytes();
+            block.cached_bytes = block.disk_bytes + only_in_memory as u64;
+            block.complete = block.cached_bytes == u64::from(stored.file.length);
+        }
+        ResidentReply { blocks: blocks.into_values().collect() }
+    }
+}
+
+fn absent(index: u32) -> ResidentBlock {
+    let disk_tier = String::new();
+    ResidentBlock { index, memory_bytes: 0, disk_bytes: 0, disk_tier, cached_bytes: 0, complete: false, dirty: false }
+}

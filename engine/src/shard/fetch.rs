@@ -1,0 +1,653 @@
+//! Fetches missing grains of a block into its pages. Each grain is fetched once, however many readers wait for it.
+//!
+//! ```text
+//! disk tier:          allocate pages -> io_uring read into the page -> verify the checksums -> valid
+//! local under-store:  allocate pages -> io_uring read into the page -> check the version -> checksums -> valid
+//! all others:         allocate pages -> lend the range to tokio: copy and checksum on its thread -> valid
+//! ```
+//! Only a file system on this machine counts as local. One that asks a server is treated like a network store, because
+//! neither this core nor the kernel threads of its io_uring may wait for a server: other files need them.
+//!
+//! A worker that joined recently first asks the former owner of a block of a remote store, and one that copies a block
+//! of another worker asks that worker. A local store is as fast as any peer.
+//!
+//! A fetch belongs to the shard and not to the reader that caused it: it continues if the reader disconnects.
+
+use super::cached_block::{CachedBlock, Hold};
+use super::disk::DiskFile;
+use super::evict::key_of;
+use super::files::{self, OpenFile};
+use super::relay::explain;
+use super::write::stopping;
+use super::{AttachedFile, BlockRange};
+use super::{Shard, add};
+use crate::agent::{Node, Peer, subject_of};
+use crate::cache::{EntryId, Event, FilePath, Purpose};
+use crate::executor::catch_panic;
+use crate::fault;
+use crate::index::{Fetch, SectorCrcs};
+use crate::tier::mem::{self, Memory};
+use crate::uring::{Fd, SpanMut};
+use citius_slow_log::Timer;
+use citius_understore::{Bridge, FetchJob, ReadSink, Rejected, Stability, UnderStore};
+use citius_wire::units::GRAIN_BYTES;
+use citius_wire::{BlockId, Failure, Origin, Right, Status};
+use rustix::io::Errno;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::oneshot;
+
+/// Bytes of one read of a local under-store: long enough for a disk, short enough not to block the core.
+const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
+/// Bytes of one request to a remote under-store.
+const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
+/// The operation that error messages name.
+const READING: &str = "reading";
+/// Rounds of fetching a range and finding its block removed, because the file was freed.
+const FETCH_ROUNDS_MAX: usize = 64;
+
+const _: () = assert!(
+    (LOCAL_READ_BYTES_MAX as usize).is_multiple_of(GRAIN_BYTES)
+        && (REMOTE_READ_BYTES_MAX as usize).is_multiple_of(GRAIN_BYTES)
+);
+
+/// For whom bytes are brought into memory.
+#[derive(Clone, Copy)]
+pub(super) enum Fill {
+    /// A reader, who can bypass the cache. `ahead` more bytes of the block are fetched in the background.
+    Read { ahead: u32 },
+    /// Somebody who needs them in memory, and waits for room.
+    Load,
+}
+
+impl Fill {
+    fn purpose(self, block: Option<EntryId>) -> Purpose {
+        match self {
+            Self::Read { .. } => Purpose::Read(block),
+            Self::Load => Purpose::Load(block),
+        }
+    }
+}
+
+impl Shard {
+    /// Brings a range into memory. It is not evicted while the result lives.
+    ///
+    /// # Errors
+    /// The failure of the under-store; `NoSpace`; `DataLost` for bytes that exist nowhere else.
+    pub(super) async fn fetch_missing(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        fill: Fill,
+    ) -> Result<Hold, Failure> {
+        self.verify_kept(wanted.block).await;
+        for _ in 0..FETCH_ROUNDS_MAX {
+            if !file.has_source() && !self.is_cached(wanted) {
+                return Err(no_source_failure(file, wanted.block));
+            }
+            let (hold, memory) = self.hold_block(file, wanted, fill).await?;
+            if !self.is_cached(wanted) {
+                let store = self.usable_store(file.right.mount).await?;
+                if let Some(store) = &store {
+                    self.check_cacheable(file, store, wanted).await?;
+                }
+                let range = self.take_pages(&hold, &memory, wanted, fill).await?;
+                if let Some(store) = &store
+                    && self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone())
+                {
+                    store.traffic().count_saved(1);
+                }
+                self.start_fetches(file, store.is_some_and(|store| store.local().is_some()), wanted, range);
+                self.wait_for_fetches(wanted).await?;
+            }
+            if self.is_cached(wanted) && self.indexed(hold.id).is_some() {
+                return Ok(hold);
+            }
+        }
+        Err(keeps_being_freed(file))
+    }
+
+    /// Refuses a local file that another program is writing. Each piece of the read-ahead would find that out too, but only
+    /// after it has taken pages, and again for each read.
+    async fn check_cacheable(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        store: &Arc<dyn UnderStore>,
+        wanted: &BlockRange,
+    ) -> Result<(), Failure> {
+        let is_read_locally =
+            store.capabilities().descriptors && !file.is_pending() && self.disk_file(wanted).is_none();
+        if !is_read_locally {
+            return Ok(());
+        }
+        match self.open(file, store).await {
+            Ok(Some(open)) => self.check_open(file, &open, Use::Cache),
+            Err(failure) if self.diagnose(file.right.mount, &failure).await.is_none() => Err(failure),
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Holds a block. If it is not in the index, it is added with nothing valid yet.
+    async fn hold_block(
+        &self,
+        file: &AttachedFile,
+        wanted: &BlockRange,
+        fill: Fill,
+    ) -> Result<(Hold, Memory), Failure> {
+        let find =
+            || self.blocks.borrow().memory(wanted.block).map(|cached| (cached.entry.hold(), cached.memory.clone()));
+        if let Some(found) = find() {
+            return Ok(found);
+        }
+        let memory = self.new_memory(wanted.block_length as usize, fill.purpose(None)).await?;
+        // Another reader may have been quicker.
+        Ok(find().unwrap_or_else(|| {
+            let hold = self.cache.insert_fetched(
+                wanted.block,
+                key_of(&file.right, wanted.block.index, wanted.block_length),
+                file.right.place,
+                FilePath::new(file.right.mount, &file.right.path),
+                &memory,
+            );
+            if matches!(fill, Fill::Read { .. }) {
+                hold.record_read(wanted.range.end);
+            }
+            let cached = CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) };
+            let inserted = self.blocks.borrow_mut().insert(wanted.block, wanted.block_length, cached);
+            debug_assert!(inserted.is_ok(), "it was not found");
+            (hold, memory)
+        }))
+    }
+
+    /// Gets all pages for a fetch at once, so that loads cannot each hold a part of their block and wait for the rest. Returns
+    /// the range to fetch, which includes the read-ahead if there is memory for it.
+    async fn take_pages(
+        &self,
+        hold: &Hold,
+        memory: &Memory,
+        wanted: &BlockRange,
+        fill: Fill,
+    ) -> Result<Range<u32>, Failure> {
+        let ahead = match fill {
+            Fill::Read { .. } if hold.is_load_waiting.get() => {
+                return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
+            }
+            Fill::Read { ahead } => ahead,
+            Fill::Load => 0,
+        };
+        let _growing = hold.growing.lock().await;
+        hold.is_load_waiting.set(matches!(fill, Fill::Load));
+        let Range { start, end } = wanted.range;
+        let take = async |end: u32| {
+            let allocate = async || memory.begin_allocation(start as usize..end as usize);
+            self.with_pages(fill.purpose(Some(hold.id)), allocate).await.map(|()| start..end)
+        };
+        let mut taken = take(end.saturating_add(ahead).min(wanted.block_length)).await;
+        if taken.is_err() && ahead > 0 {
+            taken = take(end).await;
+        }
+        hold.is_load_waiting.set(false);
+        hold.resize(memory);
+        taken
+    }
+
+    /// Waits until no byte of the range is in flight.
+    ///
+    /// # Errors
+    /// The reason why a part of the range is missing. Failures outside the range, such as in the read-ahead, are
+    /// ignored.
+    async fn wait_for_fetches(&self, wanted: &BlockRange) -> Result<(), Failure> {
+        let mut failed = Ok(());
+        while let Some(waiter) = self.in_flight.waiter(wanted.block) {
+            if !self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone()) {
+                break;
+            }
+            let result = waiter.finished().await;
+            if result.is_err() && !self.blocks.borrow().missing(wanted.block, wanted.range.clone()).is_empty() {
+                failed = result;
+            }
+        }
+        if self.is_cached(wanted) { Ok(()) } else { failed }
+    }
+
+    pub(super) fn is_cached(&self, wanted: &BlockRange) -> bool {
+        let Range { start, end } = wanted.range;
+        self.blocks.borrow().lookup(wanted.block, start, end - start).is_ok()
+    }
+
+    /// Starts fetches for all parts of `range` that are neither valid nor in flight.
+    fn start_fetches(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        is_store_local: bool,
+        wanted: &BlockRange,
+        range: Range<u32>,
+    ) {
+        let disk_file = self.disk_file(wanted);
+        let on_disk = |range: &Range<u32>| disk_file.as_ref().filter(|disk| disk.stored.file.contains(range));
+        let mut missing = self.blocks.borrow().missing(wanted.block, range);
+        if let Some(disk) = &disk_file {
+            missing = missing.into_iter().flat_map(|run| disk.stored.file.cut(run)).collect();
+        }
+        let pieces_of = |run: Range<u32>| {
+            let is_local = is_store_local || on_disk(&run).is_some();
+            pieces(run, if is_local { LOCAL_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX })
+        };
+        for piece in missing.into_iter().flat_map(pieces_of) {
+            let mut blocks = self.blocks.borrow_mut();
+            let Some(CachedBlock { memory, entry }) = blocks.memory(wanted.block).cloned() else { break };
+            let Some(fetch) = blocks.begin_fetch(wanted.block, piece.clone()) else { continue };
+            drop(blocks);
+            self.in_flight.start(wanted.block);
+            let task = FetchTask {
+                file: Rc::clone(file),
+                block: wanted.block,
+                block_start: wanted.block_start,
+                memory,
+                hold: entry.hold(),
+                disk_file: on_disk(&piece).cloned(),
+            };
+            let this = Rc::clone(self);
+            self.executor.spawn(async move { this.run_fetch(&task, fetch).await });
+        }
+    }
+
+    async fn run_fetch(self: &Rc<Self>, task: &FetchTask, fetch: Fetch) {
+        let range = fetch.bytes();
+        let fetched = catch_panic(self.fetch(task, range.clone())).await.unwrap_or_else(|| {
+            Err(Failure::new(Status::Internal, "a fetch failed because of a bug in the worker: see its log"))
+        });
+        let result = match fetched {
+            Ok(crcs) => {
+                self.blocks.borrow_mut().complete_fetch(fetch, &crcs);
+                if task.file.token.is_some() {
+                    self.keep_fetched(task.block, &task.memory, range.start, &crcs);
+                }
+                Ok(())
+            }
+            Err(failure) => {
+                self.blocks.borrow_mut().fail_fetch(fetch);
+                Err(failure)
+            }
+        };
+        self.in_flight.finish(task.block, result);
+    }
+
+    /// Fetches a range of a block into its memory, and returns the checksums of its sectors.
+    async fn fetch(self: &Rc<Self>, task: &FetchTask, range: Range<u32>) -> Result<Vec<u32>, Failure> {
+        let within = range.start as usize..range.end as usize;
+        self.with_pages(Purpose::Read(Some(task.hold.id)), async || task.memory.allocate(within.clone()).await).await?;
+        task.hold.resize(&task.memory);
+        let into = || {
+            let span = task.memory.span_mut(within.clone());
+            span.map_err(|error| Failure::new(Status::Internal, format!("{error}: grains {range:?} of {}", task.block)))
+        };
+        if let Some(disk_file) = &task.disk_file
+            && let Some(crcs) = self.promote_from_disk(disk_file, &range, into()?).await
+        {
+            return Ok(crcs);
+        }
+        let offset = task.block_start + u64::from(range.start);
+        let (mut pieces, crcs) = self.fetch_into(&task.file, offset, into, Use::Cache).await?;
+        self.cache.send([Event::Filled(task.hold.id)]);
+        fault::inject(&mut pieces);
+        Ok(crcs)
+    }
+
+    /// Fetches into any memory, and returns its pieces with the checksums. `into` gives that memory to each attempt.
+    pub(super) async fn fetch_into(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        offset: u64,
+        into: impl Fn() -> Result<SpanMut, Failure>,
+        purpose: Use,
+    ) -> Result<Fetched, Failure> {
+        let span = into()?;
+        let (length, mount) = (span.len(), file.right.mount);
+        let _timer = Timer::start("fetch", || format!("{}, {length} bytes at {offset}", subject_of(&file.right)));
+        if file.is_pending() {
+            return self.fetch_unpersisted(file, offset, span).await;
+        }
+        if let Some(fault) = self.view().fault(mount) {
+            if let Some(relayed) = self.fetch_relayed(file, offset, span, purpose).await {
+                return relayed;
+            }
+            // No worker can do better, and the store may be back.
+            let fetched = self.fetch_from_store(file, offset, into()?, purpose).await;
+            return fetched.map_err(|failure| explain(failure, fault));
+        }
+        let failure = match self.fetch_from_store(file, offset, span, purpose).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(failure) => failure,
+        };
+        let Some(fault) = self.diagnose(mount, &failure).await else { return Err(failure) };
+        self.fetch_relayed(file, offset, into()?, purpose).await.unwrap_or_else(|| Err(explain(failure, fault)))
+    }
+
+    /// Fetches from the under-store, through no other worker.
+    pub(super) async fn fetch_from_store(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        offset: u64,
+        into: SpanMut,
+        purpose: Use,
+    ) -> Result<Fetched, Failure> {
+        let store = &self.store(file.right.mount).await?;
+        if store.capabilities().descriptors
+            && let Some(open) = self.open(file, store).await?
+        {
+            // Asked before and after: before, it saves reading bytes that cannot be cached.
+            self.check_open(file, &open, purpose)?;
+            let read = self.read_local(file, &open, offset, into).await?;
+            self.check_open(file, &open, purpose)?;
+            return Ok(read);
+        }
+        let (span, crcs) = self.read_remote(file, store, offset, into).await?;
+        Ok((vec![span], crcs))
+    }
+
+    /// Checks that an open file still shows the version that the reader wants.
+    ///
+    /// # Errors
+    /// `VersionChanged`; `NoSpace` if the bytes are for the cache and the file is being written by another program. Readers
+    /// then bypass the cache, as they do when it is full.
+    fn check_open(&self, file: &AttachedFile, open: &OpenFile, purpose: Use) -> Result<(), Failure> {
+        match open.check().inspect_err(|_| self.files.close(file.right.file))? {
+            Stability::Changing if purpose == Use::Cache => Err(Failure::new(
+                Status::NoSpace,
+                format!("{READING} {}: not cached, because another program is writing it", file.right.path),
+            )),
+            Stability::Changing | Stability::Stable => Ok(()),
+        }
+    }
+
+    async fn read_local(
+        &self,
+        file: &AttachedFile,
+        open: &OpenFile,
+        offset: u64,
+        into: SpanMut,
+    ) -> Result<(Vec<SpanMut>, Vec<u32>), Failure> {
+        let length = into.len();
+        let mut crcs = SectorCrcs::with_capacity(length);
+        let (mut rest, mut done, mut at) = (into, Vec::new(), 0);
+        while at < length {
+            let read = self.uring.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
+            let (count, span) = read.await;
+            let count = count.map_err(|error| read_failure(&error, &file.right.path))?;
+            let traffic = open.store.traffic();
+            traffic.count_request();
+            traffic.count_content();
+            traffic.count_read(count as u64);
+            if count == 0 {
+                // The file is shorter than the version that was opened.
+                self.files.close(file.right.file);
+                return Err(version_changed(file));
+            }
+            let (read, unread) = span.split_at(count);
+            crcs.push(read.bytes());
+            done.push(read);
+            rest = unread;
+            at += count;
+            self.executor.yield_now().await;
+        }
+        add(&self.counters.fetched_bytes, length as u64);
+        Ok((done, crcs.finish()))
+    }
+
+    /// Opens a file of a local under-store. Returns `None` if the file is in another file system that is mounted there.
+    /// The file is opened on another thread, because its directories may have to be read from a disk.
+    async fn open(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        store: &Arc<dyn UnderStore>,
+    ) -> Result<Option<Rc<OpenFile>>, Failure> {
+        let key = file.right.file;
+        if let Some(open) = self.files.get(key) {
+            return Ok(Some(open));
+        }
+        let token = file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: key, index: 0 }))?;
+        let (sender, receiver) = oneshot::channel();
+        let (path, wanted, opener) = (file.path.clone(), token, Arc::clone(store));
+        self.node()?.runtime.spawn(async move {
+            // The reader may have disconnected.
+            drop(sender.send(opener.open_local(&path, &wanted).await));
+        });
+        let opened = receiver
+            .await
+            .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
+            .map_err(|error| changed_if_missing(file, &error))?;
+        let Some((descriptor, version)) = opened else { return Ok(None) };
+        let (store, path) = (Arc::clone(store), file.path.clone());
+        let open = Rc::new(OpenFile { store, path, version, descriptor: Rc::new(descriptor) });
+        if self.files.insert(key, Rc::clone(&open)) {
+            let this = Rc::clone(self);
+            self.executor.spawn(async move { this.close_idle_files().await });
+        }
+        Ok(Some(open))
+    }
+
+    /// Closes files soon after their last read, until none is open.
+    async fn close_idle_files(self: Rc<Self>) {
+        let mut are_open = true;
+        while are_open && self.sleep(files::IDLE_MAX).await.is_ok() {
+            let idle;
+            (idle, are_open) = self.files.take_idle();
+            for file in idle {
+                // The last close of a deleted file frees its blocks, which may take long.
+                let descriptor = Rc::into_inner(file).and_then(|file| Rc::into_inner(file.descriptor));
+                if let Some(descriptor) = descriptor
+                    && let Err(error) = self.uring.close_then(descriptor, |_| {})
+                {
+                    tracing::debug!(%error, "cannot close a file through io_uring");
+                }
+            }
+        }
+    }
+
+    async fn read_remote(
+        &self,
+        file: &AttachedFile,
+        store: &Arc<dyn UnderStore>,
+        offset: u64,
+        into: SpanMut,
+    ) -> Result<(SpanMut, Vec<u32>), Failure> {
+        let token =
+            file.token.clone().ok_or_else(|| no_source_failure(file, BlockId { file: file.right.file, index: 0 }))?;
+        let busy = || Failure::new(Status::Busy, "too many fetches from under-stores at once: try again");
+        let length = into.len() as u64;
+        let (loaned, loan) = self.loans.lend(into).map_err(|_| busy())?;
+        let crcs = Arc::new(Mutex::new(Vec::new()));
+        let (sender, receiver) = oneshot::channel();
+        let from_peer = Arc::new(AtomicBool::new(false));
+        let job = FetchJob {
+            store: Arc::clone(store),
+            path: file.path.clone(),
+            token,
+            range: offset..offset + length,
+            is_whole: offset == 0 && length == file.right.length,
+            sink: Box::new(PageSink::new(loaned, offset, &crcs)),
+            done: Box::new(move |result| drop(sender.send(result))),
+        };
+        let node = self.node()?;
+        match node.other_holder(&file.right, offset) {
+            Some(holder) => {
+                let (shared_node, right, bridge) = (Arc::clone(node), Arc::clone(&file.right), self.bridge.clone());
+                let set_from_peer = Arc::clone(&from_peer);
+                node.runtime.spawn(async move {
+                    if let Some(job) = read_from_holder(&shared_node, &holder, &right, job, &set_from_peer).await {
+                        submit_job(&bridge, job);
+                    }
+                });
+            }
+            None => self.bridge.fetch(job).map_err(|rejected| rejected.error.to_failure(READING, &file.right.path))?,
+        }
+        receiver
+            .await
+            .map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
+            .map_err(|error| changed_if_missing(file, &error))?;
+        let span = loan
+            .reclaim()
+            .map_err(|_| Failure::new(Status::Internal, "a fetch ended while its buffer was still in use"))?;
+        let crcs = std::mem::take(&mut *crcs.lock().unwrap_or_else(PoisonError::into_inner));
+        let from_peer = from_peer.load(Ordering::Relaxed);
+        add(if from_peer { &self.counters.moved_bytes } else { &self.counters.fetched_bytes }, length);
+        Ok((span, crcs))
+    }
+}
+
+/// Reads the bytes of a job from a worker that may hold the block. Returns the job if that fails.
+async fn read_from_holder(
+    node: &Node,
+    holder: &Peer,
+    right: &Right,
+    mut job: FetchJob,
+    from_peer: &AtomicBool,
+) -> Option<FetchJob> {
+    match node.read_resident(holder, right, job.range.clone()).await {
+        Ok(bytes) => {
+            job.sink.receive(job.range.start, &bytes);
+            from_peer.store(true, Ordering::Relaxed);
+            finish_job(job, Ok(()));
+            None
+        }
+        Err(failure) => {
+            tracing::debug!(%failure, "another worker cannot serve a block");
+            Some(job)
+        }
+    }
+}
+
+/// Submits a job to the under-store. If its queue is full, the job fails with that error.
+fn submit_job(bridge: &Bridge, job: FetchJob) {
+    if let Err(Rejected { job, error }) = bridge.fetch(job) {
+        finish_job(*job, Err(error));
+    }
+}
+
+/// Reports the result of a job. The sink is dropped first, because the shard takes its pages back when it gets the
+/// result.
+fn finish_job(job: FetchJob, result: citius_understore::Result<()>) {
+    let FetchJob { sink, done, .. } = job;
+    drop(sink);
+    done(result);
+}
+
+/// The pieces of the memory that a fetch has filled, and the checksums of their sectors.
+pub(super) type Fetched = (Vec<SpanMut>, Vec<u32>);
+
+/// The use of fetched bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Use {
+    /// They stay in memory for later readers.
+    Cache,
+    /// They are sent to one reader.
+    Reply,
+}
+
+/// A fetch into a block.
+struct FetchTask {
+    file: Rc<AttachedFile>,
+    block: BlockId,
+    block_start: u64,
+    memory: Memory,
+    hold: Hold,
+    /// A file in a disk tier that has the bytes.
+    disk_file: Option<Rc<DiskFile>>,
+}
+
+/// Receives bytes from a network: copies them once into the page and computes their checksums, on tokio's thread.
+struct PageSink {
+    loaned: mem::LoanedRange,
+    /// Offset of the range in its file.
+    start: u64,
+    at: usize,
+    crcs: SectorCrcs,
+    out: Arc<Mutex<Vec<u32>>>,
+}
+
+impl PageSink {
+    fn new(loaned: mem::LoanedRange, start: u64, out: &Arc<Mutex<Vec<u32>>>) -> Self {
+        Self { crcs: SectorCrcs::with_capacity(loaned.len()), loaned, start, at: 0, out: Arc::clone(out) }
+    }
+}
+
+impl ReadSink for PageSink {
+    fn receive(&mut self, offset: u64, bytes: &[u8]) {
+        if offset == self.start && self.at > 0 {
+            (self.at, self.crcs) = (0, SectorCrcs::with_capacity(self.loaned.len()));
+        }
+        let end = self.at + bytes.len();
+        // Checksums the source, which is in the CPU cache. The page is not, and need not be.
+        self.crcs.push(bytes);
+        self.loaned.bytes_mut()[self.at..end].copy_from_slice(bytes);
+        self.at = end;
+    }
+}
+
+impl Drop for PageSink {
+    fn drop(&mut self) {
+        let crcs = std::mem::take(&mut self.crcs).finish();
+        *self.out.lock().unwrap_or_else(PoisonError::into_inner) = crcs;
+    }
+}
+
+/// Splits a range into pieces of at most `bytes`.
+pub(super) fn pieces(range: Range<u32>, bytes: u32) -> impl Iterator<Item = Range<u32>> {
+    let Range { start, end } = range;
+    (start..end).step_by(bytes as usize).map(move |at| at..at.saturating_add(bytes).min(end))
+}
+
+/// The failure of a read from a file on this machine. If only this worker cannot read it, another one can.
+fn read_failure(error: &std::io::Error, path: &str) -> Failure {
+    let is_canceled = error.raw_os_error() == Some(Errno::CANCELED.raw_os_error());
+    if is_canceled || error.kind() == std::io::ErrorKind::BrokenPipe {
+        // The io_uring is closed.
+        return stopping();
+    }
+    let is_busy = error.kind() == std::io::ErrorKind::ResourceBusy;
+    let status = if is_busy { Status::Busy } else { Status::UnderStore };
+    Failure::new(status, format!("{READING} {path}: {error}"))
+}
+
+pub(super) fn keeps_being_freed(file: &AttachedFile) -> Failure {
+    Failure::new(Status::NoSpace, format!("{} is freed again and again while it is being cached", file.right.path))
+}
+
+/// The failure for an error of an open file. A file that is missing now existed when it was opened, so it has changed.
+fn changed_if_missing(file: &AttachedFile, error: &citius_understore::Error) -> Failure {
+    if error.is_not_found() { version_changed(file) } else { error.to_failure(READING, &file.right.path) }
+}
+
+fn version_changed(file: &AttachedFile) -> Failure {
+    Failure::new(
+        Status::VersionChanged,
+        format!("{READING} {}: changed in the under-store since it was opened; open it again", file.right.path),
+    )
+}
+
+/// The failure for a block that is not in memory and has no copy in an under-store.
+pub(super) fn no_source_failure(file: &AttachedFile, block: BlockId) -> Failure {
+    match file.right.origin {
+        Origin::Writer { .. } => {
+            Failure::new(Status::NotFound, format!("block {} of {} is not written yet", block.index, file.right.path))
+        }
+        Origin::Memory { .. } | Origin::Backlog { .. } | Origin::UnderStore { .. } => Failure::new(
+            Status::DataLost,
+            format!("{} was only in memory and is lost: delete it or write it again", file.right.path),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_tile_a_range() {
+        assert_eq!(pieces(0..10, 4).collect::<Vec<_>>(), [0..4, 4..8, 8..10]);
+        assert_eq!(pieces(8..8, 4).count(), 0);
+    }
+}

@@ -1,0 +1,182 @@
+//! Exports complete blocks to local clients: a sealed, read-only memfd and the checksums of its sectors.
+
+use super::cached_block::{CachedBlock, Hold};
+use super::fetch::{Fill, keeps_being_freed};
+use super::memory::failure_of;
+use super::{AttachedFile, BlockRange};
+use super::{Shard, add};
+use crate::cache::{Event, FilePath, Purpose};
+use crate::tier::mem::{BlockMem, MemError, Memory};
+use citius_wire::units::PAGE_BYTES;
+use citius_wire::{Failure, MapMode, Mapped, Status};
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A file that was changed or renamed a moment ago is cached only after it has rested. Other clients may free memory meanwhile.
+const REST_INTERVAL: Duration = Duration::from_millis(25);
+const REST_ATTEMPTS: usize = 3;
+/// Attempts to export a block before it is freed again, or while another task fetches it.
+const ATTEMPTS_MAX: usize = 16;
+
+impl Shard {
+    /// Returns a descriptor of a complete block. `mode` says what to do if parts of it are missing.
+    ///
+    /// # Errors
+    /// `WrongEpoch`; `NotFound` if parts are missing in [`MapMode::Resident`]; or the reason why the block cannot be
+    /// completed.
+    pub(crate) async fn map(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        index: u32,
+        mode: MapMode,
+    ) -> Result<(Mapped, OwnedFd), Failure> {
+        let wanted = file.whole_block(index)?;
+        self.verify_kept(wanted.block).await;
+        // Accesses to the mapping are invisible here, so a map counts as one read of the whole block.
+        let outcome = if self.is_cached(&wanted) {
+            &self.counters.hits
+        } else if self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range)) {
+            &self.counters.disk_hits
+        } else {
+            &self.counters.misses
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            if mode == MapMode::Resident && self.blocks.borrow().crcs(wanted.block).is_none() {
+                self.check_owner(file, index).await?;
+                return Err(Failure::new(
+                    Status::NotFound,
+                    format!("block {} is not completely in memory", wanted.block),
+                ));
+            }
+            let hold = match mode {
+                MapMode::Copy => self.load_rested(file, &wanted, mode).await?,
+                MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode).await?,
+            };
+            if let Some(exported) = self.export(&hold).await? {
+                hold.record_read(wanted.block_length);
+                hold.is_in_file_map.update(|before| before || mode == MapMode::Copy);
+                add(&self.counters.maps, 1);
+                add(outcome, 1);
+                add(&self.counters.read_bytes, u64::from(wanted.block_length));
+                return Ok(exported);
+            }
+        }
+        Err(keeps_being_freed(file))
+    }
+
+    /// Loads a whole block into memory.
+    ///
+    /// # Errors
+    /// As [`Shard::map`]; `NoSpace` also if its file is pinned, and pins have reached their limit.
+    pub(crate) async fn load(self: &Rc<Self>, file: &Rc<AttachedFile>, index: u32) -> Result<(), Failure> {
+        let wanted = file.whole_block(index)?;
+        let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, MapMode::Complete).await).await?;
+        self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
+        self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)).map_or(Ok(()), |refusal| Err(failure_of(&refusal)))
+    }
+
+    /// Loads a block for a client that wants the whole file, and may therefore wait until a changed file has rested. Readers
+    /// bypass the cache instead.
+    async fn load_rested(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: MapMode,
+    ) -> Result<Hold, Failure> {
+        for _ in 0..REST_ATTEMPTS {
+            match self.load_whole(file, wanted, mode).await {
+                Err(failure) if failure.status == Status::NoSpace => self.sleep(REST_INTERVAL).await?,
+                loaded => return loaded,
+            }
+        }
+        self.load_whole(file, wanted, mode).await
+    }
+
+    async fn load_whole(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: MapMode,
+    ) -> Result<Hold, Failure> {
+        let block = wanted.block;
+        let is_here = self.blocks.borrow().crcs(block).is_some();
+        if !is_here && mode != MapMode::Copy {
+            self.check_owner(file, block.index).await?;
+        } else if !is_here && !file.has_source() && !self.owns(file, block.index)? {
+            let message = format!("block {block} is only in the memory of another worker, and is not copied");
+            return Err(Failure::new(Status::Unsupported, message));
+        }
+        self.fetch_missing(file, wanted, Fill::Load).await
+    }
+
+    /// Exports a complete block. Returns `None` if the block was removed or is being changed; the caller loads it
+    /// again.
+    async fn export(&self, hold: &Hold) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
+        let _growing = hold.growing.lock().await;
+        let Some((memory, length)) = self.complete_memory(hold) else { return Ok(None) };
+        let memory = match memory {
+            Memory::Block(memory) if memory.is_exported() || has_exact_length(&memory, length) => memory,
+            other => {
+                let Some(own) = self.move_to_own_memfd(hold, &other, length).await? else { return Ok(None) };
+                own
+            }
+        };
+        match memory.export() {
+            Ok(()) => {}
+            Err(MemError::Busy) => return Ok(None),
+            Err(error) => return Err(Failure::new(Status::Internal, error.to_string())),
+        }
+        let descriptor = memory
+            .descriptor()
+            .map_err(|error| Failure::new(Status::Busy, format!("{error}: raise `ulimit -n` of the worker")))?;
+        let (mut blocks, block) = (self.blocks.borrow_mut(), hold.block.get());
+        if !blocks.set_exported(block) {
+            return Ok(None);
+        }
+        let crcs = blocks.crcs(block).expect("an exported block is complete").to_vec();
+        Ok(Some((Mapped { length, crcs }, descriptor)))
+    }
+
+    fn complete_memory(&self, hold: &Hold) -> Option<(Memory, u32)> {
+        let (blocks, block) = (self.blocks.borrow(), hold.block.get());
+        blocks.crcs(block)?;
+        Some((self.indexed(hold.id)?.memory, blocks.stat(block)?.length))
+    }
+
+    /// Moves a block to a memfd of its own with the exact length. This is the only copy that a map may cost.
+    async fn move_to_own_memfd(
+        &self,
+        hold: &Hold,
+        from: &Memory,
+        length: u32,
+    ) -> Result<Option<Rc<BlockMem>>, Failure> {
+        let length = length as usize;
+        let purpose = Purpose::Load(Some(hold.id));
+        let own = self.with_pages(purpose, async || BlockMem::new(&self.pool, length)).await?;
+        self.with_pages(purpose, async || own.allocate(0..length.max(1)).await).await?;
+        {
+            let source = from.span(0..length);
+            let mut target =
+                own.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+            // SAFETY: the block is complete, so nothing writes these bytes while the span lives.
+            #[allow(unsafe_code)]
+            target.bytes_mut().copy_from_slice(unsafe { source.bytes() });
+        }
+        if self.complete_memory(hold).is_none() {
+            return Ok(None);
+        }
+        let cached = CachedBlock { memory: Memory::Block(Rc::clone(&own)), entry: Rc::clone(hold) };
+        hold.resize(&cached.memory);
+        let old = self.blocks.borrow_mut().replace_memory(hold.block.get(), cached);
+        if from.record().take().is_some() {
+            self.keep(hold.block.get());
+        }
+        Ok(old.map(|_| own))
+    }
+}
+
+/// Whether a memfd has exactly the length of its block, so that a client sees no page of another block.
+fn has_exact_length(memory: &BlockMem, length: u32) -> bool {
+    memory.length().div_ceil(PAGE_BYTES) == (length as usize).div_ceil(PAGE_BYTES) && memory.length() == length as usize
+}

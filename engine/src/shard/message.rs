@@ -1,0 +1,69 @@
+//! Messages from other threads to a shard.
+
+use super::shared_block::SharedBlock;
+use super::shared_cache::Move;
+use crate::agent::Node;
+use crate::cache::{EntryId, WriterId};
+use crate::inbox::Inbox;
+use crate::net::acceptor::Accepted;
+use crate::warm_restart::ShardShare;
+use citius_wire::{BlockId, Counters, Failure, FileKey};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+pub(crate) type ShardInbox = Inbox<ShardMessage>;
+
+/// A message to a shard.
+pub(crate) enum ShardMessage {
+    /// The node that the shard belongs to. Always the first message.
+    Node(Arc<Node>),
+    /// The keeper, and memory of the previous worker. Comes before the first connection.
+    Adopt(ShardShare),
+    /// A client connection after its handshake.
+    Connection(Accepted),
+    /// The node has a newer view of the cluster.
+    ViewChanged,
+    /// A written file is persisted: its blocks are clean now and get a new key.
+    Rekey {
+        /// The key while the file was written.
+        from: FileKey,
+        /// The key of the persisted file.
+        to: FileKey,
+    },
+    /// A file was deleted.
+    Drop {
+        file: FileKey,
+    },
+    /// The publisher has staged a block in the under-store.
+    Staged {
+        block: BlockId,
+        /// Whether the block stays cached.
+        keep: bool,
+    },
+    /// The publisher wants to read a sealed block.
+    ShareBlock {
+        block: BlockId,
+        reply: oneshot::Sender<Result<SharedBlock, Failure>>,
+    },
+    /// Asks for the shard's counters.
+    Counters {
+        reply: oneshot::Sender<Counters>,
+    },
+    /// Asks for the files that have been dirty here for longer than `age`.
+    Dirty {
+        age: Duration,
+        reply: oneshot::Sender<Vec<FileKey>>,
+    },
+    /// Asks for the names of the `must-cache` files that have blocks here.
+    MemoryOnly {
+        reply: oneshot::Sender<Vec<String>>,
+    },
+    /// Commands of the cache: see [`Command`](crate::cache::Command).
+    Evict(EntryId),
+    Spill(WriterId),
+    Demote(EntryId, Move),
+    Trim,
+    /// Stop the shard.
+    Stop,
+}

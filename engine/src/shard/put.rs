@@ -1,0 +1,41 @@
+//! Takes a small file through all steps of a write, for one request.
+
+use super::{AttachedFile, Shard};
+use citius_wire::{BlockId, Failure, FileKey, Origin, Put, Status, WriteType};
+use std::rc::Rc;
+
+impl Shard {
+    /// Answers [`Put`] with the key of the file.
+    ///
+    /// # Errors
+    /// `NotFound` if it is meant for an earlier run of this worker; the failure of any step.
+    pub(crate) async fn put(&self, request: Put) -> Result<FileKey, Failure> {
+        let Put { capability, incarnation, must_sync, content } = request;
+        let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
+        let (right, node, length) = (file.for_writing()?, self.node()?, content.len());
+        if incarnation != node.incarnation {
+            let words = format!("the worker was restarted while {} was written: write the file again", right.path);
+            return Err(Failure::new(Status::NotFound, words));
+        }
+        // The request may be a retry, after any of the steps.
+        if let Some(key) = node.publisher.published_key(right.file) {
+            return Ok(key);
+        }
+        let is_sealed = self.blocks.borrow().stat(BlockId { file: right.file, index: 0 }).is_some();
+        if length > 0 && !is_sealed {
+            let mut pending = self.prepare_write(&file, 0, length).await?;
+            pending.bytes_mut().copy_from_slice(&content);
+            self.finish_write(&file, pending).await?;
+            self.seal(&file, 0, length as u32).await?;
+        }
+        drop(content);
+        match right.origin {
+            Origin::Writer { write_type: WriteType::MustCache, .. } => Ok(right.file),
+            Origin::Writer { write_type: WriteType::AsyncThrough, .. } => {
+                self.journal(&file, 0)?;
+                self.commit(&file, must_sync).await.map(|()| right.file)
+            }
+            _ => self.publish(&file, length as u64).await,
+        }
+    }
+}

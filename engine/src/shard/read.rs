@@ -1,0 +1,239 @@
+//! Serves reads.
+//!
+//! A warm read needs no task and no allocation, and its payload is sent straight from the page. All warm reads of one
+//! batch are located first and answered afterwards, so that the CPU waits for their checksums once and not once per
+//! read.
+//!
+//! All other reads are cold: they may wait, and their reply does not refer to the index.
+
+use super::cached_block::CachedBlock;
+use super::disk::DiskFile;
+use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
+use super::{AttachedFile, BlockRange};
+use super::{Shard, add};
+use crate::index::{Located, verify_sectors};
+use crate::net::outbox::Outbox;
+use crate::uring::{Span, SpanMut};
+use citius_wire::{Failure, Kind, Read, ReadMode, ReadReply, ReadReplyView, Status};
+use std::rc::Rc;
+
+/// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its device.
+const PROMOTE_STEP_BYTES: u32 = 512 << 10;
+
+/// A warm read that was located and not yet answered.
+pub(crate) struct WarmRead {
+    /// Request id.
+    pub(crate) id: u64,
+    pub(crate) file: Rc<AttachedFile>,
+    pub(crate) read: Read,
+    block_start: u64,
+    located: Located,
+}
+
+/// The reply to a cold read.
+pub(crate) struct ColdReply {
+    /// Header of the reply.
+    pub(crate) reply: ReadReply,
+    pub(crate) payload: Vec<Span>,
+}
+
+impl ColdReply {
+    /// The reply with bytes that were fetched for it.
+    pub(super) fn of(wanted: &BlockRange, (pieces, crcs): Fetched) -> Self {
+        let reply = ReadReply { offset: wanted.offset(), crcs: crcs.into() };
+        Self { reply, payload: pieces.into_iter().map(Span::from).collect() }
+    }
+}
+
+impl Shard {
+    /// Locates a read whose bytes are all in memory. Returns `None` for a cold read.
+    ///
+    /// # Errors
+    /// If the request is invalid.
+    pub(crate) fn locate_warm(
+        &self,
+        file: &Rc<AttachedFile>,
+        read: &Read,
+        id: u64,
+    ) -> Result<Option<WarmRead>, Failure> {
+        let blocks = self.blocks.borrow();
+        let wanted = file.read_range(read.offset, read.length, |block| Some(blocks.stat(block)?.length))?;
+        if read.mode == ReadMode::Refetch {
+            return Ok(None);
+        }
+        let record = |cached: &CachedBlock| {
+            if read.mode != ReadMode::NoCache {
+                cached.entry.record_read(wanted.range.end);
+            }
+        };
+        let Ok(located) =
+            blocks.locate(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start, record)
+        else {
+            return Ok(None);
+        };
+        file.readahead.record(wanted.offset(), wanted.block_start + u64::from(wanted.range.end));
+        Ok(Some(WarmRead { id, file: Rc::clone(file), read: *read, block_start: wanted.block_start, located }))
+    }
+
+    /// Answers the located reads. Reads whose block was evicted meanwhile stay in `warm_reads`.
+    pub(crate) fn answer_warm(&self, warm_reads: &mut Vec<WarmRead>, outbox: &mut Outbox) {
+        let blocks = self.blocks.borrow();
+        warm_reads.retain(|read| {
+            let Some(hit) = blocks.hit(&read.located) else { return true };
+            let range = hit.range.start as usize..hit.range.end as usize;
+            let view = ReadReplyView { offset: read.block_start + u64::from(hit.range.start), crcs: hit.crcs };
+            add(&self.counters.requests, 1);
+            add(&self.counters.hits, 1);
+            add(&self.counters.read_bytes, range.len() as u64);
+            outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.memory.span(range)]);
+            false
+        });
+    }
+
+    /// Serves a read that has to wait for bytes.
+    ///
+    /// # Errors
+    /// `WrongEpoch`, or the reason why the bytes are not available.
+    pub(crate) async fn read_cold(self: &Rc<Self>, file: &Rc<AttachedFile>, read: &Read) -> Result<ColdReply, Failure> {
+        let wanted =
+            file.read_range(read.offset, read.length, |block| Some(self.blocks.borrow().stat(block)?.length))?;
+        if self.verify_kept(wanted.block).await
+            && let Some(answer) = self.read_cached(&wanted)
+        {
+            add(&self.counters.hits, 1);
+            return Ok(answer);
+        }
+        if read.mode == ReadMode::Refetch {
+            self.evict_if_corrupt(file, &wanted)?;
+        }
+        if let Some(disk_file) = self.disk_file(&wanted).filter(|disk| disk.stored.file.contains(&wanted.range))
+            && let Some(answer) = self.read_stored(file, &wanted, read.mode, &disk_file).await
+        {
+            add(&self.counters.disk_hits, 1);
+            return Ok(answer);
+        }
+        if read.mode == ReadMode::Resident && file.is_pending() {
+            return self.read_own_copy(file, &wanted).await;
+        }
+        if read.mode == ReadMode::Resident {
+            return Err(Failure::new(Status::NotFound, format!("block {} is not completely cached", wanted.block)));
+        }
+        if matches!(read.mode, ReadMode::Relay | ReadMode::RelayToCache) {
+            return Box::pin(self.relay(file, &wanted, read.mode)).await;
+        }
+        // Boxed, so that the task of a read from a disk tier is small.
+        Box::pin(self.read_missing(file, &wanted, read.mode)).await
+    }
+
+    /// Serves a read whose bytes are in a disk tier, and moves them up if the mode or the use of the block asks for it.
+    async fn read_stored(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: ReadMode,
+        disk_file: &DiskFile,
+    ) -> Option<ColdReply> {
+        if mode == ReadMode::Promote
+            && let Ok(Some(answer)) = Box::pin(self.read_through_memory(file, wanted)).await
+        {
+            return Some(answer);
+        }
+        if mode == ReadMode::Cache && self.cache.shared.record_read(&disk_file.stored, wanted.range.len() as u64) {
+            let (this, file, block) = (Rc::clone(self), Rc::clone(file), wanted.clone());
+            let ranges = disk_file.stored.file.ranges.clone();
+            self.executor.spawn(async move {
+                let mut _hold = None;
+                for range in ranges.into_iter().flat_map(|range| pieces(range, PROMOTE_STEP_BYTES)) {
+                    let Ok(hold) = this.fetch_missing(&file, &BlockRange { range, ..block }, Fill::Load).await else {
+                        return;
+                    };
+                    _hold = Some(hold);
+                }
+            });
+        }
+        self.serve_from_disk(disk_file, wanted, mode).await
+    }
+
+    async fn read_missing(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        mode: ReadMode,
+    ) -> Result<ColdReply, Failure> {
+        self.check_owner(file, wanted.block.index).await?;
+        add(&self.counters.misses, 1);
+        if mode != ReadMode::NoCache
+            && let Some(answer) = self.read_through_memory(file, wanted).await?
+        {
+            return Ok(answer);
+        }
+        self.read_uncached(file, wanted).await
+    }
+
+    /// Brings the bytes into memory, and answers from there. Returns `None` if they cannot be cached.
+    async fn read_through_memory(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+    ) -> Result<Option<ColdReply>, Failure> {
+        let ahead = file.readahead.record(wanted.offset(), wanted.block_start + u64::from(wanted.range.end));
+        let _waiting = file.readahead.begin_wait();
+        match self.fetch_missing(file, wanted, Fill::Read { ahead }).await {
+            Ok(_hold) => Ok(self.read_cached(wanted)),
+            Err(failure) if failure.status == Status::NoSpace => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn read_cached(&self, wanted: &BlockRange) -> Option<ColdReply> {
+        let blocks = self.blocks.borrow();
+        let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
+        let range = hit.range.start as usize..hit.range.end as usize;
+        add(&self.counters.read_bytes, range.len() as u64);
+        Some(ColdReply {
+            reply: ReadReply { offset: wanted.block_start + u64::from(hit.range.start), crcs: hit.crcs.into() },
+            payload: vec![hit.memory.memory.span(range)],
+        })
+    }
+
+    /// Reads from the under-store into a buffer that lives only as long as the reply.
+    async fn read_uncached(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> Result<ColdReply, Failure> {
+        if !file.has_source() {
+            return Err(no_source_failure(file, wanted.block));
+        }
+        let into = || Ok(SpanMut::from(vec![0; wanted.range.len()]));
+        let fetched = self.fetch_into(file, wanted.offset(), into, Use::Reply).await?;
+        add(&self.counters.read_bytes, wanted.range.len() as u64);
+        Ok(ColdReply::of(wanted, fetched))
+    }
+
+    /// Checks cached bytes after a reader reported a checksum mismatch, and drops the block if the cached copy is
+    /// corrupt.
+    ///
+    /// # Errors
+    /// `Corrupt` if the cached copy is corrupt and there is no other copy.
+    fn evict_if_corrupt(self: &Rc<Self>, file: &AttachedFile, wanted: &BlockRange) -> Result<(), Failure> {
+        let blocks = self.blocks.borrow();
+        let Ok(hit) = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start) else {
+            return Ok(());
+        };
+        let span = hit.memory.memory.span(hit.range.start as usize..hit.range.end as usize);
+        // SAFETY: the bytes of a hit are valid, and nothing writes valid grains while a span of them lives.
+        #[allow(unsafe_code)]
+        let verdict = verify_sectors(unsafe { span.bytes() }, hit.crcs);
+        let Err(sector) = verdict else { return Ok(()) };
+        drop(blocks);
+        add(&self.counters.refetched_sectors, 1);
+        tracing::error!(block = %wanted.block, sector, "a cached sector does not match its checksum");
+        if !file.has_source() {
+            return Err(Failure::new(
+                Status::Corrupt,
+                format!("{} is damaged in memory, and there is no other copy", file.right.path),
+            ));
+        }
+        // The whole block is dropped and not only the sector. Replies in flight and mappings of clients may refer to
+        // its memory, so nothing in it may be written again; and memory that was corrupt once is not trusted again.
+        self.remove_block(wanted.block);
+        Ok(())
+    }
+}

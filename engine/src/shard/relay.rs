@@ -1,0 +1,84 @@
+//! Reads around a worker that cannot use an under-store.
+//!
+//! ```text
+//!  client --Read--> owner of the block --Read(Relay)--> another worker --> under-store
+//!                   caches as always                    caches nothing, and relays no further
+//! ```
+//! The ring stays as it is, so the worker keeps its cache and its other mounts, and clients notice nothing.
+
+use super::Shard;
+use super::fetch::{Fetched, Use};
+use super::read::ColdReply;
+use super::{AttachedFile, BlockRange};
+use crate::agent::Node;
+use crate::uring::SpanMut;
+use citius_understore::UnderStore;
+use citius_wire::{Failure, MountId, ReadMode, Status};
+use std::rc::Rc;
+use std::sync::Arc;
+
+impl Shard {
+    /// The under-store of a mount, unless this worker is known to be unable to use it.
+    ///
+    /// # Errors
+    /// If the mount is unknown.
+    pub(super) async fn usable_store(&self, mount: MountId) -> Result<Option<Arc<dyn UnderStore>>, Failure> {
+        let store = self.store(mount).await;
+        if self.view().fault(mount).is_some() { Ok(None) } else { store.map(Some) }
+    }
+
+    /// Finds out after a failed read whether this worker cannot use the under-store at all, and returns the reason.
+    pub(super) async fn diagnose(&self, mount: MountId, failure: &Failure) -> Option<String> {
+        if matches!(failure.status, Status::NoSpace | Status::Busy) {
+            return None;
+        }
+        let status = failure.status;
+        self.on_agent(move |node| async move { Ok(node.diagnose(mount, status).await) }).await.ok()?
+    }
+
+    /// Fetches through other workers. Returns `None` if none of them can use the under-store either.
+    pub(super) async fn fetch_relayed(
+        &self,
+        file: &AttachedFile,
+        offset: u64,
+        into: SpanMut,
+        purpose: Use,
+    ) -> Option<Result<Fetched, Failure>> {
+        let mode = if purpose == Use::Cache { ReadMode::RelayToCache } else { ReadMode::Relay };
+        let right = Arc::clone(&file.right);
+        let read = move |node: Arc<Node>, range| {
+            let right = Arc::clone(&right);
+            async move { node.read_relayed(&right, range, mode).await }
+        };
+        match self.fetch_on_agent(offset, into, read).await {
+            Err(failure) if failure.status == Status::Unavailable => None,
+            fetched => Some(fetched),
+        }
+    }
+
+    /// Reads from the under-store for a worker that cannot.
+    pub(super) async fn relay(
+        self: &Rc<Self>,
+        file: &AttachedFile,
+        wanted: &BlockRange,
+        mode: ReadMode,
+    ) -> Result<ColdReply, Failure> {
+        if let Some(fault) = self.view().fault(file.right.mount) {
+            return Err(Failure::new(Status::Unavailable, fault));
+        }
+        let purpose = if mode == ReadMode::RelayToCache { Use::Cache } else { Use::Reply };
+        let into = SpanMut::from(vec![0; wanted.range.len()]);
+        match self.fetch_from_store(file, wanted.offset(), into, purpose).await {
+            Ok(fetched) => Ok(ColdReply::of(wanted, fetched)),
+            Err(failure) => match self.diagnose(file.right.mount, &failure).await {
+                Some(fault) => Err(Failure::new(Status::Unavailable, fault)),
+                None => Err(failure),
+            },
+        }
+    }
+}
+
+/// The failure of a read from a store with a fault. In the wrong folder, every file seems to have changed.
+pub(super) fn explain(failure: Failure, fault: String) -> Failure {
+    if failure.status == Status::VersionChanged { Failure::new(Status::UnderStore, fault) } else { failure }
+}

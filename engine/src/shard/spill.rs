@@ -1,0 +1,170 @@
+//! Moves unfinished blocks to files on the worker's disk, and back into memory when they are sealed.
+//!
+//! ```text
+//! in memory --the cache says so--> in a file --Write--> appended --Seal--> read back, verified, in the index
+//! ```
+//! A file holds only bytes that are not acknowledged, so it is never synced, and a worker removes all of them when it starts.
+//! It is open only during an operation: thousands of spilled blocks take no descriptors.
+
+use super::Shard;
+use super::write::{OpenBlock, Storage, stopping, write_aborted};
+use crate::agent::Node;
+use crate::cache::{Event, WriterId};
+use crate::tier::mem::Memory;
+use bytes::Bytes;
+use citius_wire::{BlockId, Failure, Right, Status};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// Space that spilling leaves free. The journal, and often the master's log, are on the same disk.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// The file of a spilled block. Dropping it removes the file.
+pub(super) struct SpillFile {
+    path: PathBuf,
+    runtime: Handle,
+}
+
+impl SpillFile {
+    fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let folder = self.folder();
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        let space = rustix::fs::statvfs(folder)?;
+        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN + bytes.len() as u64 {
+            return Err(io::Error::other(format!("less than {} MiB would stay free", FREE_BYTES_MIN >> 20)));
+        }
+        File::options().write(true).create(offset == 0).truncate(false).open(&self.path)?.write_all_at(bytes, offset)
+    }
+
+    fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        File::open(&self.path)?.read_exact_at(&mut bytes, range.start)?;
+        Ok(bytes.into())
+    }
+
+    fn folder(&self) -> &Path {
+        self.path.parent().expect("it is in the folder for spilled blocks")
+    }
+
+    /// Runs an operation on a thread that may block.
+    async fn run<T: Send + 'static>(
+        self: Arc<Self>,
+        operation: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let this = Arc::clone(&self);
+        let result = self.runtime.spawn_blocking(move || operation(&this)).await.map_err(|_| stopping())?;
+        result.map_err(|error| {
+            let message = format!(
+                "the worker has no memory for all open files, and cannot keep them in {}: {error}. Make room on that \
+                 disk, write fewer files at once, or give the worker more --memory",
+                self.folder().display()
+            );
+            Failure::new(Status::NoSpace, message)
+        })
+    }
+}
+
+impl Drop for SpillFile {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.path);
+        // It may never have been created. What else remains is removed at the next start.
+        self.runtime.spawn_blocking(move || drop(fs::remove_file(path)));
+    }
+}
+
+impl Shard {
+    /// Carries out [`Command::Spill`](crate::cache::Command::Spill). It takes no lock, so the writer may go on meanwhile; the
+    /// block then stays in memory.
+    pub(super) async fn spill_idle(&self, writer: WriterId) {
+        let is_idle = |block: &BlockId| !self.writes.is_locked(*block);
+        if let Some((block, memory, written)) = self.writes.in_memory(writer).filter(|(block, ..)| is_idle(block)) {
+            let Some(file) = self.write_spill_file(writer, Some((&memory, written))).await else { return };
+            if is_idle(&block)
+                && let Some(open) = self.writes.open.borrow_mut().get_mut(&block)
+                && open.writer() == Some(writer)
+                && open.written == written
+            {
+                open.storage = Storage::Spilled(file);
+                return;
+            }
+        }
+        self.cache.send([Event::NotSpilled { writer, has_failed: false }]);
+    }
+
+    /// Spills a block that the caller has locked, or begins it in a file if `is_new`. Returns `None` if the disk refuses.
+    ///
+    /// # Errors
+    /// `Aborted` if its file was aborted meanwhile.
+    pub(super) async fn spill_locked(
+        &self,
+        right: &Right,
+        block: BlockId,
+        is_new: bool,
+    ) -> Result<Option<Arc<SpillFile>>, Failure> {
+        let writer = self.writes.open.borrow().get(&block).and_then(OpenBlock::writer);
+        let held = writer.and_then(|writer| self.writes.in_memory(writer));
+        let content = held.as_ref().map(|(_, memory, written)| (memory, *written));
+        let writer = writer.unwrap_or_else(|| WriterId(self.cache.shared.next_number()));
+        let file = self.write_spill_file(writer, content).await;
+        let mut open = self.writes.open.borrow_mut();
+        match (open.get_mut(&block), file.clone().map(Storage::Spilled)) {
+            (None, _) if !is_new => return Err(write_aborted(right)),
+            (_, None) => {}
+            (Some(open), Some(storage)) => open.storage = storage,
+            (None, Some(storage)) => {
+                open.insert(block, OpenBlock::new(storage));
+                self.writes.record_file(right, self.now_ms());
+            }
+        }
+        Ok(file)
+    }
+
+    /// Creates a file with the first bytes of some memory, or an empty one. A failure is reported to the cache.
+    async fn write_spill_file(&self, writer: WriterId, content: Option<(&Memory, usize)>) -> Option<Arc<SpillFile>> {
+        let node = self.node().ok()?;
+        let path = node.spill_dir.join(self.cache.shared.next_number().to_string());
+        let file = Arc::new(SpillFile { path, runtime: node.runtime.clone() });
+        let lent = content.map(|(memory, length)| {
+            self.disk.lent.share(memory.span(0..length), Box::default(), ()).expect("these loans have no limit")
+        });
+        let write = move |file: &SpillFile| file.write(lent.as_ref().map_or(&[], AsRef::as_ref), 0);
+        if let Err(failure) = Arc::clone(&file).run(write).await {
+            tracing::warn!(%failure, "cannot spill an unfinished block");
+            self.cache.send([Event::NotSpilled { writer, has_failed: true }]);
+            return None;
+        }
+        Some(file)
+    }
+
+    /// If a locked block is spilled, reads it into memory. Waits for its turn.
+    ///
+    /// # Errors
+    /// `NoSpace`; `Corrupt` if the disk has changed its bytes; `Aborted`.
+    pub(super) async fn restore_spilled(&self, right: &Right, block: BlockId) -> Result<(), Failure> {
+        let Some((file, length)) = self.writes.spilled(block) else { return Ok(()) };
+        let write = self.cache.begin_write();
+        let memory = self.new_block_memory(right, block, write.purpose(0), length, length).await?;
+        let into = memory.span_mut(0..length).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+        let read = move |_: Arc<Node>, range| Arc::clone(&file).run(move |file| file.read(range));
+        let (_, crcs) = self.fetch_on_agent(0, into, read).await?;
+        let mut open = self.writes.open.borrow_mut();
+        let open = open.get_mut(&block).ok_or_else(|| write_aborted(right))?;
+        if crcs != open.crcs.clone().finish() {
+            let (index, path) = (block.index, &right.path);
+            let message = format!("block {index} of {path} was damaged on the worker's disk: write the file again");
+            return Err(Failure::new(Status::Corrupt, message));
+        }
+        open.storage = Storage::Memory(memory, write);
+        Ok(())
+    }
+}
+
+/// Writes the next bytes of a spilled block, and returns them.
+pub(super) async fn append(file: Arc<SpillFile>, bytes: Vec<u8>, offset: usize) -> Result<Vec<u8>, Failure> {
+    file.run(move |file| file.write(&bytes, offset as u64).map(|()| bytes)).await
+}

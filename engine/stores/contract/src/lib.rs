@@ -1,0 +1,70 @@
+//! The contract of under-stores, and the code that all of them share.
+//!
+//! ```text
+//!  control plane: stat, list, delete, rename, settle        worker: read, stage, publish
+//!                 │                                                │  (shards: bridge, or file descriptors)
+//!                 ▼                                                ▼
+//!  Registry ───▶ UnderStore, the contract (store.rs) ◀── Bridge (shard threads ▶ tokio)
+//!                 ▲          ▲                  ▲
+//!             local/   citius-object-stores   citius-network-stores
+//! ```
+//! | file | contents |
+//! |---|---|
+//! | `store.rs` | [`UnderStore`]: the contract |
+//! | `staged.rs` | [`Staged`], [`StagedRecord`]: staged writes, and how they are settled after a crash |
+//! | `fence.rs` | [`Fence`]: keeps a change from outliving the right to make it |
+//! | `mount.rs` | [`MountSpec`]: a URI and its options |
+//! | `registry.rs` | [`Registry`]: opens the store of a URI |
+//! | `alias.rs`, `spelling.rs` | other programs' names for options; suggestions for misspelt names |
+//! | `local/` | `file:`, a folder |
+//! | `mounted.rs` | `nfs://`, `glusterfs://`, `cephfs://`: finds the folder where this machine has mounted them |
+//! | `read_only.rs` | wraps a store and refuses changes |
+//! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
+//! | `name_order.rs` | converts key order to name order in bounded memory |
+//! | `traffic/` | [`Traffic`]: concurrency limit, retries, circuit breaker, bandwidth limit and counters of a mount |
+//! | `diagnose.rs` | [`diagnose`]: step-by-step check of a mount, for `citius mount check` |
+//! | `path.rs`, `secret.rs`, `error.rs` | used by all of them |
+//!
+//! `ci/testbed` contains the conformance suite, and starts real servers for tests.
+
+pub mod alias;
+mod bridge;
+mod diagnose;
+mod error;
+mod fence;
+mod local;
+mod mount;
+mod mounted;
+pub mod name_order;
+mod path;
+mod read_only;
+mod registry;
+mod secret;
+mod spelling;
+mod staged;
+mod store;
+mod traffic;
+
+pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
+pub use citius_wire::{SUCCESS_MARKER, Secret};
+pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
+pub use error::{Advice, Error, Result, Source};
+pub use fence::{Fence, Lease, catch_up_time, report_progress};
+pub use local::{CallTimeouts, Folder, LocalDirectory, LocalStore, LocalVersion, Stability};
+pub use mount::{MountSpec, with_lowercase_scheme};
+pub use path::{COMPONENT_BYTES_MAX, PATH_BYTES_MAX, STAGING, StorePath, check_component, is_reserved};
+pub use registry::{Backend, FOLDERS, Open, Registry};
+pub use secret::{is_shown, redact};
+pub use spelling::{did_you_mean, nearest};
+pub use staged::{
+    COPY, FileId, OrphanedWrite, PARTS_MAX, Part, Settled, Staged, StagedBody, StagedRecord, SweepReport,
+    ordered_parts, staging_path, staging_path_beside, steady_now_ms,
+};
+pub use store::{
+    Capabilities, Condition, ConditionalWrite, Depth, Entry, Kind, LocalReads, LocalStat, PAGE_ENTRIES_MAX, Page,
+    Pages, ReadSink, Refusal, SmallFile, Stat, TOKEN_BYTES_MAX, UnderStore, VersionToken,
+};
+pub use traffic::{
+    Call, Failure, Idempotency, Operation, RequestPermit, Traffic, TrafficError, TrafficSettings, Verdict,
+    retry_while_contended, time_to_send,
+};

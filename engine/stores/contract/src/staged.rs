@@ -1,0 +1,473 @@
+//! Staged writes to an under-store, and the record with which another process can finish or undo one.
+//!
+//! ```text
+//! stage ──write──▶ seal ──▶ StagedRecord ─(the control plane logs an Intent)─▶ publish ──▶ VersionToken
+//!                                               │ crash, or no answer
+//!                                               └────────▶ settle ──▶ Published(token) | Absent
+//! ```
+//! A copy within the store takes the same steps, with `copy` instead of `write`.
+//!
+//! Before `publish`, nothing of a write is visible at its path. A record is small and self-contained: any process can
+//! publish a temporary file or a multipart upload. The bytes of a small put are only in the process that staged it, so
+//! other processes can settle its record but not publish it. Some stores can neither delete nor abort a pending
+//! publication; for them the record contains a time after which nobody may publish it.
+//!
+//! # Encoding of the record (little endian)
+//! ```text
+//! version u8 = 1 | body u8 | file_id [16] | len u64 | path: u16 n, n bytes | body...
+//! body 0 named   nothing: only path and id are known
+//! body 1 temp    inode u64 | mtime_ns i64 | name: u16 n, n bytes
+//! body 2 upload  id: u16 n, n bytes | parts: u32 n, each: number u32 | len u64 | tag: u16 n, n bytes
+//! body 3 small   publish_by_ms u64
+//! body 4 timed   publish_by_ms u64 | as upload
+//! ```
+
+use std::{
+    fmt,
+    sync::LazyLock,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::{Condition, Error, Result, STAGING, StorePath, VersionToken};
+
+/// Maximum number of parts of an upload, as in S3.
+pub const PARTS_MAX: usize = 10_000;
+const RECORD_VERSION: u8 = 1;
+/// The operation that [`Error::NotSupported`] names if a store cannot copy files.
+pub const COPY: &str = "copy a file by itself";
+
+/// Id of a file being written, assigned by the control plane. Never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FileId(pub [u8; 16]);
+
+impl fmt::Display for FileId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for FileId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FileId {
+    /// Parses 32 lower-case hex digits, as [`fmt::Display`] writes them.
+    pub fn from_hex(hex: &str) -> Option<Self> {
+        if hex.len() != 32 || !hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
+            return None;
+        }
+        u128::from_str_radix(hex, 16).ok().map(|value| Self(value.to_be_bytes()))
+    }
+}
+
+/// An uploaded part.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Part {
+    /// Position in the file, from 1.
+    pub number: u32,
+    /// Length in bytes.
+    pub len: u64,
+    /// The store's identifier of the part (an ETag).
+    pub tag: String,
+}
+
+/// Location of the bytes of a staged write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StagedBody {
+    /// Unknown: the record has only path and id. That is enough to clean up and to check the path.
+    Named,
+    /// A temporary file in the same file system.
+    Temp {
+        /// Its path, relative to the mount.
+        name: String,
+        /// Its inode. The rename keeps it.
+        inode: u64,
+        /// Its modification time after the last byte, in nanoseconds. The rename keeps it.
+        mtime_ns: i64,
+    },
+    /// The parts of a multipart upload.
+    Upload {
+        /// The store's id of the upload.
+        upload_id: String,
+        /// The parts; empty before the seal.
+        parts: Vec<Part>,
+        /// As for a small put, on stores that cannot abort an upload reliably. Set by the seal.
+        publish_by_ms: Option<u64>,
+    },
+    /// The memory of the process that staged it.
+    Small {
+        /// No publish request is sent after this time (by [`steady_now_ms`]), so that `settle` can wait until then.
+        /// See [`StagedRecord::not_published_since`].
+        publish_by_ms: u64,
+    },
+}
+
+/// Describes a staged write. The control plane logs it before the publication.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StagedRecord {
+    /// The path at which the file will appear.
+    pub path: StorePath,
+    /// The id of the file.
+    pub file_id: FileId,
+    /// Length in bytes.
+    pub len: u64,
+    /// Location of the bytes.
+    pub body: StagedBody,
+}
+
+/// Outcome of a write, determined after a crash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Settled {
+    /// The file at the path is this write, in this version.
+    Published(VersionToken),
+    /// The write was not published, and never will be.
+    Absent,
+}
+
+/// A temporary file or upload that a write left behind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OrphanedWrite {
+    /// A temporary file of Citius.
+    Temp {
+        /// The file that was being written.
+        file_id: FileId,
+        /// Modification time in milliseconds since 1970.
+        mtime_ms: i64,
+    },
+    /// A multipart upload below the mounted prefix. S3 returns neither its creator nor its metadata, so it may belong
+    /// to another program: the caller decides by upload id and age. On Swift it may also be an unfinished copy of a
+    /// file that was written long ago; only its age shows that.
+    Upload {
+        /// The target path.
+        path: StorePath,
+        /// The id of the upload.
+        upload_id: String,
+        /// The file that was being written, if the store returns it.
+        file_id: Option<FileId>,
+        /// Start time in milliseconds since 1970.
+        begun_ms: i64,
+    },
+}
+
+/// Result of a garbage collection ([`UnderStore::sweep`](crate::UnderStore::sweep)).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SweepReport {
+    /// Number of orphaned writes found.
+    pub seen: u64,
+    /// Number of orphaned writes deleted.
+    pub removed: u64,
+}
+
+/// A write in progress in this process. If it is dropped without [`Staged::publish`], its temporary file or upload
+/// remains until [`crate::UnderStore::settle`]. Call [`Staged::abandon`] to clean up at once.
+#[async_trait]
+pub trait Staged: Send + Sync {
+    /// The record of the write as far as it is known. If it is logged early, a crash before the seal can be cleaned up
+    /// exactly.
+    fn record(&self) -> StagedRecord;
+
+    /// Appends bytes. When this returns they may be buffered, uploaded or written.
+    async fn write(&mut self, bytes: Bytes) -> Result<()>;
+
+    /// Makes the store copy all `len` bytes of a version of one of its own files, instead of receiving bytes with
+    /// [`Staged::write`]. In an object store the copy gets the properties of its source,
+    /// such as its encryption key, so the adapter reads and sends the bytes itself if the store cannot copy.
+    /// The copy may still be in progress when this returns. A missing version, or a store that
+    /// cannot copy after all, may then be reported by the seal or the publication.
+    async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()>;
+
+    /// Makes every byte durable in the store (a small put: complete in memory) and returns the record to publish. A
+    /// second call returns a new record, with a new time limit if there is one.
+    async fn seal(&mut self) -> Result<StagedRecord>;
+
+    /// Makes the sealed write visible. If the error [refuses](Error::refuses_publication) the publication, it did not
+    /// happen. After any other error the outcome is unknown until [`crate::UnderStore::settle`]. After every error,
+    /// settle or abandon.
+    async fn publish(&mut self, condition: &Condition) -> Result<VersionToken>;
+
+    /// Cancels the write and deletes what was staged.
+    async fn abandon(&mut self) -> Result<()>;
+}
+
+/// The clock of time limits in records: milliseconds since 1970 at its first use in this process, and steady from then on,
+/// whatever happens to the clock of the machine. It also counts the time in which the machine is suspended.
+pub fn steady_now_ms() -> u64 {
+    static START: LazyLock<(Duration, Duration)> =
+        LazyLock::new(|| (since_boot(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()));
+    let (boot, wall) = *START;
+    (wall + since_boot().saturating_sub(boot)).as_millis() as u64
+}
+
+fn since_boot() -> Duration {
+    let now = clock_gettime(ClockId::Boottime);
+    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
+}
+
+impl StagedRecord {
+    /// Creates a record of a write of which only path and id are known.
+    pub fn named(path: StorePath, file_id: FileId) -> Self {
+        Self { path, file_id, len: 0, body: StagedBody::Named }
+    }
+
+    /// Lowers the time limit of the record to `since_ms` (by [`steady_now_ms`]), because no publish request was sent
+    /// after it. `settle` then waits only for requests from before. Zero if none is in flight.
+    pub fn not_published_since(self, since_ms: u64) -> Self {
+        self.map_time_limit(|publish_by_ms| since_ms.min(publish_by_ms))
+    }
+
+    /// The record after [`Staged::publish`] has failed with `error`, for a caller that will not try again.
+    pub fn after_failure(self, error: &Error) -> Self {
+        self.not_published_since(if error.refuses_publication() { 0 } else { steady_now_ms() })
+    }
+
+    /// Expresses the time limit by a clock that shows `now_ms` now, for a record that leaves this process.
+    pub fn exported(self, now_ms: u64) -> Self {
+        self.shift_time_limit(steady_now_ms(), now_ms)
+    }
+
+    /// The inverse of [`Self::exported`], for a record that comes from another process.
+    pub fn imported(self, now_ms: u64) -> Self {
+        self.shift_time_limit(now_ms, steady_now_ms())
+    }
+
+    fn shift_time_limit(self, from_ms: u64, to_ms: u64) -> Self {
+        self.map_time_limit(|ms| if ms == 0 { 0 } else { ms.saturating_add(to_ms).saturating_sub(from_ms) })
+    }
+
+    fn map_time_limit(mut self, change: impl FnOnce(u64) -> u64) -> Self {
+        match &mut self.body {
+            StagedBody::Small { publish_by_ms } | StagedBody::Upload { publish_by_ms: Some(publish_by_ms), .. } => {
+                *publish_by_ms = change(*publish_by_ms);
+            }
+            StagedBody::Named | StagedBody::Temp { .. } | StagedBody::Upload { publish_by_ms: None, .. } => {}
+        }
+        self
+    }
+
+    /// Encodes the record as shown in the module documentation.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(64 + self.path.as_str().len());
+        let tag = match &self.body {
+            StagedBody::Named => 0,
+            StagedBody::Temp { .. } => 1,
+            StagedBody::Upload { publish_by_ms: None, .. } => 2,
+            StagedBody::Upload { publish_by_ms: Some(_), .. } => 4,
+            StagedBody::Small { .. } => 3,
+        };
+        out.extend_from_slice(&[RECORD_VERSION, tag]);
+        out.extend_from_slice(&self.file_id.0);
+        out.extend_from_slice(&self.len.to_le_bytes());
+        put_text(&mut out, self.path.as_str());
+        match &self.body {
+            StagedBody::Named => {}
+            StagedBody::Temp { name, inode, mtime_ns } => {
+                out.extend_from_slice(&inode.to_le_bytes());
+                out.extend_from_slice(&mtime_ns.to_le_bytes());
+                put_text(&mut out, name);
+            }
+            StagedBody::Upload { upload_id, parts, publish_by_ms } => {
+                if let Some(publish_by_ms) = publish_by_ms {
+                    out.extend_from_slice(&publish_by_ms.to_le_bytes());
+                }
+                put_text(&mut out, upload_id);
+                out.extend_from_slice(&(parts.len() as u32).to_le_bytes());
+                for part in parts {
+                    out.extend_from_slice(&part.number.to_le_bytes());
+                    out.extend_from_slice(&part.len.to_le_bytes());
+                    put_text(&mut out, &part.tag);
+                }
+            }
+            StagedBody::Small { publish_by_ms } => out.extend_from_slice(&publish_by_ms.to_le_bytes()),
+        }
+        out
+    }
+
+    /// Decodes a record.
+    ///
+    /// # Errors
+    /// `BadRecord` for anything that [`StagedRecord::encode`] did not write.
+    pub fn decode(bytes: &[u8]) -> Result<Self> {
+        let mut reader = Reader(bytes);
+        if reader.array::<1>()? != [RECORD_VERSION] {
+            return Err(Error::BadRecord { reason: "its version is unknown" });
+        }
+        let [tag] = reader.array::<1>()?;
+        let file_id = FileId(reader.array()?);
+        let len = u64::from_le_bytes(reader.array()?);
+        let path = StorePath::parse(&reader.text()?)?;
+        let body = match tag {
+            0 => StagedBody::Named,
+            1 => StagedBody::Temp {
+                inode: u64::from_le_bytes(reader.array()?),
+                mtime_ns: i64::from_le_bytes(reader.array()?),
+                name: reader.text()?,
+            },
+            2 | 4 => {
+                let publish_by_ms = if tag == 4 { Some(u64::from_le_bytes(reader.array()?)) } else { None };
+                let upload_id = reader.text()?;
+                let count = u32::from_le_bytes(reader.array()?) as usize;
+                if count > PARTS_MAX {
+                    return Err(Error::BadRecord { reason: "it has more parts than an upload may have" });
+                }
+                let mut parts = Vec::new();
+                for _ in 0..count {
+                    let number = u32::from_le_bytes(reader.array()?);
+                    let len = u64::from_le_bytes(reader.array()?);
+                    parts.push(Part { number, len, tag: reader.text()? });
+                }
+                StagedBody::Upload { upload_id, parts, publish_by_ms }
+            }
+            3 => StagedBody::Small { publish_by_ms: u64::from_le_bytes(reader.array()?) },
+            _ => return Err(Error::BadRecord { reason: "its body is of an unknown kind" }),
+        };
+        if !reader.0.is_empty() {
+            return Err(Error::BadRecord { reason: "bytes are left over" });
+        }
+        Ok(Self { path, file_id, len, body })
+    }
+}
+
+/// The path of a temporary file in the staging folder of a file system.
+pub fn staging_path(file_id: FileId) -> String {
+    format!("{STAGING}/{file_id}")
+}
+
+/// The path of a temporary file beside its target, for targets to which a file from the staging folder cannot be moved.
+pub fn staging_path_beside(path: &StorePath, file_id: FileId) -> String {
+    let name = format!("{STAGING}-{file_id}");
+    match path.parent() {
+        Some(parent) if !parent.is_root() => format!("{parent}/{name}"),
+        _ => name,
+    }
+}
+
+/// Sorts parts and checks that they are numbered 1..=n.
+pub fn ordered_parts(path: &StorePath, mut parts: Vec<Part>) -> Result<Vec<Part>> {
+    parts.sort_by_key(|part| part.number);
+    let whole = parts.iter().zip(1..).all(|(part, number)| part.number == number);
+    if parts.is_empty() || parts.len() > PARTS_MAX || !whole {
+        return Err(Error::Store {
+            path: path.to_string(),
+            source: "the parts of the upload are not numbered 1, 2, 3... without a gap".into(),
+        });
+    }
+    Ok(parts)
+}
+
+fn put_text(out: &mut Vec<u8>, text: &str) {
+    let len = u16::try_from(text.len()).expect("paths, upload ids and etags are shorter than 64 KiB");
+    out.extend_from_slice(&len.to_le_bytes());
+    out.extend_from_slice(text.as_bytes());
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl Reader<'_> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(Error::BadRecord { reason: "it is cut short" })?;
+        self.0 = rest;
+        Ok(*head)
+    }
+
+    fn text(&mut self) -> Result<String> {
+        let len = usize::from(u16::from_le_bytes(self.array()?));
+        if len > self.0.len() {
+            return Err(Error::BadRecord { reason: "it is cut short" });
+        }
+        let (head, rest) = self.0.split_at(len);
+        self.0 = rest;
+        String::from_utf8(head.to_vec()).map_err(|_| Error::BadRecord { reason: "a text in it is not UTF-8" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn record(body: StagedBody) -> StagedRecord {
+        StagedRecord { path: StorePath::parse("d/f").unwrap(), file_id: FileId([7; 16]), len: 0x0102, body }
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let mut expected = vec![1, 3];
+        expected.extend([7; 16]);
+        expected.extend([2, 1, 0, 0, 0, 0, 0, 0, 3, 0, b'd', b'/', b'f', 9, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(record(StagedBody::Small { publish_by_ms: 9 }).encode(), expected);
+        // A timed upload starts like a small put and continues like an upload.
+        let upload = |publish_by_ms| record(StagedBody::Upload { upload_id: "u".into(), parts: vec![], publish_by_ms });
+        expected[1] = 4;
+        expected.extend([1, 0, b'u', 0, 0, 0, 0]);
+        assert_eq!(upload(Some(9)).encode(), expected);
+        expected[1] = 2;
+        expected.drain(31..39);
+        assert_eq!(upload(None).encode(), expected);
+    }
+
+    #[test]
+    fn every_prefix_and_every_suffix_is_refused() {
+        let parts = vec![Part { number: 1, len: 5, tag: "\"e\"".into() }];
+        for publish_by_ms in [None, Some(9)] {
+            let parts = parts.clone();
+            let bytes = record(StagedBody::Upload { upload_id: "u".into(), parts, publish_by_ms }).encode();
+            for end in 0..bytes.len() {
+                assert!(matches!(StagedRecord::decode(&bytes[..end]), Err(Error::BadRecord { .. })), "{end}");
+            }
+            let mut longer = bytes;
+            longer.push(0);
+            assert!(StagedRecord::decode(&longer).is_err());
+        }
+    }
+
+    #[test]
+    fn file_ids_round_trip_as_hex() {
+        let id = FileId([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]);
+        assert_eq!(id.to_string(), "000102030405060708090a0b0c0d0eff");
+        assert_eq!(FileId::from_hex(&id.to_string()), Some(id));
+        assert_eq!(FileId::from_hex("000102030405060708090A0B0C0D0EFF"), None);
+        assert_eq!(FileId::from_hex("+00102030405060708090a0b0c0d0eff"), None);
+    }
+
+    fn body() -> impl Strategy<Value = StagedBody> {
+        prop_oneof![
+            Just(StagedBody::Named),
+            (any::<u64>(), any::<i64>(), "[a-z/]{0,20}").prop_map(|(inode, mtime_ns, name)| StagedBody::Temp {
+                name,
+                inode,
+                mtime_ns
+            }),
+            (
+                "[ -~]{0,40}",
+                prop::collection::vec((any::<u32>(), any::<u64>(), "\\PC{0,9}"), 0..20),
+                any::<Option<u64>>()
+            )
+                .prop_map(|(upload_id, parts, publish_by_ms)| StagedBody::Upload {
+                    upload_id,
+                    parts: parts.into_iter().map(|(number, len, tag)| Part { number, len, tag }).collect(),
+                    publish_by_ms,
+                }),
+            any::<u64>().prop_map(|publish_by_ms| StagedBody::Small { publish_by_ms }),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn records_round_trip(path in "[a-zü %#+]{1,9}(/[a-z]{1,9}){0,3}", id: [u8; 16], len: u64, body in body()) {
+            let record = StagedRecord { path: StorePath::parse(&path).unwrap(), file_id: FileId(id), len, body };
+            prop_assert_eq!(StagedRecord::decode(&record.encode()).unwrap(), record);
+        }
+
+        #[test]
+        fn hostile_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let _ = StagedRecord::decode(&bytes);
+        }
+    }
+}

@@ -1,0 +1,420 @@
+//! The contract of an under-store: what every adapter guarantees, whatever system is behind it.
+//!
+//! - Paths are [`StorePath`]s relative to the mount. A path names a file or a directory. Where a store allows both
+//!   under one name, the file wins unless it is empty, and the listing reports the hidden directory as a [`Refusal`].
+//! - A directory stays until it is removed, also if the store has only keys and its last entry is deleted or renamed.
+//! - A [`VersionToken`] is opaque, and equal only for equal content. Every read carries one, and fails with
+//!   [`Error::VersionChanged`](crate::Error::VersionChanged) rather than return bytes of another version.
+//! - Listings are sorted by name in byte order, contain each name once, and come in bounded pages. Names that cannot be
+//!   served are reported beside the entries and never fail the listing. Citius' own temporary files are never listed.
+//! - A write is staged, sealed and published, and settled after a crash: see [`crate::Staged`]. A copy is a write whose
+//!   bytes the store takes from one of its own files.
+//!
+//! To add a system, implement [`UnderStore`] and add a line to the crate's table of [`Backend`](crate::Backend)s.
+
+use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, stream};
+
+use crate::{
+    Error, FileId, LocalDirectory, LocalVersion, OrphanedWrite, Result, Settled, Staged, StagedRecord, StorePath,
+    SweepReport, Traffic,
+};
+
+/// Maximum number of entries and refusals in one page of a listing, together.
+pub const PAGE_ENTRIES_MAX: usize = 1000;
+/// Maximum length of a version token in bytes.
+pub const TOKEN_BYTES_MAX: usize = 256;
+
+/// Identifies one version of one file, in the store's own way. Opaque.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct VersionToken(Arc<[u8]>);
+
+impl VersionToken {
+    /// Wraps a token.
+    ///
+    /// # Errors
+    /// `BadRecord` if it is longer than [`TOKEN_BYTES_MAX`].
+    pub fn new(bytes: &[u8]) -> Result<Self> {
+        if bytes.len() > TOKEN_BYTES_MAX {
+            return Err(Error::BadRecord { reason: "a version token is longer than 256 bytes" });
+        }
+        Ok(Self(Arc::from(bytes)))
+    }
+
+    /// The token's bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for VersionToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match std::str::from_utf8(&self.0) {
+            Ok(text) if text.chars().all(|c| c.is_ascii_graphic()) => f.write_str(text),
+            _ => self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}")),
+        }
+    }
+}
+
+/// The kind of a directory entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Kind {
+    /// A file.
+    File,
+    /// A directory.
+    Dir,
+}
+
+/// Metadata of a path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stat {
+    /// The kind.
+    pub kind: Kind,
+    /// Length in bytes; zero for a directory.
+    pub len: u64,
+    /// The version; empty for a directory.
+    pub token: VersionToken,
+    /// Modification time in milliseconds since 1970; zero where the store keeps none, as for directories that are only
+    /// prefixes.
+    pub mtime_ms: i64,
+}
+
+impl Stat {
+    /// Creates the metadata of a directory.
+    pub fn dir(mtime_ms: i64) -> Self {
+        Self { kind: Kind::Dir, len: 0, token: VersionToken(Arc::from([])), mtime_ms }
+    }
+
+    /// Whether this is a file.
+    pub fn is_file(&self) -> bool {
+        self.kind == Kind::File
+    }
+}
+
+/// An entry of a directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The last component of its path.
+    pub name: String,
+    /// Its metadata.
+    pub stat: Stat,
+}
+
+/// A name that exists in the store but cannot be served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusal {
+    /// The name; characters that cannot be shown are replaced.
+    pub name: String,
+    /// The reason, for users.
+    pub reason: &'static str,
+}
+
+/// Up to [`PAGE_ENTRIES_MAX`] names of a directory. Pages continue each other in order.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Page {
+    /// Entries that can be served.
+    pub entries: Vec<Entry>,
+    /// Names that cannot.
+    pub refused: Vec<Refusal>,
+}
+
+/// The pages of a listing.
+pub type Pages = BoxStream<'static, Result<Page>>;
+
+/// Receives the bytes of a read.
+///
+/// `receive` is called with consecutive offsets, from the start of the range to its end, on the thread that received
+/// the bytes from the network. It should copy them, compute checksums, and return. The offset may return to the start
+/// of the range once: then the bytes received so far were damaged in transit and must be discarded. If the read fails,
+/// no received byte may be used.
+pub trait ReadSink: Send {
+    /// Receives bytes that start at `offset` of the file.
+    fn receive(&mut self, offset: u64, bytes: &[u8]);
+}
+
+impl<F: FnMut(u64, &[u8]) + Send> ReadSink for F {
+    fn receive(&mut self, offset: u64, bytes: &[u8]) {
+        self(offset, bytes);
+    }
+}
+
+/// How a store checks the condition of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConditionalWrite {
+    /// In one step with the write.
+    Atomic,
+    /// Just before the write. Another program can write in between.
+    Racy,
+    /// Not at all. An existing file cannot be replaced.
+    Unsupported,
+}
+
+/// The abilities of an adapter. The adapter and its callers plan by it, and `citius mount check` shows it. Adapters of a
+/// protocol compute it from what they know about the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capabilities {
+    /// Whether the store accepts writes. If not, the fields about writes mean nothing.
+    pub writes: bool,
+    /// Whether directories can be listed. If not, files can only be found by path.
+    pub lists: bool,
+    /// How a small write checks that the file does not exist.
+    pub create_only: ConditionalWrite,
+    /// How a small write checks that it replaces the expected version.
+    pub replace: ConditionalWrite,
+    /// How multipart writes check both conditions.
+    pub large_writes: ConditionalWrite,
+    /// Whether a directory is renamed in one step. If not, every file in it is copied.
+    pub native_rename: bool,
+    /// Whether the store itself can copy files ([`Staged::copy`](crate::Staged::copy)). Some stores are known only
+    /// after the first attempt.
+    pub native_copy: bool,
+    /// Whether directories exist on their own. If not, they are key prefixes and marker objects.
+    pub real_directories: bool,
+    /// Whether [`UnderStore::local`] can return file descriptors.
+    pub descriptors: bool,
+    /// Maximum length of a file in bytes; `None` if only the store knows.
+    pub file_bytes_max: Option<u64>,
+    /// Whether names can contain ASCII control characters.
+    pub control_characters: bool,
+    /// Other characters that names cannot contain, besides the slash and NUL.
+    pub refused_characters: &'static str,
+    /// Maximum length in bytes of a path below the mount. The server itself may refuse shorter paths, because it also
+    /// counts the path of the mounted folder.
+    pub path_bytes_max: usize,
+    /// Whether the store deletes abandoned uploads by itself after a while, so that a sweep finds none.
+    pub expires_uploads: bool,
+}
+
+impl Capabilities {
+    /// Checks that a path contains only characters that this store allows in names.
+    pub fn check_name(&self, path: &StorePath) -> Result<()> {
+        let refuse = |reason| Err(Error::InvalidName { path: path.to_string(), reason });
+        if !self.control_characters && path.as_str().contains(|c: char| c.is_ascii_control()) {
+            return refuse("names on this under-store hold no control characters".to_owned());
+        }
+        match path.as_str().chars().find(|character| self.refused_characters.contains(*character)) {
+            Some(character) => refuse(format!("names on this under-store hold no {character:?}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a file is not longer than this store allows.
+    pub fn check_len(&self, path: &StorePath, len: u64) -> Result<()> {
+        match self.file_bytes_max {
+            Some(bytes_max) if len > bytes_max => Err(Error::TooLarge { path: path.to_string(), bytes_max }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Condition on the target of a publication or a rename.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Condition {
+    /// None: replace whatever exists.
+    Any,
+    /// Nothing exists at the target.
+    MustNotExist,
+    /// This version exists at the target.
+    Replaces(VersionToken),
+}
+
+/// Scope of a directory deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    /// Deletes the directory only if it is empty.
+    Empty,
+    /// Deletes the directory with everything in it. Can be repeated after a failure, and then continues. Object stores keep
+    /// what other programs write there meanwhile, and then report `NotEmpty`.
+    Recursive,
+}
+
+/// An open under-store. All methods can be called concurrently, inside a tokio runtime.
+#[async_trait]
+pub trait UnderStore: Send + Sync + fmt::Debug {
+    /// The mounted URI, without secrets.
+    fn uri(&self) -> &str;
+
+    /// The abilities of this store.
+    fn capabilities(&self) -> Capabilities;
+
+    /// The request counters, limits and retries of this store.
+    fn traffic(&self) -> &Traffic;
+
+    /// How long a request can still take effect after its sender has stopped waiting for it, or has died.
+    fn request_lifetime(&self) -> Duration {
+        self.traffic().settings().request_timeout
+    }
+
+    /// Finds out within seconds whether the mount works: the connection, the keys, the bucket or folder, the
+    /// permissions.
+    async fn check(&self) -> Result<()>;
+
+    /// Returns the metadata of a path.
+    async fn stat(&self, path: &StorePath) -> Result<Stat>;
+
+    /// Lists the names in a directory that come after `after` in byte order. An empty `after` lists all.
+    fn list(&self, dir: &StorePath, after: &str) -> Pages;
+
+    /// Reads `range` of the version `token` into `sink`: all of it, or an error.
+    async fn read(
+        &self,
+        path: &StorePath,
+        token: &VersionToken,
+        range: Range<u64>,
+        sink: &mut dyn ReadSink,
+    ) -> Result<()>;
+
+    /// Reads all `len` bytes of a version, like [`Self::read`]. Stores that provide a digest of the whole file verify
+    /// it here.
+    async fn read_whole(
+        &self,
+        path: &StorePath,
+        token: &VersionToken,
+        len: u64,
+        sink: &mut dyn ReadSink,
+    ) -> Result<()> {
+        self.read(path, token, 0..len, sink).await
+    }
+
+    /// Creates a directory. Its parent must exist.
+    async fn mkdir(&self, path: &StorePath) -> Result<()>;
+
+    /// Opens exactly this version for reading by io_uring. Returns `None` if the file is in no local file system: then use
+    /// [`UnderStore::read`].
+    async fn open_local(&self, path: &StorePath, token: &VersionToken) -> Result<Option<(OwnedFd, LocalVersion)>> {
+        let _ = (path, token);
+        Ok(None)
+    }
+
+    /// Whether one of the directories from `top` down to `path` is a symbolic link, so that `path` is not part of the tree
+    /// at `top`. Only folders know their links.
+    async fn is_behind_link(&self, top: &StorePath, path: &StorePath) -> Result<bool> {
+        let _ = (top, path);
+        Ok(false)
+    }
+
+    /// Finds a symbolic link below `dir` that leads to or through that tree, and returns its path relative to `dir`. Reads
+    /// every directory of the tree. Only folders know their links.
+    async fn find_inner_link(&self, dir: &StorePath) -> Result<Option<PathBuf>> {
+        let _ = dir;
+        Ok(None)
+    }
+
+    /// Deletes a file. If the store can compare versions, a request that arrives late does not delete a newer one.
+    async fn delete_file(&self, path: &StorePath) -> Result<()>;
+
+    /// Deletes a directory.
+    async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()>;
+
+    /// Renames a file or directory and returns the metadata of the target. The target of a directory must not exist. For
+    /// stores that copy, [`Self::finish_rename`] continues after a failure.
+    async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat>;
+
+    /// Continues a rename that an earlier call began at `began_ms` (since 1970, by the clock of the store), if the store renames by copying
+    /// ([`Capabilities::native_rename`]). Copies that exist are kept. What has changed in a source directory since then
+    /// stays there. If another program has created the target, that stays too, and the rename fails with
+    /// `AlreadyExists`.
+    async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
+        let _ = (from, to, began_ms);
+        Err(Error::NotSupported { store: self.uri().to_owned(), operation: "continue a rename" })
+    }
+
+    /// Starts a write. `len_hint` determines part sizes; a wrong hint costs requests but is never incorrect. The caller
+    /// has checked that `path` is not a directory: object stores do not check again.
+    async fn stage(&self, path: &StorePath, file_id: FileId, len_hint: Option<u64>) -> Result<Box<dyn Staged>>;
+
+    /// Stages and seals small files. The results have the order of the files.
+    async fn stage_all(&self, files: Vec<SmallFile>) -> Vec<Result<Box<dyn Staged>>> {
+        let stage = |file: SmallFile| async move {
+            let mut staged = self.stage(&file.path, file.file_id, Some(file.content.len() as u64)).await?;
+            staged.write(file.content).await?;
+            staged.seal().await?;
+            Ok(staged)
+        };
+        let staged: Vec<_> = files.into_iter().map(stage).collect();
+        stream::iter(staged).buffered(SMALL_FILES_IN_FLIGHT_MAX).collect().await
+    }
+
+    /// Publishes sealed writes, each under its condition; see [`Staged::publish`]. The results have the order of the files.
+    async fn publish_all(&self, files: &mut [(Box<dyn Staged>, Condition)]) -> Vec<Result<VersionToken>> {
+        let published: Vec<_> = files.iter_mut().map(|(staged, condition)| staged.publish(condition)).collect();
+        stream::iter(published).buffered(SMALL_FILES_IN_FLIGHT_MAX).collect().await
+    }
+
+    /// Publishes a sealed write, from any process, and returns the version that is now at its path. Repeating a
+    /// successful call succeeds again, unless another program has written there since.
+    async fn publish(&self, record: &StagedRecord, condition: &Condition) -> Result<VersionToken>;
+
+    /// Determines the outcome of a write after a crash. First makes sure that the write cannot appear any more; then
+    /// checks whether the file at the path is provably this write. Deletes temporary files. Idempotent.
+    async fn settle(&self, record: &StagedRecord) -> Result<Settled>;
+
+    /// Finds temporary files and uploads that writes left behind, and deletes those for which `dead` returns true.
+    async fn sweep(&self, dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport>;
+
+    /// The folder, if the store is one. Its path may lead to another one on each machine.
+    fn folder(&self) -> Option<crate::Folder> {
+        None
+    }
+
+    /// Access to file descriptors and metadata without a change of thread, if the store is a local file system. `None`
+    /// for file systems of a server, which may be slow or unreachable, and until a first call has found out which it
+    /// is.
+    fn local(&self) -> Option<&dyn LocalReads> {
+        None
+    }
+}
+
+/// Small files that are written at once, where each needs requests of its own.
+const SMALL_FILES_IN_FLIGHT_MAX: usize = 32;
+
+/// A file that is written as a whole.
+#[derive(Debug, Clone)]
+pub struct SmallFile {
+    /// Its path.
+    pub path: StorePath,
+    /// The id of the write.
+    pub file_id: FileId,
+    /// Its content.
+    pub content: Bytes,
+}
+
+/// Result of a stat on the calling thread.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LocalStat {
+    /// A file or directory.
+    Found(Stat),
+    /// Nothing exists there.
+    Missing,
+    /// The path leads into another file system than the mount's own, which may be slow or unreachable. Use
+    /// [`UnderStore::stat`].
+    OtherFileSystem,
+}
+
+/// Access that only a local file system offers: descriptors for the engine's io_uring, and metadata on the calling
+/// thread. Calls block for the duration of a system call and never leave the file system of the mounted folder.
+pub trait LocalReads: Send + Sync {
+    /// Returns the metadata of a path, on this thread.
+    fn stat_local(&self, path: &StorePath) -> Result<LocalStat>;
+
+    /// Opens a directory to look up names in it, on this thread. A directory in another file system fails with
+    /// `EscapesMount`, although [`UnderStore::stat`] may find it.
+    fn open_local_dir(&self, path: &StorePath) -> Result<LocalDirectory>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_bounded_and_print_readably() {
+        assert!(VersionToken::new(&[0; TOKEN_BYTES_MAX]).is_ok());
+        assert!(VersionToken::new(&[0; TOKEN_BYTES_MAX + 1]).is_err());
+        assert_eq!(format!("{:?}", VersionToken::new(b"\"abc\"").unwrap()), "\"abc\"");
+        assert_eq!(format!("{:?}", VersionToken::new(&[1, 255]).unwrap()), "01ff");
+    }
+}

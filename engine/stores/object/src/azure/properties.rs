@@ -1,0 +1,59 @@
+//! Reads the properties of a blob, as the headers that give them to its copy.
+//!
+//! Copy Blob keeps content type and metadata by itself, but not the tier and the tags, and it takes no encryption scope.
+
+use http::Method;
+
+use super::{Azure, FILE_ID_HEADER, METADATA_PREFIX, client::Request, xml::TagsAnswer};
+use crate::object::{CONTENT_HEADERS, Properties};
+use citius_store_http::BufferedResponse;
+use citius_understore::{Error, Operation, Result};
+
+pub(super) const ENCRYPTION_SCOPE: &str = "x-ms-encryption-scope";
+const TIER: &str = "x-ms-access-tier";
+
+impl Azure {
+    /// The headers of a version of a blob.
+    pub(super) async fn head_of(&self, key: &str, version: &str) -> Result<BufferedResponse> {
+        let head = self.send_head(key).await?;
+        if head.header("etag") != Some(version) {
+            return Err(Error::VersionChanged { path: key.to_owned() });
+        }
+        Ok(head)
+    }
+
+    pub(super) async fn all_properties(&self, key: &str, head: &BufferedResponse) -> Result<Properties> {
+        let is_metadata = |name: &str| name.starts_with(METADATA_PREFIX) && name != FILE_ID_HEADER;
+        let mut properties = Properties::select(&head.headers, |name| name == ENCRYPTION_SCOPE || is_metadata(name));
+        // Azure keeps no time of expiry.
+        for name in CONTENT_HEADERS.into_iter().filter(|name| *name != "expires") {
+            head.header(name).into_iter().for_each(|value| properties.push(format!("x-ms-blob-{name}"), value));
+        }
+        properties.append(self.uncopied_properties(key, head).await?);
+        Ok(properties)
+    }
+
+    /// Refuses to rename a blob whose copy would be encrypted with another key. One request if the blob has a scope.
+    pub(super) async fn check_default_scope(&self, head: &BufferedResponse) -> Result<()> {
+        let Some(scope) = head.header(ENCRYPTION_SCOPE) else { return Ok(()) };
+        let request = Request { query: &[("restype", "container")], ..Request::new(Operation::Stat, Method::HEAD, "") };
+        if self.client.send_checked(&request).await?.header("x-ms-default-encryption-scope") == Some(scope) {
+            return Ok(());
+        }
+        let operation = "rename a blob with an encryption scope of its own; copy it through Citius and delete it";
+        Err(Error::NotSupported { store: self.client.web.endpoint.clone(), operation })
+    }
+
+    /// The properties that Copy Blob must be told. One request if the blob has tags.
+    pub(super) async fn uncopied_properties(&self, key: &str, head: &BufferedResponse) -> Result<Properties> {
+        // An inferred tier follows the default of the account.
+        let has_own_tier = head.header("x-ms-access-tier-inferred") != Some("true");
+        let mut properties = Properties::select(&head.headers, |name| name == TIER && has_own_tier);
+        if head.header("x-ms-tag-count").is_some_and(|count| count != "0") {
+            let request = Request { query: &[("comp", "tags")], ..Request::new(Operation::Stat, Method::GET, key) };
+            let answer: TagsAnswer = self.client.send_checked(&request).await?.document(key)?;
+            properties.push_tags("x-ms-tags", &answer.tag_set);
+        }
+        Ok(properties)
+    }
+}

@@ -1,0 +1,123 @@
+//! Directory markers: objects that stand for a directory.
+//!
+//! A directory stays until it is removed. A prefix would vanish with its last key, so a directory gets a marker before an entry is
+//! removed from it. Afterwards would be too late: a crash, or a rename into the directory, could come in between.
+//!
+//! | key | written by | |
+//! |---|---|---|
+//! | `dir/` | Citius, S3A, the consoles | makes `dir` a directory |
+//! | `dir`, with metadata | Citius and Azure's tools, on Azure | the same |
+//! | `dir`, empty | older tools that mount buckets | is no file while there are keys under `dir/` |
+//! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
+//!
+//! All of them go when their directory is deleted or renamed.
+
+use std::hash::{BuildHasher, RandomState};
+
+use futures::future::{join, try_join};
+use tokio::sync::Mutex;
+
+use super::{
+    Inner,
+    protocol::{DirectoryMarker, ListStart, Object},
+};
+use citius_understore::{Error, Result, Stat, StorePath};
+
+const FOLDER_SUFFIX: &str = "_$folder$";
+/// Directories that can get a marker at the same time.
+const MARKER_LOCKS: usize = 32;
+
+/// Lets only one of many concurrent removals from a directory put its marker. Google allows one write of a key per second.
+#[derive(Default)]
+pub(super) struct MarkerLocks {
+    locks: [Mutex<()>; MARKER_LOCKS],
+    hasher: RandomState,
+}
+
+/// Whether an object is a marker that listings leave out.
+pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
+    object.len == 0 && key.ends_with(FOLDER_SUFFIX)
+}
+
+/// Proof that [`Inner::stat_for_removal`] has found no marker for this directory.
+pub(super) struct UnmarkedDirectory(StorePath);
+
+impl Inner {
+    /// Creates a directory marker. If its key ends in a slash, the length limit applies to the key with the slash.
+    pub(super) async fn put_marker(&self, dir_key: &str, path: &StorePath) -> Result<()> {
+        if self.protocol.rules().directory_marker == DirectoryMarker::WithSlash {
+            self.check_length(dir_key, path.as_str())?;
+        }
+        self.protocol.put_marker(dir_key).await
+    }
+
+    /// The metadata of a path that is about to be removed, and its directory if that needs [`Self::keep_directory`] first.
+    /// Costs one request more than a stat, at the same time.
+    pub(super) async fn stat_for_removal(&self, path: &StorePath) -> Result<(Stat, Option<UnmarkedDirectory>)> {
+        let Some(dir) = path.parent().filter(|dir| !dir.is_root()) else { return Ok((self.stat(path).await?, None)) };
+        let (stat, has_marker) = join(self.stat(path), self.has_marker(&dir)).await;
+        Ok((stat?, (!has_marker?).then_some(UnmarkedDirectory(dir))))
+    }
+
+    /// Gives a directory its marker. Keys that may delete but not write do without.
+    pub(super) async fn keep_directory(&self, dir: Option<UnmarkedDirectory>) -> Result<()> {
+        let Some(UnmarkedDirectory(dir)) = dir else { return Ok(()) };
+        let MarkerLocks { locks, hasher } = &self.marker_locks;
+        let _guard = locks[hasher.hash_one(dir.as_str()) as usize % MARKER_LOCKS].lock().await;
+        if self.has_marker(&dir).await? {
+            return Ok(());
+        }
+        if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
+            self.delete_if_empty(&self.key(&dir)?).await?;
+        }
+        match self.put_marker(&self.dir_key(&dir)?, &dir).await {
+            // A file of the same name hides the directory anyway.
+            Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. }) => Ok(()),
+            put => put,
+        }
+    }
+
+    async fn has_marker(&self, dir: &StorePath) -> Result<bool> {
+        let found = match self.protocol.rules().directory_marker {
+            // SeaweedFS 4.48 answers a HEAD request for `dir/` also if that is only a prefix.
+            DirectoryMarker::WithSlash => {
+                let dir_key = self.dir_key(dir)?;
+                let listed = self.keys(&dir_key, false, 1, &ListStart::First).await;
+                listed.map(|(keys, _)| keys.iter().any(|first| first.name.as_ref() == Ok(&dir_key)))
+            }
+            DirectoryMarker::WithoutSlash => self.protocol.head(&self.key(dir)?).await.map(|_| false),
+        };
+        match found {
+            // Without permission to list, nothing shows that a marker is missing.
+            Err(Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => Ok(true),
+            Err(Error::NotFound { .. }) => Ok(false),
+            found => found,
+        }
+    }
+
+    /// Deletes the markers that other tools put beside a directory. This comes before its entries are deleted, because an empty
+    /// object without them would be a file.
+    pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
+        let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
+        try_join(self.delete_if_empty(key), self.delete_if_empty(&format!("{key}{FOLDER_SUFFIX}"))).await.map(drop)
+    }
+
+    async fn delete_if_empty(&self, key: &str) -> Result<()> {
+        if self.check_length(key, key).is_err() {
+            return Ok(());
+        }
+        match self.protocol.head(key).await {
+            Ok(head) if head.object.len == 0 => self.protocol.delete_seen(key, &head.object.version).await,
+            Ok(_) | Err(Error::NotFound { .. } | Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => Ok(()),
+            Err(other) => Err(other),
+        }
+    }
+
+    /// Deletes the marker of a directory, if its key has no slash so that no listing returns it.
+    pub(super) async fn delete_marker_without_slash(&self, dir_key: &str) -> Result<()> {
+        match self.protocol.rules().directory_marker {
+            DirectoryMarker::WithSlash => Ok(()),
+            DirectoryMarker::WithoutSlash => self.protocol.delete(dir_key, None).await,
+        }
+    }
+}

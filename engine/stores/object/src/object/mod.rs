@@ -1,0 +1,548 @@
+//! Files and directories on top of the keys of an object store.
+//!
+//! ```text
+//!  UnderStore (paths, stats, staged writes) ── this module ──▶ Protocol (keys, objects, uploads) ── s3/, … ──▶ requests
+//! ```
+//! Each object has a version, such as an ETag or a generation. Reads send it as a precondition, so that no byte of
+//! another version is returned. The version in the answer is compared as well, because some servers ignore the
+//! precondition. A directory is a prefix with keys under it, or a marker object ([`DirectoryMarker`]). If an object and
+//! a prefix have the same name, the object is served, unless it is empty.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `protocol.rs` | [`Protocol`]: the requests that each store implements |
+//! | `digest.rs` | checksums of content that is sent and received |
+//! | `list.rs` | listings |
+//! | `markers.rs` | keeps directories, and knows the markers of other tools |
+//! | `properties.rs` | what an object has besides its content |
+//! | `tree.rs` | renames and deletions |
+//! | `rename_recovery.rs` | finishes interrupted renames |
+//! | `write.rs` | stages, publishes and settles writes, and removes orphaned uploads |
+//! | `parts.rs` | part sizes |
+
+mod digest;
+mod list;
+mod markers;
+mod parts;
+mod properties;
+mod protocol;
+mod rename_recovery;
+mod tree;
+mod write;
+
+use std::{fmt, ops::Range, sync::Arc};
+
+use async_trait::async_trait;
+use futures::StreamExt;
+
+pub(crate) use self::properties::{CONTENT_HEADERS, TagSet};
+use self::{digest::DigestCheck, markers::MarkerLocks, parts::PartSizes, rename_recovery::KnownCopies};
+pub use self::{
+    digest::{Digest, Kind as DigestKind, MD5_READ_BYTES_MAX},
+    properties::{NewObject, Properties},
+    protocol::{
+        Content, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, Object, Protocol, ReadRange, Rules, Upload,
+        UploadFencing, Uploads, UploadsStart,
+    },
+    write::retry_while_unavailable,
+};
+use citius_understore::{
+    Call, Capabilities, Condition, Depth, Error, Failure, FileId, Idempotency, Kind, Operation, OrphanedWrite, Pages,
+    ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, UnderStore, VersionToken,
+};
+
+/// A bucket, or a prefix of one, as an under-store.
+#[derive(Debug)]
+pub struct ObjectStore {
+    inner: Arc<Inner>,
+}
+
+/// State that the store shares with its listings and staged writes.
+struct Inner {
+    /// The URI without its secrets.
+    uri: String,
+    /// The mounted prefix, without slashes at its ends.
+    prefix: String,
+    traffic: Traffic,
+    protocol: Box<dyn Protocol>,
+    copies: KnownCopies,
+    marker_locks: MarkerLocks,
+}
+
+/// Written by hand, because the derived output of the clients would contain key ids, proxies and more.
+impl fmt::Debug for Inner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (endpoint, traffic) = (self.protocol.endpoint(), self.traffic.totals());
+        f.debug_struct("Objects")
+            .field("uri", &self.uri)
+            .field("endpoint", &endpoint)
+            .field("traffic", &traffic)
+            .finish()
+    }
+}
+
+impl ObjectStore {
+    /// Mounts a prefix of the bucket that `protocol` accesses. The prefix has no slash at either end.
+    pub fn new(uri: String, prefix: String, traffic: Traffic, protocol: Box<dyn Protocol>) -> Self {
+        let (copies, marker_locks) = (KnownCopies::default(), MarkerLocks::default());
+        Self { inner: Arc::new(Inner { uri, prefix, traffic, protocol, copies, marker_locks }) }
+    }
+}
+
+impl Inner {
+    fn capabilities(&self) -> Capabilities {
+        let rules = self.protocol.rules();
+        let prefix_bytes = if self.prefix.is_empty() { 0 } else { self.prefix.len() + 1 };
+        // The length of a file may be unknown when its write begins.
+        let parts_bytes_max = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, None).file_bytes_max();
+        Capabilities {
+            writes: true,
+            lists: true,
+            create_only: rules.create,
+            replace: rules.replace,
+            large_writes: rules.complete,
+            native_rename: false,
+            native_copy: rules.copies_parts,
+            real_directories: false,
+            descriptors: false,
+            file_bytes_max: Some(
+                rules.file_bytes_max.map_or(parts_bytes_max, |bytes_max| bytes_max.min(parts_bytes_max)),
+            ),
+            control_characters: false,
+            refused_characters: "",
+            path_bytes_max: rules.key_bytes_max.saturating_sub(prefix_bytes),
+            expires_uploads: rules.expires_uploads,
+        }
+    }
+
+    /// The key of a path.
+    fn key(&self, path: &StorePath) -> Result<String> {
+        self.capabilities().check_name(path)?;
+        let key = match path.as_str() {
+            "" => self.prefix.clone(),
+            path => self.prefix_key() + path,
+        };
+        self.check_length(&key, path.as_str())?;
+        Ok(key)
+    }
+
+    /// Refuses a key that the store would refuse or truncate. Errors call it `shown`.
+    fn check_length(&self, key: &str, shown: &str) -> Result<()> {
+        let bytes_max = self.protocol.rules().key_bytes_max;
+        if key.len() <= bytes_max {
+            return Ok(());
+        }
+        let reason = format!("the key, with the mounted prefix, is longer than {bytes_max} bytes");
+        Err(Error::InvalidName { path: shown.to_owned(), reason })
+    }
+
+    /// The prefix of all keys of this mount.
+    fn prefix_key(&self) -> String {
+        if self.prefix.is_empty() { String::new() } else { format!("{}/", self.prefix) }
+    }
+
+    /// The key of a directory with its slash, which is also the prefix of its entries. Empty for a whole bucket.
+    fn dir_key(&self, path: &StorePath) -> Result<String> {
+        let mut key = self.key(path)?;
+        if !key.is_empty() {
+            key.push('/');
+        }
+        Ok(key)
+    }
+
+    /// The key of a file; an error for the root.
+    fn object_key(&self, path: &StorePath) -> Result<String> {
+        if path.is_root() {
+            return Err(Error::IsADirectory { path: "/".into() });
+        }
+        self.key(path)
+    }
+
+    async fn head(&self, path: &StorePath) -> Result<Head> {
+        self.protocol.head(&self.object_key(path)?).await
+    }
+
+    /// Reads a range of a version. `is_whole` means that the range is the whole object.
+    async fn read(
+        &self,
+        path: &StorePath,
+        token: &VersionToken,
+        range: Range<u64>,
+        is_whole: bool,
+        landing: &mut dyn ReadSink,
+    ) -> Result<()> {
+        let changed = || Error::VersionChanged { path: path.to_string() };
+        let key = self.object_key(path)?;
+        if range.is_empty() {
+            // An HTTP range cannot be empty. The version is still checked.
+            let now = self.stat(path).await?;
+            return if now.token == *token { Ok(()) } else { Err(changed()) };
+        }
+        let version = version_text(token).ok_or_else(changed)?;
+        self.read_key(&key, path.as_str(), version, &range, is_whole, landing).await
+    }
+
+    /// Like [`Self::read`], for any key, even one that no path can name. Errors call it `path`. The range must not be
+    /// empty.
+    async fn read_key(
+        &self,
+        key: &str,
+        path: &str,
+        version: &str,
+        range: &Range<u64>,
+        is_whole: bool,
+        landing: &mut dyn ReadSink,
+    ) -> Result<()> {
+        let call = self.traffic.call(Operation::Read, Idempotency::Idempotent);
+        let mut progress = ReadProgress::new(is_whole, range);
+        loop {
+            match self.read_once(&call, path, key, version, &mut progress, landing).await {
+                Err(ReadFailure::Interrupted(_)) if self.traffic.wait_to_retry(&call, Failure::Broken).await => {
+                    // The connection broke after the last expected byte: the server announced more bytes than expected.
+                    // No range is left to request, so read everything again.
+                    if progress.left.is_empty() {
+                        progress = ReadProgress::new(is_whole, range);
+                    }
+                }
+                Err(ReadFailure::Corrupted(error)) if self.traffic.wait_to_retry(&call, Failure::Broken).await => {
+                    tracing::warn!(uri = self.uri, %error, "the content is damaged; reading it again");
+                    progress = ReadProgress::new(is_whole, range);
+                }
+                Err(ReadFailure::Interrupted(error) | ReadFailure::Corrupted(error) | ReadFailure::Failed(error)) => {
+                    return Err(error);
+                }
+                Ok(()) => return Ok(()),
+            }
+        }
+    }
+
+    /// Reads a range of an object into memory.
+    async fn read_piece(&self, key: &str, object: &Object, range: &Range<u64>) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let mut landing = |at: u64, piece: &[u8]| {
+            let at = (at - range.start) as usize;
+            bytes[at..at + piece.len()].copy_from_slice(piece);
+        };
+        self.read_key(key, key, &object.version, range, *range == (0..object.len), &mut landing).await?;
+        Ok(bytes)
+    }
+
+    /// Reads the remaining bytes. A retry continues where the last attempt stopped.
+    async fn read_once(
+        &self,
+        call: &Call,
+        path: &str,
+        key: &str,
+        version: &str,
+        progress: &mut ReadProgress,
+        landing: &mut dyn ReadSink,
+    ) -> Result<(), ReadFailure> {
+        let Range { start, end } = progress.left;
+        let wrong_length = |got| Error::WrongLength { path: path.to_owned(), expected: end - start, got };
+        let wanted = ReadRange { range: start..end, is_whole: progress.is_whole };
+        let content = self.protocol.get(call, key, version, wanted).await?;
+        if content.version != version {
+            return Err(Error::VersionChanged { path: path.to_owned() }.into());
+        }
+        if content.range != progress.left {
+            let got = content.range.end.saturating_sub(content.range.start);
+            let is_shifted = got == end - start;
+            let (path, expected) = (path.to_owned(), start..end);
+            let shifted = || Error::WrongRange { path, expected, got: content.range };
+            return Err(if is_shifted { shifted() } else { wrong_length(got) }.into());
+        }
+        // If the connection broke, the checksum of the first answer covers its bytes and the remaining ones together.
+        if progress.check.is_none() {
+            progress.check = content.digest.and_then(|digest| digest.check(end - start));
+        }
+        // After the first bytes have arrived, the remaining range is no longer the whole object.
+        progress.is_whole = false;
+        let mut chunks = content.chunks;
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(ReadFailure::Interrupted)?;
+            let len = chunk.len() as u64;
+            if len > end - progress.left.start {
+                return Err(wrong_length(progress.left.start - start + len).into());
+            }
+            if let Some(check) = &mut progress.check {
+                check.update(&chunk);
+            }
+            landing.receive(progress.left.start, &chunk);
+            self.traffic.count_read(len);
+            progress.left.start += len;
+            self.traffic.pace_read(len).await;
+        }
+        if !progress.left.is_empty() {
+            return Err(wrong_length(progress.left.start - start).into());
+        }
+        let damaged = |digest| ReadFailure::Corrupted(Error::ChecksumMismatch { path: path.to_owned(), digest });
+        progress.check.take().map_or(Ok(()), |check| check.finish().map_err(damaged))
+    }
+
+    async fn stat(&self, path: &StorePath) -> Result<Stat> {
+        if path.is_root() {
+            return Ok(Stat::dir(0));
+        }
+        let empty = match self.head(path).await {
+            Ok(head) if head.object.len > 0 => return to_stat(path.as_str(), &head.object),
+            Ok(head) => Some(head.object),
+            Err(Error::IsADirectory { .. }) => return Ok(Stat::dir(0)),
+            Err(Error::NotFound { .. }) => None,
+            Err(other) => return Err(other),
+        };
+        match (self.has_keys(&self.dir_key(path)?).await, empty) {
+            (Ok(true), _) => Ok(Stat::dir(0)),
+            (Ok(false) | Err(Error::PermissionDenied { .. }), Some(empty)) => to_stat(path.as_str(), &empty),
+            (Ok(false), None) => Err(Error::NotFound { path: path.to_string() }),
+            (Err(error), _) => Err(error),
+        }
+    }
+}
+
+#[async_trait]
+impl UnderStore for ObjectStore {
+    fn uri(&self) -> &str {
+        &self.inner.uri
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.inner.capabilities()
+    }
+
+    fn traffic(&self) -> &Traffic {
+        &self.inner.traffic
+    }
+
+    async fn check(&self) -> Result<()> {
+        let Inner { protocol, prefix, uri, .. } = &*self.inner;
+        let dir_key = self.inner.dir_key(&StorePath::root())?;
+        protocol.check(&dir_key).await?;
+        // Mounting an object instead of a prefix would show an empty directory. An empty object may be another
+        // program's directory marker.
+        let is_object = !prefix.is_empty() && protocol.head(prefix).await.is_ok_and(|head| head.object.len > 0);
+        match is_object && !self.inner.has_keys(&dir_key).await? {
+            true => Err(Error::NotAFolder { path: uri.clone() }),
+            false => Ok(()),
+        }
+    }
+
+    async fn stat(&self, path: &StorePath) -> Result<Stat> {
+        self.inner.stat(path).await
+    }
+
+    fn list(&self, dir: &StorePath, after: &str) -> Pages {
+        list::pages(Arc::clone(&self.inner), dir.clone(), after.to_owned())
+    }
+
+    async fn read(
+        &self,
+        path: &StorePath,
+        token: &VersionToken,
+        range: Range<u64>,
+        landing: &mut dyn ReadSink,
+    ) -> Result<()> {
+        self.inner.read(path, token, range, false, landing).await
+    }
+
+    async fn read_whole(
+        &self,
+        path: &StorePath,
+        token: &VersionToken,
+        len: u64,
+        landing: &mut dyn ReadSink,
+    ) -> Result<()> {
+        self.inner.read(path, token, 0..len, true, landing).await
+    }
+
+    async fn mkdir(&self, path: &StorePath) -> Result<()> {
+        match self.inner.stat(path).await {
+            Ok(_) => Err(Error::AlreadyExists { path: path.to_string() }),
+            Err(Error::NotFound { .. }) => self.inner.put_marker(&self.inner.dir_key(path)?, path).await,
+            Err(other) => Err(other),
+        }
+    }
+
+    async fn delete_file(&self, path: &StorePath) -> Result<()> {
+        // Object stores report success when they delete a missing key, so check first.
+        let (stat, parent) = self.inner.stat_for_removal(path).await?;
+        if !stat.is_file() {
+            return Err(Error::IsADirectory { path: path.to_string() });
+        }
+        self.inner.keep_directory(parent).await?;
+        let version = version_text(&stat.token).expect("the token was made of a text");
+        self.inner.protocol.delete_seen(&self.inner.object_key(path)?, version).await
+    }
+
+    async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
+        if path.is_root() {
+            let reason = "it is the root of the mount, which cannot be created, moved or deleted".to_owned();
+            return Err(Error::InvalidName { path: "/".into(), reason });
+        }
+        let (stat, parent) = self.inner.stat_for_removal(path).await?;
+        if stat.is_file() {
+            return Err(Error::NotADirectory { path: path.to_string() });
+        }
+        self.inner.delete_dir(path, depth, parent).await
+    }
+
+    async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
+        if from != to && from.contains(to) {
+            let reason = "a directory cannot be moved into itself".to_owned();
+            return Err(Error::InvalidName { path: to.to_string(), reason });
+        }
+        let (stat, parent) = match from.parent().is_some_and(|parent| parent.contains(to)) {
+            // The target keeps the directory.
+            true => (self.inner.stat(from).await?, None),
+            false => self.inner.stat_for_removal(from).await?,
+        };
+        if from == to {
+            return Ok(stat);
+        }
+        self.inner.keep_directory(parent).await?;
+        if stat.is_file() {
+            self.inner.rename_file(from, to, condition).await
+        } else {
+            self.inner.rename_dir(from, to, condition).await
+        }
+    }
+
+    async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
+        let (source, target) = (self.inner.stat(from).await?, self.inner.stat(to).await);
+        match target.map(|target| (source.kind, target.kind)) {
+            Ok((Kind::File, Kind::File)) if from != to => self.inner.finish_rename_file(from, to).await,
+            Ok((Kind::Dir, Kind::Dir)) if !from.contains(to) => self.inner.finish_rename_dir(from, to, began_ms).await,
+            _ => self.rename(from, to, &Condition::MustNotExist).await,
+        }
+    }
+
+    async fn stage(&self, path: &StorePath, file_id: FileId, len_hint: Option<u64>) -> Result<Box<dyn Staged>> {
+        Ok(Box::new(write::StagedObject::new(&self.inner, path.clone(), file_id, len_hint)?))
+    }
+
+    async fn publish(&self, record: &StagedRecord, condition: &Condition) -> Result<VersionToken> {
+        let new = NewObject { file_id: record.file_id, properties: Properties::default() };
+        self.inner.publish_upload(record, &new, condition).await
+    }
+
+    async fn settle(&self, record: &StagedRecord) -> Result<Settled> {
+        self.inner.settle(record).await
+    }
+
+    async fn sweep(&self, dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport> {
+        self.inner.sweep(dead).await
+    }
+}
+
+/// Progress of a read.
+struct ReadProgress {
+    /// The whole object is requested, and no byte has arrived yet.
+    is_whole: bool,
+    left: Range<u64>,
+    /// Compares the received and the remaining bytes with the checksum that the store sent.
+    check: Option<DigestCheck>,
+}
+
+impl ReadProgress {
+    fn new(is_whole: bool, range: &Range<u64>) -> Self {
+        Self { is_whole, left: range.clone(), check: None }
+    }
+}
+
+/// Reason why an attempt to read stopped.
+enum ReadFailure {
+    /// The connection broke. The bytes received so far may be good.
+    Interrupted(Error),
+    /// All bytes arrived, but their checksum is wrong.
+    Corrupted(Error),
+    Failed(Error),
+}
+
+impl From<Error> for ReadFailure {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Checks the prefix of a URI, and removes slashes at its end. The prefix is not percent-decoded. Errors call the URI
+/// `shown`.
+pub fn check_prefix(prefix: &str, shown: &str) -> Result<String> {
+    let refuse = |reason: String| Err(Error::InvalidUri { uri: shown.to_owned(), reason });
+    let prefix = prefix.trim_end_matches('/');
+    if prefix.starts_with('/') {
+        return refuse("the prefix begins with a slash; remove it".to_owned());
+    }
+    if let Err(Error::InvalidName { reason, .. }) = StorePath::parse(prefix) {
+        return refuse(format!("the prefix cannot be used: {reason}"));
+    }
+    Ok(prefix.to_owned())
+}
+
+/// The version of an object as a token.
+fn token_of(path: &str, version: &str) -> Result<VersionToken> {
+    if version.trim_matches('"').is_empty() {
+        return Err(Error::store(
+            path,
+            "the store sent no version for this object, so changes of it cannot be detected",
+        ));
+    }
+    VersionToken::new(version.as_bytes())
+}
+
+/// The version that a token contains; `None` if the token is of another kind of store.
+pub fn version_text(token: &VersionToken) -> Option<&str> {
+    std::str::from_utf8(token.as_bytes()).ok()
+}
+
+fn to_stat(path: &str, object: &Object) -> Result<Stat> {
+    let token = token_of(path, &object.version)?;
+    Ok(Stat { kind: Kind::File, len: object.len, token, mtime_ms: object.mtime_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::s3;
+    use citius_understore::Secret;
+
+    fn mounted(uri: &str) -> Arc<Inner> {
+        let options = [("aws_access_key_id", "k"), ("aws_secret_access_key", "s")];
+        let options: BTreeMap<_, _> = options.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
+        s3::open_aws(uri, &options).unwrap().inner
+    }
+
+    proptest! {
+        /// If a name came back changed, it would be another file.
+        #[test]
+        fn names_round_trip_through_keys(
+            prefix in "([a-z %#+~\\PC&&[^/\\x00-\\x1f\\x7f]]{1,8})?",
+            names in prop::collection::vec("[\\PC&&[^/]]{1,20}", 1..5),
+        ) {
+            let uri = if prefix.is_empty() { "s3://b".to_owned() } else { format!("s3://b/{prefix}") };
+            let path = names.join("/");
+            let (Ok(path), false) = (StorePath::parse(&path), matches!(prefix.as_str(), "." | "..")) else {
+                return Ok(());
+            };
+            let inner = mounted(&uri);
+            let key = inner.object_key(&path).unwrap();
+            // The name as a listing of the directory returns it.
+            let dir_key = inner.dir_key(&path.parent().unwrap()).unwrap();
+            prop_assert_eq!(key.strip_prefix(&dir_key), Some(path.name()));
+        }
+    }
+
+    #[test]
+    fn refuses_unsupported_names() {
+        let inner = mounted("s3://b/prefix");
+        for bad in ["a\nb", "a\x7f", &vec!["x".repeat(250); 5].join("/")] {
+            let refused = inner.key(&StorePath::parse(bad).unwrap());
+            assert!(matches!(refused, Err(Error::InvalidName { .. })), "{bad:?}");
+        }
+        assert!(matches!(inner.object_key(&StorePath::root()), Err(Error::IsADirectory { .. })));
+        assert_eq!(inner.dir_key(&StorePath::root()).unwrap(), "prefix/");
+        assert_eq!(mounted("s3://b").dir_key(&StorePath::root()).unwrap(), "");
+    }
+}

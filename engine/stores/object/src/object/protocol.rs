@@ -1,0 +1,306 @@
+//! The requests that each object store implements. Files, directories, sorted listings, staged writes and renames are
+//! built on them once for all stores.
+//!
+//! Keys are complete: they contain the mounted prefix, and errors name them. The version of an object is a text that
+//! the store returns and accepts in preconditions, such as an ETag or a generation. Different content has different
+//! versions.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+
+use super::{
+    digest::Digest,
+    properties::{NewObject, Properties},
+};
+use citius_understore::{COPY, Call, Condition, ConditionalWrite, Error, FileId, Part, Result};
+
+/// Length, version and time of an object.
+#[derive(Debug, Clone)]
+pub struct Object {
+    /// Length in bytes.
+    pub len: u64,
+    /// Empty if the store sends none.
+    pub version: String,
+    /// Time of the last change in milliseconds since 1970; zero if the store records none.
+    pub mtime_ms: i64,
+}
+
+/// The answer to a HEAD request: an object, and the id of the Citius write that created it.
+#[derive(Debug)]
+pub struct Head {
+    /// Length, version and time.
+    pub object: Object,
+    /// The id in the object's metadata; `None` if another program wrote the object.
+    pub file_id: Option<FileId>,
+}
+
+/// A range of an object to read.
+#[derive(Debug, Clone)]
+pub struct ReadRange {
+    /// Bytes to read.
+    pub range: Range<u64>,
+    /// Whether the range is the whole object.
+    pub is_whole: bool,
+}
+
+/// Content of an object, from the start of the requested range.
+pub struct Content {
+    /// The range that the store says it sends.
+    pub range: Range<u64>,
+    /// The version of the object.
+    pub version: String,
+    /// The checksum of exactly this range, if the store sent one.
+    pub digest: Option<Digest>,
+    /// The content in pieces.
+    pub chunks: BoxStream<'static, Result<Bytes>>,
+}
+
+/// A key or common prefix in a listing.
+#[derive(Debug)]
+pub struct Key {
+    /// The decoded name. If the key is not UTF-8, the error has it with replacement characters.
+    pub name: std::result::Result<String, String>,
+    /// `None` for a common prefix.
+    pub object: Option<Object>,
+}
+
+/// The start of a page of keys.
+#[derive(Debug, Clone)]
+pub enum ListStart {
+    /// The first key.
+    First,
+    /// The first key behind this one.
+    After(String),
+    /// The token that the previous page ended with.
+    Token(String),
+}
+
+/// A request for a page of keys.
+#[derive(Debug)]
+pub struct ListQuery<'a> {
+    /// Beginning of all keys.
+    pub prefix: &'a str,
+    /// Whether keys with a slash behind the prefix are grouped into common prefixes.
+    pub is_delimited: bool,
+    /// Largest number of keys to return.
+    pub count_max: usize,
+    /// Start of the page.
+    pub from: &'a ListStart,
+}
+
+/// A page of keys, in the store's order.
+#[derive(Debug)]
+pub struct Keys {
+    /// Keys and common prefixes.
+    pub keys: Vec<Key>,
+    /// Token of the next page; `None` on the last one.
+    pub next: Option<String>,
+}
+
+/// A multipart upload in progress.
+#[derive(Debug)]
+pub struct Upload {
+    /// `None` if the key is not UTF-8.
+    pub key: Option<String>,
+    /// The store's id of the upload.
+    pub id: String,
+    /// The Citius write that the upload belongs to, if the upload id or the store tells.
+    pub file_id: Option<FileId>,
+    /// Start of the upload in milliseconds since 1970.
+    pub begun_ms: i64,
+}
+
+/// A page of uploads in progress.
+#[derive(Debug, Default)]
+pub struct Uploads {
+    /// Uploads on this page.
+    pub uploads: Vec<Upload>,
+    /// Start of the next page; `None` on the last one.
+    pub next: Option<UploadsStart>,
+}
+
+/// The start of a page of uploads.
+#[derive(Debug, Clone)]
+pub struct UploadsStart {
+    /// The last key of the previous page.
+    pub key: String,
+    /// The last upload id of the previous page.
+    pub id: String,
+}
+
+/// The way to make sure that an upload of unknown outcome cannot be completed later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UploadFencing {
+    /// An aborted upload can never be completed.
+    Abort,
+    /// The store cannot be made to refuse an upload without effects that readers or other writers of the key would see.
+    /// So no request to complete it is sent after a deadline, as with a PUT. After the deadline, aborting it removes
+    /// what can be removed.
+    Deadline,
+}
+
+/// The key of the object that marks a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirectoryMarker {
+    /// `dir/`: the directory's key with its slash, which is also among the keys under its prefix.
+    WithSlash,
+    /// `dir`: the key without the slash, with metadata that marks it as a directory. [`Protocol::head`] reports it as
+    /// one. Requests and listings still name the marker `dir/`, in the position of `dir`.
+    WithoutSlash,
+}
+
+/// Limits and guarantees of an object store.
+#[derive(Debug, Clone, Copy)]
+pub struct Rules {
+    /// Largest length of a key.
+    pub key_bytes_max: usize,
+    /// Largest write that is sent as a single PUT.
+    pub small_bytes_max: u64,
+    /// Length of the first parts of an upload. Parts grow if a file would otherwise have too many.
+    pub part_bytes: u64,
+    /// Largest length of a part.
+    pub part_bytes_max: u64,
+    /// Largest object, if that is less than all parts could hold.
+    pub file_bytes_max: Option<u64>,
+    /// Keys that one request may delete.
+    pub delete_keys_max: usize,
+    /// How a PUT checks that no object exists at its key.
+    pub create: ConditionalWrite,
+    /// How a PUT checks that it replaces a given version.
+    pub replace: ConditionalWrite,
+    /// How preconditions on the completion of an upload are checked.
+    pub complete: ConditionalWrite,
+    /// How a later completion of an upload is prevented.
+    pub upload_fencing: UploadFencing,
+    /// The key of directory markers.
+    pub directory_marker: DirectoryMarker,
+    /// Whether the store can copy parts of an upload from existing objects: [`Protocol::copy_parts`].
+    pub copies_parts: bool,
+    /// Whether the store itself removes parts that never became an object, so that no garbage collection is needed.
+    pub expires_uploads: bool,
+}
+
+/// The requests of an object store. They are retried inside, so errors are final.
+#[async_trait]
+pub trait Protocol: Send + Sync {
+    /// The name of the server in error messages.
+    fn endpoint(&self) -> &str;
+
+    /// Limits and guarantees of the store.
+    fn rules(&self) -> Rules;
+
+    /// Checks address, credentials, bucket and permissions by listing keys under a prefix.
+    async fn check(&self, prefix: &str) -> Result<()>;
+
+    /// The object at a key.
+    ///
+    /// # Errors
+    /// `NotFound` if no object exists, `IsADirectory` if it is a directory marker.
+    async fn head(&self, key: &str) -> Result<Head>;
+
+    /// Reads content of a version, as a request of `call`.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the object has another version.
+    async fn get(&self, call: &Call, key: &str, version: &str, wanted: ReadRange) -> Result<Content>;
+
+    /// The properties of a version, to give them to a copy.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the object has another version.
+    async fn properties(&self, key: &str, version: &str) -> Result<Properties>;
+
+    /// Lists a page of keys.
+    async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys>;
+
+    /// Puts a whole object, and returns its version.
+    ///
+    /// # Errors
+    /// `AlreadyExists` or `Conflict` if the condition does not hold, as far as [`Rules`] promises an atomic check.
+    async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String>;
+
+    /// Puts an empty object that marks a directory. `key` ends in a slash.
+    async fn put_marker(&self, key: &str) -> Result<()>;
+
+    /// Deletes a key if it has this version. A missing key is no error. If the store cannot compare versions, the
+    /// version is checked just before.
+    ///
+    /// # Errors
+    /// `Conflict` if the object has another version.
+    async fn delete(&self, key: &str, version: Option<&str>) -> Result<()>;
+
+    /// Deletes a key that was just seen in this version. Unlike [`Protocol::delete`], it spends no request on a check: the
+    /// version only keeps a request that arrives late from deleting a newer object, in stores that compare versions.
+    ///
+    /// # Errors
+    /// `Conflict` if the store has found another version.
+    async fn delete_seen(&self, key: &str, version: &str) -> Result<()> {
+        self.delete(key, Some(version).filter(|_| self.rules().replace == ConditionalWrite::Atomic)).await
+    }
+
+    /// Deletes keys with their versions like [`Protocol::delete_seen`], at most [`Rules::delete_keys_max`] with one request.
+    async fn delete_all_seen(&self, objects: &[(String, String)]) -> Result<()> {
+        for (key, version) in objects {
+            self.delete_seen(key, version).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the store could not hold a copy of the object at `to`, even though that key is not too long by itself.
+    async fn check_copy(&self, from: &str, to: &str) -> Result<()> {
+        let _ = (from, to);
+        Ok(())
+    }
+
+    /// Copies an object with its properties if it still has the given version, and checks the copy.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the source has another version. `AlreadyExists` or `Conflict` if the condition on the target does not
+    /// hold, as far as the store checks it. `Conflict` also if only the object at the target can show whether the copy was made.
+    async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object>;
+
+    /// Starts a multipart upload, and returns its id.
+    async fn begin_upload(&self, key: &str, new: &NewObject) -> Result<String>;
+
+    /// Sends one part. A part that is sent again replaces itself.
+    async fn put_part(
+        &self,
+        key: &str,
+        upload_id: &str,
+        number: u32,
+        content: Vec<Bytes>,
+        new: &NewObject,
+    ) -> Result<Part>;
+
+    /// Fills an upload with a copy of an object if that still has the given version, and returns the parts.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the source has another version, `NotSupported` if the store cannot copy parts.
+    async fn copy_parts(&self, from: &str, object: &Object, to: &str, upload_id: &str) -> Result<Vec<Part>> {
+        let _ = (from, object, to, upload_id);
+        Err(Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY })
+    }
+
+    /// Combines the parts of an upload into an object, and returns its version.
+    ///
+    /// # Errors
+    /// `StagedLost` if the upload no longer exists, `AlreadyExists` or `Conflict` if the condition does not hold.
+    async fn complete_upload(
+        &self,
+        key: &str,
+        upload_id: &str,
+        parts: &[Part],
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<String>;
+
+    /// Ends an upload without creating an object. A missing upload is no error. With [`UploadFencing::Abort`] the
+    /// upload can never be completed afterwards.
+    async fn abort_upload(&self, key: &str, upload_id: &str) -> Result<()>;
+
+    /// Lists a page of uploads in progress whose keys begin with `prefix`.
+    async fn uploads(&self, prefix: &str, from: Option<&UploadsStart>) -> Result<Uploads>;
+}

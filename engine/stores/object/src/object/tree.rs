@@ -1,0 +1,422 @@
+//! Renames and deletions of files and directories.
+//!
+//! Object stores have no rename. A file is copied on the condition that its version has not changed, the copy is
+//! checked, and only the copied version is deleted. A directory rename copies all objects before it deletes any, so a
+//! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
+
+use std::{collections::HashMap, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+
+use super::{
+    Inner,
+    list::KEYS_MAX,
+    markers::{UnmarkedDirectory, is_folder_marker},
+    protocol::{DirectoryMarker, Key, ListStart, Object},
+    to_stat, version_text,
+};
+use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
+use citius_understore::{Condition, Depth, Error, Result, SUCCESS_MARKER, Stat, StorePath};
+
+/// Copies or deletions of one directory in flight at once.
+const REQUESTS_IN_FLIGHT_MAX: usize = 8;
+/// How far the servers of a store may disagree about the time.
+const CLOCK_DIFFERENCE_MS_MAX: i64 = 60_000;
+/// Keys that a recursive deletion lists before it deletes them, in about 200 MB. Then the same listing goes on.
+const LISTED_KEYS_MAX: usize = 1_000_000;
+/// Listings after a recursive deletion that may still show deleted keys, and the pause between them.
+const DELETE_IDLE_ROUNDS_MAX: usize = 10;
+const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The state in which a rename of a directory starts.
+pub(super) struct MoveBegun {
+    /// The keys of copies that exist already, with the versions of their sources.
+    pub(super) copied: HashMap<String, String>,
+    /// When the rename began, in milliseconds since 1970 by the clock of the store; `None` if it begins now.
+    pub(super) at_ms: Option<u64>,
+}
+
+impl MoveBegun {
+    /// Records an object that the rename has written, and so had begun before.
+    pub(super) fn record_write(&mut self, object: &Object) {
+        if let Ok(mtime_ms @ 1..) = u64::try_from(object.mtime_ms) {
+            self.at_ms = self.at_ms.map(|at_ms| at_ms.min(mtime_ms));
+        }
+    }
+
+    /// Whether an object came after the rename had begun, so that it is not part of it.
+    pub(super) fn is_later(&self, object: &Object) -> bool {
+        self.at_ms.is_some_and(|at_ms| is_newer(object, i64::try_from(at_ms).unwrap_or(i64::MAX)))
+    }
+}
+
+/// Whether an object was certainly written after a time of the store.
+pub(super) fn is_newer(object: &Object, than_ms: i64) -> bool {
+    object.mtime_ms > than_ms.saturating_add(CLOCK_DIFFERENCE_MS_MAX)
+}
+
+/// An object of a directory that is renamed, with its new key.
+struct MovedKey {
+    key: String,
+    object: Object,
+    target: String,
+}
+
+impl Inner {
+    /// Copies one object, only if it still has this version, and checks the copy.
+    async fn copy(&self, from_key: &str, object: &Object, to_key: &str, condition: &Condition) -> Result<Object> {
+        let copy = match self.protocol.copy(from_key, object, to_key, condition).await {
+            Err(error @ (Error::Conflict { .. } | Error::WrongCopy { .. })) => {
+                return self.confirm_copy(from_key, object, to_key, error).await;
+            }
+            copied => copied?,
+        };
+        if copy.len != object.len {
+            return Err(Error::WrongLength { path: to_key.to_owned(), expected: object.len, got: copy.len });
+        }
+        self.copies.add(to_key, &object.version, &copy.version);
+        Ok(copy)
+    }
+
+    /// Deletes a directory. `parent` is kept first.
+    pub(super) async fn delete_dir(
+        &self,
+        path: &StorePath,
+        depth: Depth,
+        parent: Option<UnmarkedDirectory>,
+    ) -> Result<()> {
+        let dir_key = self.dir_key(path)?;
+        let hidden = match depth {
+            Depth::Empty => {
+                Some(self.list_empty(&dir_key).await?.ok_or_else(|| Error::NotEmpty { path: path.to_string() })?)
+            }
+            Depth::Recursive => None,
+        };
+        self.keep_directory(parent).await?;
+        self.delete_markers_beside(&dir_key).await?;
+        let Some(objects) = hidden else { return self.delete_tree(&dir_key).await };
+        self.delete_listed(ListedTree { objects, markers: Vec::new() }).await?;
+        self.protocol.delete(&dir_key, None).await
+    }
+
+    /// The keys and versions of the markers that a directory hides; `None` if it has entries.
+    async fn list_empty(&self, dir_key: &str) -> Result<Option<Vec<(String, String)>>> {
+        let is_entry = |key: &str| key.strip_prefix(dir_key).is_some_and(|name| !name.contains('/'));
+        let (mut hidden, mut next) = (Vec::new(), Some(ListStart::First));
+        while let Some(from) = next {
+            // With a delimiter, SeaweedFS lists directories that are gone until it has cleaned up.
+            let (keys, more) = self.keys(dir_key, false, KEYS_MAX, &from).await?;
+            for Key { name, object } in keys {
+                match (name, object) {
+                    (Ok(key), _) if key == dir_key => {}
+                    (Ok(key), Some(object)) if is_folder_marker(&key, &object) && is_entry(&key) => {
+                        hidden.push((key, object.version))
+                    }
+                    _ => return Ok(None),
+                }
+            }
+            next = more.map(ListStart::Token);
+        }
+        Ok(Some(hidden))
+    }
+
+    pub(super) async fn rename_file(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
+        let source = self.head(from).await?.object;
+        let target = match (condition, self.stat(to).await) {
+            (_, Ok(stat)) if !stat.is_file() => return Err(Error::IsADirectory { path: to.to_string() }),
+            (Condition::MustNotExist, Ok(_)) => return Err(Error::AlreadyExists { path: to.to_string() }),
+            (Condition::Replaces(token), Ok(stat)) if stat.token != *token => {
+                return Err(Error::Conflict { path: to.to_string(), reason: "it is another version".into() });
+            }
+            (Condition::Replaces(_), Err(Error::NotFound { .. })) => {
+                return Err(Error::Conflict { path: to.to_string(), reason: "it is gone".into() });
+            }
+            (_, Ok(stat)) => Some(stat),
+            (_, Err(Error::NotFound { .. })) => None,
+            (_, Err(other)) => return Err(other),
+        };
+        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        let is_copy = |stat: &Stat| {
+            version_text(&stat.token).is_some_and(|version| self.copies.has(&to_key, &source.version, version))
+        };
+        let moved = match target {
+            Some(copied) if is_copy(&copied) => copied,
+            // Whatever the caller allows, a copy that arrives late must replace nothing newer.
+            seen => {
+                let condition = seen.map_or(Condition::MustNotExist, |stat| Condition::Replaces(stat.token));
+                to_stat(to.as_str(), &self.copy(&from_key, &source, &to_key, &condition).await?)?
+            }
+        };
+        // Only the copied version is deleted. A newer version belongs to another writer.
+        self.protocol.delete(&from_key, Some(&source.version)).await?;
+        self.copies.forget(&to_key);
+        Ok(moved)
+    }
+
+    pub(super) async fn rename_dir(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
+        if *condition != Condition::Any {
+            match self.stat(to).await {
+                Ok(_) => return Err(Error::AlreadyExists { path: to.to_string() }),
+                Err(Error::NotFound { .. }) => {}
+                Err(other) => return Err(other),
+            }
+        }
+        let begun = MoveBegun { copied: HashMap::new(), at_ms: None };
+        let of_copies = if *condition == Condition::Any { Condition::Any } else { Condition::MustNotExist };
+        self.move_dir(from, to, &of_copies, &begun).await
+    }
+
+    /// Copies all objects of a directory, then deletes the copied versions. A failure before the last copy leaves the
+    /// source complete.
+    ///
+    /// `condition` is that of each copy. With `MustNotExist`, an object that another program puts into the target makes the
+    /// rename fail.
+    pub(super) async fn move_dir(
+        &self,
+        from: &StorePath,
+        to: &StorePath,
+        condition: &Condition,
+        begun: &MoveBegun,
+    ) -> Result<Stat> {
+        let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
+        let mut next = ListStart::First;
+        let mut deletions = Vec::new();
+        // Readers take these for the sign that the directory is complete.
+        let mut copied_last = Vec::new();
+        let mut is_emptied = true;
+        loop {
+            let (mut keys, more) = self.keys(&from_key, false, KEYS_MAX, &next).await?;
+            let listed = keys.len();
+            keys.retain(|found| !found.object.as_ref().is_some_and(|object| begun.is_later(object)));
+            is_emptied &= keys.len() == listed;
+            let found = self.plan_moves(keys, &from_key, &to_key).await?;
+            if let ListStart::First = next {
+                self.check_movable(&from_key, &to_key, more.clone()).await?;
+                if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
+                    // Listings do not return this marker. Copying it also moves empty directories.
+                    self.put_marker(&to_key, to).await?;
+                }
+            }
+            // Other programs also store content under keys that end in a slash.
+            let is_marker = |it: &MovedKey| it.key.ends_with('/') && it.object.len == 0;
+            let (markers, objects): (Vec<_>, Vec<_>) = found.into_iter().partition(is_marker);
+            self.put_markers(&markers).await?;
+            deletions.extend(markers.into_iter().map(|it| (it.key, None)));
+            deletions.extend(objects.iter().map(|it| (it.key.clone(), Some(it.object.version.clone()))));
+            let mut left = objects;
+            left.retain(|it| begun.copied.get(&it.target) != Some(&it.object.version));
+            copied_last.extend(left.extract_if(.., |it| it.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
+            self.copy_all(&left, condition).await?;
+            match more {
+                Some(token) => next = ListStart::Token(token),
+                None => break,
+            }
+        }
+        self.copy_all(&copied_last, condition).await?;
+        self.delete_markers_beside(&from_key).await?;
+        self.delete_copied(deletions).await?;
+        if is_emptied {
+            self.delete_marker_without_slash(&from_key).await?;
+        }
+        self.copies.forget(&to_key);
+        Ok(Stat::dir(0))
+    }
+
+    async fn copy_all(&self, objects: &[MovedKey], condition: &Condition) -> Result<()> {
+        let copies: Vec<_> = objects.iter().map(|it| self.copy_into_dir(it, condition)).collect();
+        run_all(copies).await
+    }
+
+    /// Copies one object of a directory. An object at the target with the same content counts as the copy.
+    async fn copy_into_dir(&self, it: &MovedKey, condition: &Condition) -> Result<Object> {
+        match self.copy(&it.key, &it.object, &it.target, condition).await {
+            Err(error @ Error::AlreadyExists { .. }) => self.confirm_copy(&it.key, &it.object, &it.target, error).await,
+            copied => copied,
+        }
+    }
+
+    /// Checks that the keys behind the first page can be moved, before anything is copied.
+    async fn check_movable(&self, from_key: &str, to_key: &str, mut next: Option<String>) -> Result<()> {
+        while let Some(token) = next {
+            let (keys, more) = self.keys(from_key, false, KEYS_MAX, &ListStart::Token(token)).await?;
+            self.plan_moves(keys, from_key, to_key).await?;
+            next = more;
+        }
+        Ok(())
+    }
+
+    /// The new keys of objects in a renamed directory. Fails if the store cannot hold one of them.
+    async fn plan_moves(&self, keys: Vec<Key>, from_key: &str, to_key: &str) -> Result<Vec<MovedKey>> {
+        let targets = keys.into_iter().map(|found| self.plan_move(found, from_key, to_key));
+        let moving = targets.collect::<Result<Vec<_>>>()?;
+        for it in &moving {
+            self.protocol.check_copy(&it.key, &it.target).await?;
+        }
+        Ok(moving)
+    }
+
+    fn plan_move(&self, found: Key, from_key: &str, to_key: &str) -> Result<MovedKey> {
+        let key = found.name.map_err(|name| Error::InvalidName {
+            path: name,
+            reason: "its key is not UTF-8, so it cannot be renamed here; use the store's own tools".into(),
+        })?;
+        let object = found
+            .object
+            .ok_or_else(|| Error::store(&key, "the store returned a common prefix in a listing without a delimiter"))?;
+        let rest = key
+            .strip_prefix(from_key)
+            .ok_or_else(|| Error::store(&key, "the store listed a key outside the requested prefix"))?;
+        check_dot_segments(&key)?;
+        let target = format!("{to_key}{rest}");
+        self.check_length(&target, &target)?;
+        Ok(MovedKey { key, object, target })
+    }
+
+    /// Creates directory markers, parents first. A store with real directories creates missing parents without a
+    /// marker, and two concurrent requests for the same directory may leave it so.
+    async fn put_markers(&self, markers: &[MovedKey]) -> Result<()> {
+        let depth = |marker: &&str| marker.matches('/').count();
+        let mut markers: Vec<&str> = markers.iter().map(|it| it.target.as_str()).collect();
+        markers.sort_by_key(depth);
+        for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
+            let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
+            run_all(puts).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the sources of copies, each only in the copied version.
+    async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
+        let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
+        run_all(
+            objects
+                .into_iter()
+                .map(|(key, version)| async move { self.protocol.delete(&key, version.as_deref()).await }),
+        )
+        .await?;
+        self.delete_markers(markers).await
+    }
+
+    /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that has
+    /// entries.
+    async fn delete_markers(&self, mut markers: Vec<(String, Option<String>)>) -> Result<()> {
+        markers.sort();
+        for (marker, version) in markers.iter().rev() {
+            self.protocol.delete(marker, version.as_deref()).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the objects that a directory has now. They are listed before the first is deleted, and only once, so objects
+    /// that are written meanwhile stay. A failed call can simply be repeated.
+    async fn delete_tree(&self, dir_key: &str) -> Result<()> {
+        let mut listed = ListedTree::default();
+        let mut next = Some(ListStart::First);
+        while let Some(from) = next {
+            if listed.objects.len() + listed.markers.len() >= LISTED_KEYS_MAX {
+                self.delete_listed(std::mem::take(&mut listed)).await?;
+            }
+            let (keys, more) = self.keys(dir_key, false, KEYS_MAX, &from).await?;
+            listed.add(keys)?;
+            next = more.map(ListStart::Token);
+        }
+        self.delete_listed(listed).await?;
+        self.delete_emptied_tree(dir_key).await
+    }
+
+    async fn delete_listed(&self, ListedTree { objects, markers }: ListedTree) -> Result<()> {
+        let keys_max = self.protocol.rules().delete_keys_max;
+        // The XML of a bulk deletion cannot contain every character.
+        let (batched, single): (Vec<_>, Vec<_>) =
+            objects.into_iter().partition(|(key, _)| keys_max > 1 && key.chars().all(is_valid_in_xml));
+        let in_urls = single.iter().map(|(key, _)| key).chain(markers.iter().map(|(key, _)| key));
+        in_urls.map(String::as_str).try_for_each(check_dot_segments)?;
+        let batches: Vec<_> =
+            batched.chunks(keys_max.max(1)).map(|batch| self.protocol.delete_all_seen(batch)).collect();
+        run_all(batches).await?;
+        run_all(
+            single.into_iter().map(|(key, version)| async move { self.protocol.delete_seen(&key, &version).await }),
+        )
+        .await?;
+        self.delete_markers(markers).await
+    }
+
+    /// Checks that a directory has no objects left. A store with real directories lists those that have just become empty, and
+    /// they are deleted too.
+    async fn delete_emptied_tree(&self, dir_key: &str) -> Result<()> {
+        let (mut last_markers, mut idle_rounds) = (Vec::new(), 0);
+        loop {
+            let (keys, _) = self.keys(dir_key, false, KEYS_MAX, &ListStart::First).await?;
+            if keys.is_empty() {
+                return self.delete_marker_without_slash(dir_key).await;
+            }
+            let mut left = ListedTree::default();
+            left.add(keys)?;
+            // Deleted keys may stay in listings for a moment, but not for ever.
+            if left.markers == last_markers || !left.objects.is_empty() {
+                idle_rounds += 1;
+                if idle_rounds > DELETE_IDLE_ROUNDS_MAX {
+                    return Err(Error::NotEmpty { path: dir_key.to_owned() });
+                }
+                tokio::time::sleep(DELETE_IDLE_INTERVAL).await;
+            }
+            if left.objects.is_empty() {
+                last_markers.clone_from(&left.markers);
+                self.delete_listed(left).await?;
+            }
+        }
+    }
+}
+
+/// Keys of a directory that is deleted.
+#[derive(Default)]
+struct ListedTree {
+    /// Keys with their versions.
+    objects: Vec<(String, String)>,
+    /// Keys that end in a slash. They are deleted in any version.
+    markers: Vec<(String, Option<String>)>,
+}
+
+impl ListedTree {
+    fn add(&mut self, keys: Vec<Key>) -> Result<()> {
+        for Key { name, object } in keys {
+            let key = name.map_err(|path| Error::InvalidName {
+                path,
+                reason: "its key is not UTF-8, so it cannot be deleted here; use the store's own tools".into(),
+            })?;
+            match object {
+                Some(object) if !key.ends_with('/') => self.objects.push((key, object.version)),
+                _ => self.markers.push((key, None)),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs requests, [`REQUESTS_IN_FLIGHT_MAX`] at a time. After an error no further one begins, but those in flight are awaited:
+/// a dropped request could still take effect.
+async fn run_all<T>(requests: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<()> {
+    let mut requests = requests.into_iter();
+    let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(REQUESTS_IN_FLIGHT_MAX).collect();
+    let mut result = Ok(());
+    while let Some(answer) = in_flight.next().await {
+        result = result.and(answer.map(drop));
+        if result.is_ok() {
+            in_flight.extend(requests.next());
+        }
+    }
+    result
+}
+
+/// Refuses a key with `.` or `..` between slashes, which no URL can contain, before its directory is changed.
+fn check_dot_segments(key: &str) -> Result<()> {
+    if has_dot_segments(key) {
+        return Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() });
+    }
+    Ok(())
+}
+
+/// Whether XML can contain a character and return it unchanged.
+fn is_valid_in_xml(character: char) -> bool {
+    !character.is_control() && !matches!(character, '\u{fffe}' | '\u{ffff}')
+}

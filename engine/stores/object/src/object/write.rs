@@ -1,0 +1,582 @@
+//! Writes to an object store: a single PUT for a small file, or a multipart upload.
+//!
+//! Every object that Citius writes has its file id in the metadata, so a HEAD request shows which write created it. A
+//! small write is buffered and sent as one PUT at publication. The parts of a larger write are sent while it is
+//! written. A copy gets the properties of its source. The store itself fills its parts if it can; otherwise, and if the copy is
+//! small, the bytes are read and sent again.
+//!
+//! **Ending a write of unknown outcome.** An aborted upload can never be completed. A PUT cannot be taken back, so it
+//! has a deadline: after the record's `publish_by_ms` no PUT is sent, and none is waited for. Settling waits until that
+//! time and the lifetime of a request are over before it returns `Absent`. If the object is found and is ours, it does
+//! not wait. If a store cannot be made to refuse an upload ([`UploadFencing::Deadline`]), its completion has the same
+//! deadline. Its parts are removed only after the upload is known to be unpublished, because they may be the published
+//! content.
+//!
+//! **Leftovers of a crash.** An upload that was started but not yet logged remains. [`Inner::sweep`] lists all uploads
+//! under the prefix. Most stores show neither the metadata nor the creator of an unfinished upload, so the caller must
+//! decide by upload id and age; see [`OrphanedWrite::Upload`].
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, FuturesUnordered},
+};
+use tokio::task::JoinHandle;
+
+use super::{
+    Inner,
+    parts::PartSizes,
+    properties::{NewObject, Properties},
+    protocol::{Object, Upload, UploadFencing},
+    to_stat, token_of, version_text,
+};
+use citius_understore::{
+    Condition, ConditionalWrite, Error, FileId, OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged, StagedBody,
+    StagedRecord, StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
+};
+
+/// A publication that is fenced only by a deadline must be answered within this time after its seal, plus the time to
+/// send its bytes.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a request in the middle of a write is retried while its server is unavailable. A restart takes less.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Pause between two such retries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Pages of uploads that one garbage collection reads.
+const SWEEP_PAGES_MAX: usize = 1000;
+/// Uploads that are aborted at once. Each may take seconds.
+const ABORTS_IN_FLIGHT_MAX: usize = 32;
+
+/// A staged write to an object store.
+pub(super) struct StagedObject {
+    inner: Arc<Inner>,
+    path: StorePath,
+    key: String,
+    new: Arc<NewObject>,
+    part_sizes: PartSizes,
+    buffered: Vec<Bytes>,
+    buffered_bytes: u64,
+    len: u64,
+    /// `None` while all content is buffered.
+    upload_id: Option<String>,
+    parts: Vec<Part>,
+    next_number: u32,
+    in_flight: FuturesUnordered<JoinHandle<Result<Vec<Part>>>>,
+    sealed: Option<StagedRecord>,
+    /// Whether a publication may have succeeded, or may still succeed.
+    may_be_published: bool,
+}
+
+impl StagedObject {
+    pub(super) fn new(inner: &Arc<Inner>, path: StorePath, file_id: FileId, len_hint: Option<u64>) -> Result<Self> {
+        let key = inner.object_key(&path)?;
+        inner.capabilities().check_len(&path, len_hint.unwrap_or(0))?;
+        let rules = inner.protocol.rules();
+        Ok(Self {
+            inner: Arc::clone(inner),
+            path,
+            key,
+            new: Arc::new(NewObject { file_id, properties: Properties::default() }),
+            part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
+            buffered: Vec::new(),
+            buffered_bytes: 0,
+            len: 0,
+            upload_id: None,
+            parts: Vec::new(),
+            next_number: 1,
+            in_flight: FuturesUnordered::new(),
+            sealed: None,
+            may_be_published: false,
+        })
+    }
+
+    fn record(&self, body: StagedBody) -> StagedRecord {
+        StagedRecord { path: self.path.clone(), file_id: self.new.file_id, len: self.len, body }
+    }
+
+    async fn upload_id(&mut self) -> Result<String> {
+        if self.upload_id.is_none() {
+            let begin = || self.inner.protocol.begin_upload(&self.key, &self.new);
+            self.upload_id = Some(retry_while_unavailable(begin).await?);
+        }
+        Ok(self.upload_id.clone().expect("the upload was just started"))
+    }
+
+    /// Sends the buffered bytes as one part, after waiting until few enough parts are in flight.
+    async fn send_part(&mut self) -> Result<()> {
+        let number = self.next_number;
+        assert!(number as usize <= PARTS_MAX, "a write that does not fit into the parts is refused earlier");
+        let upload_id = self.upload_id().await?;
+        while self.in_flight.len() >= self.part_sizes.in_flight_max(number) {
+            self.collect_part().await?;
+        }
+        self.next_number += 1;
+        let upload = self.parts_of(upload_id);
+        let buffered = std::mem::take(&mut self.buffered);
+        self.buffered_bytes = 0;
+        let send = async move { upload.send(number, buffered).await.map(|part| vec![part]) };
+        self.in_flight.push(tokio::spawn(send));
+        Ok(())
+    }
+
+    fn parts_of(&self, upload_id: String) -> PartSender {
+        PartSender { inner: Arc::clone(&self.inner), key: self.key.clone(), upload_id, new: Arc::clone(&self.new) }
+    }
+
+    /// Sends everything except the publication itself. Returns the upload and its parts, or `None` for a small PUT.
+    async fn complete(&mut self) -> Result<Option<(String, Vec<Part>)>> {
+        if self.upload_id.is_none() && self.buffered_bytes <= self.inner.protocol.rules().small_bytes_max {
+            self.inner.traffic.pace_write(self.buffered_bytes).await;
+            return Ok(None);
+        }
+        if self.buffered_bytes > 0 {
+            self.send_part().await?;
+        }
+        let upload_id = self.upload_id().await?;
+        while !self.in_flight.is_empty() {
+            self.collect_part().await?;
+        }
+        let parts = ordered_parts(&self.path, std::mem::take(&mut self.parts))?;
+        let sent: u64 = parts.iter().map(|part| part.len).sum();
+        if sent != self.len {
+            // A part has failed, or the source of a copy has another length than its listing says.
+            return Err(Error::WrongLength { path: self.path.to_string(), expected: self.len, got: sent });
+        }
+        Ok(Some((upload_id, parts)))
+    }
+
+    async fn collect_part(&mut self) -> Result<()> {
+        if let Some(done) = self.in_flight.next().await {
+            self.parts.extend(done.map_err(|error| Error::store(self.path.as_str(), error))??);
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Staged for StagedObject {
+    fn record(&self) -> StagedRecord {
+        match (&self.sealed, &self.upload_id) {
+            (Some(record), _) => record.clone(),
+            (None, Some(id)) => self.record(upload_body(id, Vec::new(), None)),
+            (None, None) => self.record(StagedBody::Named),
+        }
+    }
+
+    async fn write(&mut self, bytes: Bytes) -> Result<()> {
+        assert!(self.sealed.is_none(), "a sealed write takes no bytes");
+        let mut bytes = bytes;
+        self.len += bytes.len() as u64;
+        self.inner.capabilities().check_len(&self.path, self.len)?;
+        // Parts are cut exactly, without a copy. Bytes that fit into a small PUT are buffered until more arrive.
+        loop {
+            let part_bytes = self.part_sizes.part_bytes(self.next_number);
+            if self.buffered_bytes + bytes.len() as u64 <= part_bytes {
+                break;
+            }
+            let rest = bytes.split_off((part_bytes - self.buffered_bytes) as usize);
+            self.buffered.push(std::mem::replace(&mut bytes, rest));
+            self.buffered_bytes = part_bytes;
+            self.send_part().await?;
+        }
+        self.buffered_bytes += bytes.len() as u64;
+        self.buffered.push(bytes);
+        Ok(())
+    }
+
+    async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
+        assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole content of a write");
+        self.inner.capabilities().check_len(&self.path, len)?;
+        let changed = || Error::VersionChanged { path: from.to_string() };
+        let (from_key, version) = (self.inner.object_key(from)?, version_text(token).ok_or_else(changed)?.to_owned());
+        let properties = self.inner.protocol.properties(&from_key, &version).await?;
+        self.new = Arc::new(NewObject { file_id: self.new.file_id, properties });
+        let object = Object { len, version, mtime_ms: 0 };
+        if len == 0 {
+            return Ok(());
+        }
+        if len <= self.inner.protocol.rules().small_bytes_max {
+            let content = self.inner.read_piece(&from_key, &object, &(0..len)).await?;
+            return self.write(content.into()).await;
+        }
+        let upload_id = self.upload_id().await?;
+        let upload = self.parts_of(upload_id);
+        self.in_flight.push(tokio::spawn(async move { upload.copy(&from_key, &object).await }));
+        self.len = len;
+        Ok(())
+    }
+
+    async fn seal(&mut self) -> Result<StagedRecord> {
+        let uploaded = match &self.sealed {
+            Some(StagedRecord { body: StagedBody::Upload { upload_id, parts, .. }, .. }) => {
+                Some((upload_id.clone(), parts.clone()))
+            }
+            Some(_) => None,
+            None => self.complete().await?,
+        };
+        // The deadline is counted from here, because only the publication remains.
+        let bytes_to_send = if uploaded.is_some() { 0 } else { self.len };
+        let limit_ms = steady_now_ms() + publish_timeout(bytes_to_send).as_millis() as u64;
+        let body = match uploaded {
+            Some((upload_id, parts)) => {
+                let is_timed = self.inner.protocol.rules().upload_fencing == UploadFencing::Deadline;
+                upload_body(&upload_id, parts, is_timed.then_some(limit_ms))
+            }
+            None => StagedBody::Small { publish_by_ms: limit_ms },
+        };
+        let record = self.record(body);
+        Ok(self.sealed.insert(record).clone())
+    }
+
+    async fn publish(&mut self, condition: &Condition) -> Result<VersionToken> {
+        let record = match &self.sealed {
+            Some(record) => record.clone(),
+            None => self.seal().await?,
+        };
+        let was_tried = std::mem::replace(&mut self.may_be_published, true);
+        let published = match &record.body {
+            StagedBody::Small { publish_by_ms } => {
+                self.inner.put_small(&record, &self.new, self.buffered.clone(), condition, *publish_by_ms).await
+            }
+            _ => self.inner.publish_upload(&record, &self.new, condition).await,
+        };
+        if let Err(error) = &published
+            && (error.refuses_publication() || matches!(error, Error::Expired { .. }))
+        {
+            // This attempt failed for certain, but an earlier one may still succeed.
+            self.may_be_published = was_tried;
+        }
+        published
+    }
+
+    async fn abandon(&mut self) -> Result<()> {
+        for task in &self.in_flight {
+            task.abort();
+        }
+        let Some(upload_id) = self.upload_id.take() else { return Ok(()) };
+        match &self.sealed {
+            // The parts may be the content of a publication that still succeeds.
+            Some(record)
+                if self.may_be_published && self.inner.protocol.rules().upload_fencing == UploadFencing::Deadline =>
+            {
+                self.inner.settle(record).await.map(drop)
+            }
+            _ => self.inner.protocol.abort_upload(&self.key, &upload_id).await,
+        }
+    }
+}
+
+impl Drop for StagedObject {
+    fn drop(&mut self) {
+        for task in &self.in_flight {
+            task.abort();
+        }
+    }
+}
+
+/// Retries a request while its server is unavailable or throttles, because the bytes of a long write cannot be produced
+/// again. A part that is sent twice replaces itself.
+pub async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(mut call: impl FnMut() -> F) -> Result<T> {
+    let deadline = tokio::time::Instant::now() + UNAVAILABLE_TIMEOUT;
+    loop {
+        match call().await {
+            Err(Error::Unreachable { .. } | Error::Throttled { .. }) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Fills an upload, in a task of its own.
+struct PartSender {
+    inner: Arc<Inner>,
+    key: String,
+    upload_id: String,
+    new: Arc<NewObject>,
+}
+
+impl PartSender {
+    async fn send(&self, number: u32, content: Vec<Bytes>) -> Result<Part> {
+        let Self { inner, key, upload_id, new } = self;
+        let len = content.iter().map(|bytes| bytes.len() as u64).sum();
+        inner.traffic.pace_write(len).await;
+        let part =
+            retry_while_unavailable(|| inner.protocol.put_part(key, upload_id, number, content.clone(), new)).await?;
+        inner.traffic.count_written(len);
+        Ok(part)
+    }
+
+    /// Makes the parts of a copy. If the store cannot, they are read and sent.
+    async fn copy(&self, from: &str, object: &Object) -> Result<Vec<Part>> {
+        let (protocol, rules) = (&self.inner.protocol, self.inner.protocol.rules());
+        if rules.copies_parts {
+            match protocol.copy_parts(from, object, &self.key, &self.upload_id).await {
+                Err(Error::NotSupported { .. }) => {}
+                copied => return copied,
+            }
+        }
+        let sizes = PartSizes::new(rules.part_bytes..=rules.part_bytes_max, Some(object.len));
+        let (mut parts, mut start, mut number) = (Vec::new(), 0, 0);
+        while start < object.len {
+            number += 1;
+            let range = start..object.len.min(start + sizes.part_bytes(number));
+            start = range.end;
+            parts.push(async move {
+                let content = retry_while_unavailable(|| self.inner.read_piece(from, object, &range)).await?;
+                self.send(number, vec![content.into()]).await
+            });
+        }
+        stream::iter(parts).buffered(sizes.in_flight_max(number)).try_collect().await
+    }
+}
+
+impl Inner {
+    /// Sends the single PUT of a small write before its deadline.
+    async fn put_small(
+        &self,
+        record: &StagedRecord,
+        new: &NewObject,
+        content: Vec<Bytes>,
+        condition: &Condition,
+        publish_by_ms: u64,
+    ) -> Result<VersionToken> {
+        let (path, key) = (&record.path, &self.object_key(&record.path)?);
+        let put = async {
+            let rules = self.protocol.rules();
+            let compares = match condition {
+                Condition::Any => ConditionalWrite::Atomic,
+                Condition::MustNotExist => rules.create,
+                Condition::Replaces(_) => rules.replace,
+            };
+            if compares != ConditionalWrite::Atomic {
+                match self.check_condition(path, record.file_id, condition).await {
+                    Ok(()) => {}
+                    Err(AlreadyPublished(token)) => return Ok(token),
+                    Err(Refused(error)) => return Err(error),
+                }
+            }
+            let version = self.protocol.put(key, content, new, condition).await?;
+            self.traffic.count_written(record.len);
+            token_of(path.as_str(), &version)
+        };
+        match publish_before(path, publish_by_ms, publish_timeout(record.len), put).await {
+            Ok(token) => Ok(token),
+            // If an answer was lost, the request was repeated, and the store may have refused it because of our own
+            // object.
+            Err(error) => self.published_or(record, error).await,
+        }
+    }
+
+    /// Completes an upload. Any process may do this.
+    pub(super) async fn publish_upload(
+        &self,
+        record: &StagedRecord,
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<VersionToken> {
+        let path = &record.path;
+        let (upload_id, parts, publish_by_ms) = match &record.body {
+            StagedBody::Upload { upload_id, parts, publish_by_ms } => {
+                (upload_id, ordered_parts(path, parts.clone())?, *publish_by_ms)
+            }
+            StagedBody::Small { .. } => {
+                let reason = "its bytes were in the memory of the process that staged it";
+                let file_id = record.file_id.to_string();
+                return Err(Error::StagedLost { path: path.to_string(), file_id, reason: reason.into() });
+            }
+            _ => return Err(Error::BadRecord { reason: "it does not describe a write to an object store" }),
+        };
+        let (key, parts) = (&self.object_key(path)?, &parts);
+        // Each attempt checks the condition again, because the key may have changed while the store was unavailable.
+        let complete = retry_while_unavailable(|| async move {
+            match self.check_condition(path, record.file_id, condition).await {
+                Ok(()) => {}
+                Err(AlreadyPublished(token)) => return Ok(token),
+                Err(Refused(error)) => return Err(error),
+            }
+            // If the upload was completed but the answer was lost, `published_or` below recognizes the object.
+            let version = self.protocol.complete_upload(key, upload_id, parts, new, condition).await?;
+            token_of(path.as_str(), &version)
+        });
+        let completed = match (self.protocol.rules().upload_fencing, publish_by_ms) {
+            (UploadFencing::Abort, _) => complete.await,
+            (UploadFencing::Deadline, Some(publish_by_ms)) => {
+                publish_before(path, publish_by_ms, publish_timeout(0), complete).await
+            }
+            (UploadFencing::Deadline, None) => {
+                return Err(Error::BadRecord { reason: "it describes an upload that was not sealed" });
+            }
+        };
+        match completed {
+            Ok(token) => Ok(token),
+            Err(error) => self.published_or(record, error).await,
+        }
+    }
+
+    /// Checks the condition just before a publication, because some stores ignore it.
+    async fn check_condition(
+        &self,
+        path: &StorePath,
+        file_id: FileId,
+        condition: &Condition,
+    ) -> Result<(), PublishBlocked> {
+        if *condition == Condition::Any {
+            return Ok(());
+        }
+        let found = match self.head(path).await {
+            Ok(head) => Some(head),
+            Err(Error::NotFound { .. }) => None,
+            Err(other) => return Err(Refused(other)),
+        };
+        if let Some(head) = &found
+            && head.file_id == Some(file_id)
+        {
+            return Err(match token_of(path.as_str(), &head.object.version) {
+                Ok(token) => AlreadyPublished(token),
+                Err(error) => Refused(error),
+            });
+        }
+        match (condition, found) {
+            (Condition::MustNotExist, Some(_)) => Err(Refused(Error::AlreadyExists { path: path.to_string() })),
+            (Condition::Replaces(token), Some(head)) if Some(head.object.version.as_str()) != version_text(token) => {
+                Err(Refused(Error::Conflict { path: path.to_string(), reason: "it has another version now".into() }))
+            }
+            (Condition::Replaces(_), None) => {
+                Err(Refused(Error::Conflict { path: path.to_string(), reason: "it was deleted".into() }))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The version at the path if this write created it; otherwise `error`.
+    async fn published_or(&self, record: &StagedRecord, error: Error) -> Result<VersionToken> {
+        match self.published(record).await {
+            Ok(Some(token)) => Ok(token),
+            _ => Err(error),
+        }
+    }
+
+    async fn published(&self, record: &StagedRecord) -> Result<Option<VersionToken>> {
+        match self.head(&record.path).await {
+            Ok(head) if head.file_id == Some(record.file_id) => {
+                Ok(Some(to_stat(record.path.as_str(), &head.object)?.token))
+            }
+            Ok(_) | Err(Error::NotFound { .. } | Error::IsADirectory { .. }) => Ok(None),
+            Err(other) => Err(other),
+        }
+    }
+
+    pub(super) async fn settle(&self, record: &StagedRecord) -> Result<Settled> {
+        let (upload_id, publish_by_ms) = match &record.body {
+            StagedBody::Upload { upload_id, publish_by_ms, .. } => (Some(upload_id), *publish_by_ms),
+            StagedBody::Small { publish_by_ms } => (None, Some(*publish_by_ms)),
+            StagedBody::Named => (None, None),
+            StagedBody::Temp { .. } => {
+                return Err(Error::BadRecord { reason: "it does not describe a write to an object store" });
+            }
+        };
+        let abort = async || match upload_id {
+            Some(upload_id) => self.protocol.abort_upload(&self.object_key(&record.path)?, upload_id).await,
+            None => Ok(()),
+        };
+        let upload_fencing = self.protocol.rules().upload_fencing;
+        if upload_fencing == UploadFencing::Abort {
+            abort().await?;
+        }
+        let timeout = publish_timeout(if upload_id.is_some() { 0 } else { record.len });
+        let mut settled = self.published(record).await?;
+        if let (None, Some(publish_by_ms)) = (&settled, publish_by_ms)
+            && wait_until_expired(publish_by_ms, timeout, self.traffic.settings().request_timeout).await
+        {
+            settled = self.published(record).await?;
+        }
+        if let Some(token) = settled {
+            return Ok(Settled::Published(token));
+        }
+        if upload_fencing == UploadFencing::Deadline {
+            abort().await?;
+        }
+        Ok(Settled::Absent)
+    }
+
+    pub(super) async fn sweep(
+        &self,
+        dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync),
+    ) -> Result<SweepReport> {
+        let prefix = self.dir_key(&StorePath::root())?;
+        let mut swept = SweepReport::default();
+        let mut from = None;
+        for _ in 0..SWEEP_PAGES_MAX {
+            let page = self.protocol.uploads(&prefix, from.as_ref()).await?;
+            let mut abandoned = Vec::new();
+            for Upload { key, id, file_id, begun_ms } in page.uploads {
+                // Citius never writes a key that it cannot name.
+                let Some(key) = key else { continue };
+                let path = key.strip_prefix(&prefix).and_then(|path| StorePath::parse(path).ok());
+                let Some(path) = path.filter(|path| !path.is_root()) else { continue };
+                swept.seen += 1;
+                if dead(&OrphanedWrite::Upload { path, upload_id: id.clone(), file_id, begun_ms }) {
+                    abandoned.push((key, id));
+                }
+            }
+            swept.removed += abandoned.len() as u64;
+            let aborts =
+                abandoned.into_iter().map(|(key, id)| async move { self.protocol.abort_upload(&key, &id).await });
+            stream::iter(aborts).buffer_unordered(ABORTS_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
+            from = page.next;
+            if from.is_none() {
+                break;
+            }
+        }
+        Ok(swept)
+    }
+}
+
+/// Reason not to send a publication.
+enum PublishBlocked {
+    AlreadyPublished(VersionToken),
+    Refused(Error),
+}
+use PublishBlocked::{AlreadyPublished, Refused};
+
+fn upload_body(upload_id: &str, parts: Vec<Part>, publish_by_ms: Option<u64>) -> StagedBody {
+    StagedBody::Upload { upload_id: upload_id.to_owned(), parts, publish_by_ms }
+}
+
+/// Time limit of a publication that sends this many bytes.
+fn publish_timeout(bytes_to_send: u64) -> Duration {
+    PUBLISH_TIMEOUT + time_to_send(bytes_to_send)
+}
+
+/// Runs a publication, and stops waiting at the record's deadline or after `publish_timeout`.
+async fn publish_before<T>(
+    path: &StorePath,
+    publish_by_ms: u64,
+    publish_timeout: Duration,
+    publication: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let left_ms = publish_by_ms.saturating_sub(steady_now_ms());
+    if left_ms == 0 {
+        return Err(Error::Expired { path: path.to_string() });
+    }
+    let limit = Duration::from_millis(left_ms).min(publish_timeout);
+    let late = |_| Error::TimedOut { path: path.to_string(), seconds: limit.as_secs() };
+    tokio::time::timeout(limit, publication).await.map_err(late)?
+}
+
+/// Waits until no publication with this deadline can succeed any more, in a store that has just answered. Returns whether it
+/// had to wait.
+async fn wait_until_expired(publish_by_ms: u64, publish_timeout: Duration, request_lifetime: Duration) -> bool {
+    if publish_by_ms == 0 {
+        return false;
+    }
+    let safe_after_ms = publish_by_ms.saturating_add(request_lifetime.as_millis() as u64);
+    let wait = Duration::from_millis(safe_after_ms.saturating_sub(steady_now_ms()));
+    // The upper limit keeps a damaged record from blocking a recovery for ever.
+    tokio::time::sleep(wait.clamp(catch_up_time(request_lifetime), publish_timeout + request_lifetime)).await;
+    true
+}

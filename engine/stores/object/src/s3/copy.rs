@@ -1,0 +1,194 @@
+//! Copies within a bucket: with a single request, or part by part for large objects.
+//!
+//! Amazon copies at most 5 GiB with a single request, and sends nothing until it is done. Parts are copied in parallel,
+//! and each answers in time. Each part names the version of the source, so the copy fails if the source is replaced
+//! meanwhile. Either way the copy gets the properties of the source (`properties.rs`).
+//!
+//! These copies are made for renames and keep the identity of the source. A copy that a user makes is a new write,
+//! whose parts are copied.
+
+use futures::{StreamExt, TryStreamExt, future::try_join, stream};
+use http::{Method, StatusCode};
+
+use super::{
+    S3,
+    client::{Failure, Request},
+    put::is_header_rejected,
+    xml::{CopyPartAnswer, InitiateAnswer},
+};
+use crate::object::{Object, Protocol, retry_while_unavailable};
+use citius_store_http::{BufferedResponse, encode_path};
+use citius_understore::{COPY, Condition, Error, Operation, PARTS_MAX, Part, Result};
+
+/// Length of a part, unless the object would have too many.
+const PART_BYTES: u64 = 128 << 20;
+const PARTS_IN_FLIGHT_MAX: usize = 4;
+
+impl S3 {
+    /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
+    /// ids, in the answer about any existing key.
+    pub(super) async fn is_ceph(&self, key: &str) -> Result<bool> {
+        if self.has_guaranteed_conditions || !std::ptr::eq(self.client.dialect, &raw const super::dialect::S3) {
+            return Ok(false);
+        }
+        let ask = || async {
+            let answer = self.send_head(key).await?;
+            Ok(answer.header("x-amz-request-id").is_some_and(|id| id.starts_with("tx")))
+        };
+        self.is_ceph.get_or_try_init(ask).await.copied()
+    }
+
+    /// Copies an object if it still has the given version.
+    pub(super) async fn copy_object(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<()> {
+        if object.len > self.client.dialect.copy_whole_bytes_max && !self.is_ceph(from).await? {
+            return self.copy_in_parts(from, object, to, condition).await;
+        }
+        let (dialect, source) = (self.client.dialect, self.source(from));
+        let (properties, ()) =
+            try_join(self.uncopied_properties(from, &object.version), self.check_copy_target(to, condition)).await?;
+        let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
+        loop {
+            let mut headers =
+                vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];
+            headers.extend(properties.headers().chain(condition_header));
+            let request = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
+            let answer = self.client.send(&request).await?;
+            let Some(failure) = Failure::of(&answer) else { return Ok(()) };
+            match condition {
+                _ if is_header_rejected(condition_header, &answer) => {}
+                Condition::MustNotExist if dialect.is_exists_error(&failure) => {
+                    // If nothing is at the target, the condition on the source has failed.
+                    let other = Error::VersionChanged { path: from.to_owned() };
+                    return Err(self.target_exists_or(to, &answer, other).await);
+                }
+                // If the target is unchanged, the store has misread the condition or the source has changed. An attempt
+                // without it tells which.
+                Condition::Replaces(_)
+                    if condition_header.is_some() && self.is_condition_failure(&failure, condition) =>
+                {
+                    self.check_target(to, condition).await?;
+                }
+                _ => return Err(self.copy_error(from, &failure)),
+            }
+            condition_header = None;
+        }
+    }
+
+    /// The error of a refused copy: the target exists, or `other` if it does not.
+    async fn target_exists_or(&self, to: &str, refusal: &BufferedResponse, other: Error) -> Error {
+        match self.head(to).await {
+            Err(Error::NotFound { .. }) => other,
+            _ => refusal.target_exists(to),
+        }
+    }
+
+    /// Checks the target again. A rename checks it before all copies, and this may be the last of many.
+    async fn check_copy_target(&self, to: &str, condition: &Condition) -> Result<()> {
+        match *condition != Condition::Any && !self.has_guaranteed_conditions {
+            true => self.check_target(to, condition).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn copy_in_parts(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<()> {
+        let (dialect, (properties, file_id)) = (self.client.dialect, self.all_properties(from, &object.version).await?);
+        let headers: Vec<_> = properties.headers().chain(file_id.as_deref().map(|id| (dialect.file_id, id))).collect();
+        let begin = Request {
+            query: &[("uploads", "")],
+            headers: &headers,
+            ..Request::new(Operation::Write, Method::POST, to)
+        };
+        let upload_id = self.client.send_checked(&begin).await?.document::<InitiateAnswer>(to)?.upload_id;
+        let copied = async {
+            let parts = self.copy_as_parts(from, object, to, &upload_id).await?;
+            self.check_copy_target(to, condition).await?;
+            let answer = self.send_complete_upload(to, &upload_id, &parts, condition).await?;
+            match Failure::of(&answer) {
+                None => Ok(()),
+                // The upload has ended, perhaps because an earlier attempt completed it.
+                Some(failure) if failure.code == "NoSuchUpload" => {
+                    let other = Error::store(to, "another program aborted the upload of the copy");
+                    Err(self.target_exists_or(to, &answer, other).await)
+                }
+                Some(failure) if *condition == Condition::MustNotExist && dialect.is_exists_error(&failure) => {
+                    Err(answer.target_exists(to))
+                }
+                Some(failure) => Err(self.complete_error(to, condition, &failure)),
+            }
+        };
+        let copied = copied.await;
+        if copied.is_err() {
+            // If this fails too, garbage collection finds the upload.
+            let _ = self.abort_upload(to, &upload_id).await;
+        }
+        copied
+    }
+
+    /// Copies an object as the parts of an upload.
+    pub(super) async fn copy_as_parts(
+        &self,
+        from: &str,
+        object: &Object,
+        to: &str,
+        upload_id: &str,
+    ) -> Result<Vec<Part>> {
+        let part_bytes = PART_BYTES.max(object.len.div_ceil(PARTS_MAX as u64));
+        let parts = (0..object.len.div_ceil(part_bytes)).map(|at| {
+            let range = at * part_bytes..object.len.min((at + 1) * part_bytes);
+            // A part that is copied twice replaces itself.
+            retry_while_unavailable(move || self.copy_part(from, object, to, upload_id, at as u32 + 1, range.clone()))
+        });
+        let parts = stream::iter(parts).buffered(PARTS_IN_FLIGHT_MAX).try_collect().await?;
+        // Some stores ignore the condition of a part.
+        match self.has_guaranteed_conditions || self.head(from).await?.object.version == object.version {
+            true => Ok(parts),
+            false => Err(Error::VersionChanged { path: from.to_owned() }),
+        }
+    }
+
+    async fn copy_part(
+        &self,
+        from: &str,
+        object: &Object,
+        to: &str,
+        upload_id: &str,
+        number: u32,
+        range: std::ops::Range<u64>,
+    ) -> Result<Part> {
+        let dialect = self.client.dialect;
+        let (source, number_text) = (self.source(from), number.to_string());
+        let bytes = format!("bytes={}-{}", range.start, range.end - 1);
+        let headers = [
+            (dialect.copy_source, source.as_str()),
+            (dialect.copy_condition, object.version.as_str()),
+            (dialect.copy_range, bytes.as_str()),
+        ];
+        let query = [("partNumber", number_text.as_str()), ("uploadId", upload_id)];
+        let request = Request { query: &query, headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
+        let answer = self.client.send(&request).await?;
+        match Failure::of(&answer) {
+            Some(Failure { status: StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED, .. }) => {
+                return Err(Error::NotSupported { store: self.client.web.endpoint.clone(), operation: COPY });
+            }
+            Some(failure) => return Err(self.copy_error(from, &failure)),
+            None => {}
+        }
+        let tag = answer.document::<CopyPartAnswer>(to)?.etag;
+        if tag.is_empty() {
+            return Err(Error::store(to, "the store sent no ETag for a copied part"));
+        }
+        Ok(Part { number, len: range.end - range.start, tag })
+    }
+
+    /// The value of the copy source header for a key.
+    fn source(&self, key: &str) -> String {
+        format!("{}{}/{}", self.client.dialect.copy_root, self.client.bucket, encode_path(key))
+    }
+
+    fn copy_error(&self, from: &str, failure: &Failure) -> Error {
+        match failure.status {
+            StatusCode::PRECONDITION_FAILED => Error::VersionChanged { path: from.to_owned() },
+            _ => self.client.to_error(from, failure),
+        }
+    }
+}

@@ -1,0 +1,491 @@
+//! Under-stores that use S3's XML protocol: `s3://` (Amazon S3 and compatible stores), `gs://` (Google Cloud Storage)
+//! and `oss://` (Alibaba OSS).
+//!
+//! Code for all object stores is in `object/`. This module has the requests that these three share. Their differences
+//! are in a table, `dialect.rs`, and in the code that connects to each.
+//!
+//! # Conditional requests, measured against SeaweedFS 4.48
+//! | request | condition | SeaweedFS 4.48 |
+//! |---|---|---|
+//! | GET | If-Match with another ETag | 412 |
+//! | PUT | If-None-Match: *, object exists | 412 |
+//! | PUT | If-Match with another ETag, or no object | 412 |
+//! | CompleteMultipartUpload | If-None-Match: * / If-Match | 412; the upload remains, and we abort it |
+//! | CopyObject | If-None-Match: * | 412 |
+//! | DELETE | If-Match with another ETag | 412 |
+//!
+//! Of several concurrent conditional PUTs, one wins. Of several concurrent CompleteMultipartUploads, SeaweedFS lets
+//! several win, because it checks the condition just before it writes. Amazon S3 documents both as atomic (404 for
+//! If-Match without an object, 409 if two conditional writes race). [`Capabilities`] therefore promise atomic large
+//! writes only at Amazon's own endpoints. Other stores may ignore conditions, or refuse their headers. `put.rs` detects
+//! that for PUTs. Before every other conditional change, the object is checked with a HEAD request.
+//!
+//! Ceph 16 needs ETags without quotes in the conditions of a PUT, and answers 412 to quoted ones. If the bucket has
+//! versioning, it answers 412 to all of them, and overwrites objects that `If-None-Match: *` should protect. It does
+//! not return the ETag of a completed upload, and percent-encodes the keys of uploads in progress without saying so.
+//! Old gateways can crash on some copies by parts, so no gateway of Ceph is asked for them.
+//!
+//! SeaweedFS lists in name order where Amazon S3 lists in key order. It collapses `a//b` to `a/b`, treats `a\b` as
+//! `a/b`, and replaces control characters in continuation tokens. It shows a directory after its last object is deleted
+//! until it has cleaned up, and deletes a marker only when no key is under it.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `put.rs` | conditional PUTs, and detection of stores that ignore conditions |
+//! | `copy.rs` | copies; large objects are copied in parts |
+//! | `properties.rs` | what a copy must keep |
+//! | `delete.rs` | deletions, with versions as conditions |
+//! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
+//! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
+//! | `signers.rs`, `v4.rs` | sources of access keys; signatures |
+//! | `profile.rs`, `aws_role.rs`, `alibaba_role.rs` | Amazon's credential files; temporary keys of roles |
+//! | `client.rs`, `xml.rs` | requests and errors; XML documents |
+
+mod alias;
+mod alibaba_role;
+mod aws;
+mod aws_role;
+mod client;
+mod connect;
+mod copy;
+mod delete;
+mod dialect;
+mod gcs;
+mod oss;
+mod profile;
+mod properties;
+mod put;
+mod signers;
+#[cfg(test)]
+mod tests;
+pub(crate) mod v4;
+mod xml;
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+pub(crate) use self::{
+    alias::{ALIASES as AWS_ALIASES, translate as translate_aws},
+    aws::open as open_aws,
+    gcs::{ALIASES as GCS_ALIASES, open as open_gcs, translate as translate_gcs},
+    oss::{ALIASES as OSS_ALIASES, open as open_oss, translate as translate_oss},
+};
+use self::{
+    client::{Client, Failure, Request},
+    delete::VersionCheck,
+    dialect::Version,
+    put::{ConditionForm, ConditionSupport, Put, is_header_rejected},
+    xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body},
+};
+use crate::object::{
+    Content, Head, Keys, ListQuery, ListStart, NewObject, Object, Properties, Protocol, ReadRange, Rules, Uploads,
+    UploadsStart,
+};
+use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
+use citius_understore::{
+    COPY, Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result, retry_while_contended,
+};
+
+/// Retries of a conditional write that conflicts with others.
+const CONFLICT_RETRIES_MAX: u32 = 4;
+
+/// The header with the encryption of an object.
+const ENCRYPTION: &str = "x-amz-server-side-encryption";
+
+/// An S3 bucket, with what is known about its store.
+pub(crate) struct S3 {
+    client: Client,
+    /// The rules of the dialect, or stronger ones if the service guarantees more.
+    rules: Rules,
+    /// Whether the service documents that it checks all conditions. If not, the target is checked with a HEAD request
+    /// before each conditional change.
+    has_guaranteed_conditions: bool,
+    /// Whether the store is Ceph, once that is known.
+    is_ceph: OnceCell<bool>,
+    /// How this store handles `If-None-Match: *` on PUT.
+    create_support: Mutex<ConditionSupport>,
+    /// How this store handles `If-Match` on PUT.
+    replace_support: Mutex<ConditionSupport>,
+    /// Whether a DELETE cannot have a condition. The version is then checked just before.
+    has_no_conditional_delete: AtomicBool,
+    /// Whether a bulk deletion cannot name ETags.
+    has_no_conditional_bulk_delete: AtomicBool,
+    /// Whether the server refuses the header that asks for checksums, as Backblaze does.
+    has_no_checksum_mode: AtomicBool,
+    /// Whether the server cannot copy parts (UploadPartCopy), as Storj cannot.
+    has_no_part_copy: AtomicBool,
+}
+
+impl S3 {
+    fn new(client: Client, rules: Rules) -> Self {
+        // A guarantee of one service does not hold for others with the same protocol; those are probed.
+        let has_guaranteed_conditions =
+            client.dialect.has_guaranteed_conditions || rules.complete == ConditionalWrite::Atomic;
+        let condition_support =
+            ConditionSupport { form: ConditionForm::Quoted, is_confirmed: has_guaranteed_conditions };
+        Self {
+            client,
+            rules,
+            has_guaranteed_conditions,
+            is_ceph: OnceCell::new(),
+            create_support: Mutex::new(condition_support),
+            replace_support: Mutex::new(condition_support),
+            has_no_conditional_delete: AtomicBool::new(false),
+            has_no_conditional_bulk_delete: AtomicBool::new(false),
+            has_no_checksum_mode: AtomicBool::new(false),
+            has_no_part_copy: AtomicBool::new(false),
+        }
+    }
+
+    /// The version in the headers of an answer; empty if there is none.
+    fn version<'a>(&self, headers: &'a HeaderMap) -> &'a str {
+        header_of(headers, self.client.dialect.version.header()).unwrap_or_default()
+    }
+
+    /// Sends a conditional write, and retries it while it conflicts with other writes.
+    async fn send_conditional(&self, request: &Request<'_>) -> Result<BufferedResponse> {
+        let is_conflict = |answer: &BufferedResponse| {
+            answer.status == 409
+                && Failure::of(answer).is_some_and(|failure| !self.client.dialect.is_exists_error(&failure))
+        };
+        let (answer, is_retry) =
+            retry_while_contended(CONFLICT_RETRIES_MAX, || self.client.send(request), is_conflict).await?;
+        Ok(if is_retry { answer.of_several() } else { answer })
+    }
+
+    async fn send_head(&self, key: &str) -> Result<BufferedResponse> {
+        let also = self.client.dialect.read_header;
+        let head = Request { headers: also.as_slice(), ..Request::new(Operation::Stat, Method::HEAD, key) };
+        self.client.send_checked(&head).await
+    }
+
+    fn parse_head(&self, key: &str, answer: &BufferedResponse) -> Result<Head> {
+        let len = answer.header("content-length").and_then(|len| len.parse().ok());
+        let object = Object {
+            len: len.ok_or_else(|| Error::store(key, "the store sent no length"))?,
+            version: self.version(&answer.headers).to_owned(),
+            mtime_ms: answer.header("last-modified").map_or(0, http_time_ms),
+        };
+        Ok(Head { object, file_id: answer.header(self.client.dialect.file_id).and_then(FileId::from_hex) })
+    }
+
+    /// Reads the version of an object that was just written, for servers that do not return it.
+    async fn read_back_version(&self, key: &str, file_id: FileId) -> Result<String> {
+        match self.head(key).await? {
+            Head { object, file_id: Some(found) } if found == file_id => Ok(object.version),
+            _ => Err(Error::Conflict {
+                path: key.to_owned(),
+                reason: "it was replaced right after it was written".into(),
+            }),
+        }
+    }
+
+    /// A page of uploads. `encoded` asks for percent-encoded keys.
+    async fn uploads_page(&self, prefix: &str, from: Option<&UploadsStart>, encoded: bool) -> Result<UploadsAnswer> {
+        let mut query = vec![("max-uploads", "1000"), ("prefix", prefix), ("uploads", "")];
+        if encoded {
+            query.insert(0, ("encoding-type", "url"));
+        }
+        if let Some(from) = from {
+            query.extend([("key-marker", from.key.as_str()), ("upload-id-marker", from.id.as_str())]);
+        }
+        self.query_bucket(prefix, &query).await?.document(prefix)
+    }
+
+    /// Whether the store refused a publication because its condition does not hold. If the object to replace was
+    /// deleted, the store answers 404.
+    fn is_condition_failure(&self, failure: &Failure, condition: &Condition) -> bool {
+        match failure.status.as_u16() {
+            409 | 412 => true,
+            404 => matches!(condition, Condition::Replaces(_)) && failure.code != "NoSuchBucket",
+            _ => false,
+        }
+    }
+
+    /// Completes an upload. The caller has checked the target.
+    async fn send_complete_upload(
+        &self,
+        key: &str,
+        upload_id: &str,
+        parts: &[Part],
+        condition: &Condition,
+    ) -> Result<BufferedResponse> {
+        let mut condition_header =
+            self.client.dialect.complete_condition(condition).filter(|_| self.sends_condition(condition));
+        loop {
+            let mut headers = vec![("content-type", "application/xml")];
+            headers.extend(condition_header);
+            let complete = Request {
+                query: &[("uploadId", upload_id)],
+                headers: &headers,
+                content: vec![complete_body(parts)],
+                ..Request::new(Operation::Write, Method::POST, key)
+            };
+            let answer = self.send_conditional(&complete).await?;
+            if !is_header_rejected(condition_header, &answer) {
+                return Ok(answer);
+            }
+            condition_header = None;
+        }
+    }
+
+    fn complete_error(&self, key: &str, condition: &Condition, failure: &Failure) -> Error {
+        match self.is_condition_failure(failure, condition) {
+            true => self.condition_error(key, condition, failure),
+            false => self.client.to_error(key, failure),
+        }
+    }
+
+    fn condition_error(&self, key: &str, condition: &Condition, failure: &Failure) -> Error {
+        match condition {
+            Condition::MustNotExist if self.client.dialect.is_exists_error(failure) => {
+                Error::AlreadyExists { path: key.to_owned() }
+            }
+            _ => Error::Conflict { path: key.to_owned(), reason: format!("the store says {}", failure.text()) },
+        }
+    }
+
+    /// Detects whether the bucket has versioning. Missing permission to read that is no error.
+    async fn detect_versioning(&self) -> Result<()> {
+        let ask = Request { query: &[("versioning", "")], ..Request::new(Operation::List, Method::GET, "") };
+        let answer = self.client.send(&ask).await?;
+        if Failure::of(&answer).is_none() {
+            let VersioningAnswer { status } = answer.document(&self.client.bucket)?;
+            let form = if status.is_empty() { ConditionForm::Quoted } else { ConditionForm::Omitted };
+            *self.create_support.lock() = ConditionSupport { form, is_confirmed: true };
+        }
+        Ok(())
+    }
+
+    /// Sends a GET request for the bucket, to list keys under a prefix.
+    async fn query_bucket(&self, prefix: &str, query: &[(&str, &str)]) -> Result<BufferedResponse> {
+        let answer = self.client.send(&Request { query, ..Request::new(Operation::List, Method::GET, "") }).await?;
+        match Failure::of(&answer) {
+            None => Ok(answer),
+            Some(failure) => Err(self.client.to_error(prefix, &failure)),
+        }
+    }
+}
+
+#[async_trait]
+impl Protocol for S3 {
+    fn endpoint(&self) -> &str {
+        &self.client.web.endpoint
+    }
+
+    fn rules(&self) -> Rules {
+        let (mut rules, create_support) = (self.rules, *self.create_support.lock());
+        // Unless versioning was ruled out, assume the worse for stores that overwrite objects in versioned buckets.
+        let may_overwrite = self.client.dialect.has_versioned_overwrites && !create_support.is_confirmed;
+        if may_overwrite || create_support.form == ConditionForm::Omitted {
+            rules.create = ConditionalWrite::Racy;
+        }
+        if self.replace_support.lock().form == ConditionForm::Omitted {
+            rules.replace = ConditionalWrite::Racy;
+        }
+        if self.has_no_part_copy.load(Relaxed) {
+            rules.copies_parts = false;
+        }
+        rules
+    }
+
+    async fn check(&self, prefix: &str) -> Result<()> {
+        let web = &self.client.web;
+        web.check_keys().await?;
+        let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", prefix)];
+        let request = Request { query: &query, ..Request::new(Operation::List, Method::GET, "") };
+        let answer = web.checked(self.client.send(&request)).await?;
+        match Failure::of(&answer) {
+            None => {
+                // A server that gets a request without a bucket name answers with a list of buckets.
+                answer.document::<ListAnswer>(&self.client.bucket)?;
+                if self.client.dialect.has_versioned_overwrites { self.detect_versioning().await } else { Ok(()) }
+            }
+            Some(failure) if failure.status == 404 => Err(self.client.missing_bucket()),
+            Some(failure) => Err(self.client.to_error(&self.client.bucket, &failure)),
+        }
+    }
+
+    async fn head(&self, key: &str) -> Result<Head> {
+        let answer = self.send_head(key).await?;
+        self.parse_head(key, &answer)
+    }
+
+    async fn get(&self, call: &Call, key: &str, version: &str, wanted: ReadRange) -> Result<Content> {
+        let range = format!("bytes={}-{}", wanted.range.start, wanted.range.end - 1);
+        let dialect = self.client.dialect;
+        loop {
+            let asks_whole = wanted.is_whole && !self.has_no_checksum_mode.load(Relaxed);
+            let whole = dialect.whole_read_header.filter(|_| asks_whole);
+            let mut headers = vec![(dialect.read_condition, version), whole.unwrap_or(("range", range.as_str()))];
+            headers.extend(dialect.read_header);
+            let request = Request { headers: &headers, ..Request::new(Operation::Read, Method::GET, key) };
+            let failure = match self.client.open(&request, call).await? {
+                StreamedResponse::Streaming { headers, range, is_whole, chunks } => {
+                    let digest = if is_whole { (dialect.digest)(&headers) } else { None };
+                    return Ok(Content { range, version: self.version(&headers).to_owned(), digest, chunks });
+                }
+                StreamedResponse::Failed(answer) => Failure::of(&answer),
+            };
+            return Err(match failure {
+                Some(failure) if whole.is_some_and(|(name, _)| failure.rejects_header(name)) => {
+                    self.has_no_checksum_mode.store(true, Relaxed);
+                    continue;
+                }
+                // If the range is beyond the end, the object was replaced by a shorter one.
+                Some(failure) if matches!(failure.status.as_u16(), 412 | 416) => {
+                    Error::VersionChanged { path: key.to_owned() }
+                }
+                Some(failure) => self.client.to_error(key, &failure),
+                None => Error::store(key, "the store sent neither content nor an error"),
+            });
+        }
+    }
+
+    async fn properties(&self, key: &str, version: &str) -> Result<Properties> {
+        Ok(self.all_properties(key, version).await?.0)
+    }
+
+    async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys> {
+        let count_max = listing.count_max.to_string();
+        let mut query =
+            vec![("encoding-type", "url"), ("list-type", "2"), ("max-keys", &count_max), ("prefix", listing.prefix)];
+        if listing.is_delimited {
+            query.push(("delimiter", "/"));
+        }
+        match listing.from {
+            ListStart::First => {}
+            ListStart::After(key) => query.push(("start-after", key)),
+            ListStart::Token(token) => query.push(("continuation-token", token)),
+        }
+        let page: ListAnswer = self.query_bucket(listing.prefix, &query).await?.document(listing.prefix)?;
+        Ok(page.into_keys(self.client.dialect))
+    }
+
+    async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String> {
+        self.put_conditional(&Put { key, content: &content, new, condition }).await
+    }
+
+    async fn put_marker(&self, key: &str) -> Result<()> {
+        debug_assert!(key.ends_with('/'));
+        let headers = [("content-type", "application/x-directory")];
+        let put = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, key) };
+        self.client.send_checked(&put).await.map(drop)
+    }
+
+    async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
+        self.delete_object(key, version, VersionCheck::Always).await
+    }
+
+    async fn delete_seen(&self, key: &str, version: &str) -> Result<()> {
+        self.delete_object(key, Some(version), VersionCheck::OnlyByStore).await
+    }
+
+    async fn delete_all_seen(&self, objects: &[(String, String)]) -> Result<()> {
+        self.delete_objects(objects).await
+    }
+
+    async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
+        self.copy_object(from, object, to, condition).await?;
+        let answer = self.send_head(to).await?;
+        let copy = self.parse_head(to, &answer)?.object;
+        let (old, new) = (object.version.as_str(), copy.version.as_str());
+        let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
+        // If Amazon encrypts an object with a KMS key, its ETag is not a digest.
+        let is_digest = !answer.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
+        if self.client.dialect.has_digest_etags && is_digest && both_whole && new != old {
+            let reason = "the copy has another ETag than its source";
+            return Err(Error::WrongCopy { path: to.to_owned(), reason });
+        }
+        Ok(copy)
+    }
+
+    async fn copy_parts(&self, from: &str, object: &Object, to: &str, upload_id: &str) -> Result<Vec<Part>> {
+        let copied = match self.is_ceph(from).await? {
+            true => Err(Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY }),
+            false => self.copy_as_parts(from, object, to, upload_id).await,
+        };
+        if let Err(Error::NotSupported { .. }) = &copied {
+            self.has_no_part_copy.store(true, Relaxed);
+        }
+        copied
+    }
+
+    async fn begin_upload(&self, key: &str, new: &NewObject) -> Result<String> {
+        let id = new.file_id.to_string();
+        let headers: Vec<_> = new.properties.headers().chain([(self.client.dialect.file_id, id.as_str())]).collect();
+        let begin = Request {
+            query: &[("uploads", "")],
+            headers: &headers,
+            ..Request::new(Operation::Write, Method::POST, key)
+        };
+        Ok(self.client.send_checked(&begin).await?.document::<InitiateAnswer>(key)?.upload_id)
+    }
+
+    async fn put_part(
+        &self,
+        key: &str,
+        upload_id: &str,
+        number: u32,
+        content: Vec<Bytes>,
+        _: &NewObject,
+    ) -> Result<Part> {
+        let len = content.iter().map(|bytes| bytes.len() as u64).sum();
+        let text = number.to_string();
+        let query = [("partNumber", text.as_str()), ("uploadId", upload_id)];
+        let digest = self.client.dialect.sent_digest(&content).await;
+        let headers: Vec<_> = digest.as_ref().map(|(name, value)| (*name, value.as_str())).into_iter().collect();
+        let put =
+            Request { query: &query, headers: &headers, content, ..Request::new(Operation::Write, Method::PUT, key) };
+        let answer = self.client.send_checked(&put).await?;
+        let tag = answer.header("etag").ok_or_else(|| Error::store(key, "the store sent no ETag for a part"))?;
+        Ok(Part { number, len, tag: tag.to_owned() })
+    }
+
+    async fn complete_upload(
+        &self,
+        key: &str,
+        upload_id: &str,
+        parts: &[Part],
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<String> {
+        let answer = self.send_complete_upload(key, upload_id, parts, condition).await?;
+        let Some(failure) = Failure::of(&answer) else {
+            let version = match self.client.dialect.version {
+                Version::Etag => answer.document::<CompleteAnswer>(key)?.etag,
+                Version::Generation => self.version(&answer.headers).to_owned(),
+            };
+            let is_sent = !version.trim_matches('"').is_empty();
+            return if is_sent { Ok(version) } else { self.read_back_version(key, new.file_id).await };
+        };
+        Err(match failure.status.as_u16() {
+            404 if failure.code == "NoSuchUpload" => Error::StagedLost {
+                path: key.to_owned(),
+                file_id: new.file_id.to_string(),
+                reason: "the upload was aborted or completed already".into(),
+            },
+            _ => self.complete_error(key, condition, &failure),
+        })
+    }
+
+    async fn abort_upload(&self, key: &str, upload_id: &str) -> Result<()> {
+        let query = [("uploadId", upload_id)];
+        let abort = Request { query: &query, ..Request::new(Operation::Change, Method::DELETE, key) };
+        match Failure::of(&self.client.send(&abort).await?) {
+            Some(failure) if failure.status != 404 => Err(self.client.to_error(key, &failure)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn uploads(&self, prefix: &str, from: Option<&UploadsStart>) -> Result<Uploads> {
+        let page = self.uploads_page(prefix, from, true).await?;
+        // Ceph percent-encodes the keys of this list without saying so. Then ask again for keys without encoding.
+        if page.is_encoded() { Ok(page.into()) } else { Ok(self.uploads_page(prefix, from, false).await?.into()) }
+    }
+}

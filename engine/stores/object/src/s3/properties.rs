@@ -1,0 +1,93 @@
+//! Reads the properties of an object, as the headers that give them to its copy.
+//!
+//! A copy with a single request keeps content type, metadata and tags by itself. Storage class, encryption, retention and grants
+//! would become the bucket's defaults. An upload in parts keeps nothing. Sources: the references of CopyObject and
+//! CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in Google's XML API.
+
+use chrono::Utc;
+use futures::future::{try_join, try_join3};
+use http::{HeaderMap, Method};
+
+use super::{
+    S3,
+    client::{Failure, Request},
+    xml::{AclAnswer, TaggingAnswer},
+};
+use crate::object::{CONTENT_HEADERS, Properties};
+use citius_store_http::{Document, header_of, rfc3339_ms};
+use citius_understore::{Error, Operation, Result};
+
+const RETENTION_MODE: &str = "x-amz-object-lock-mode";
+const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
+const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
+const GOOGLE_KEY: &str = "x-goog-encryption-kms-key-name";
+
+impl S3 {
+    /// All properties of a version, and the id of the write that created it. Three requests at the same time.
+    pub(super) async fn all_properties(&self, key: &str, version: &str) -> Result<(Properties, Option<String>)> {
+        let dialect = self.client.dialect;
+        let (head, grants, tags) = try_join3(self.head_of(key, version), self.grants(key), self.tags(key)).await?;
+        let is_metadata = |name: &str| name.starts_with(dialect.metadata) && name != dialect.file_id;
+        let mut properties = Properties::select(&head, |name| CONTENT_HEADERS.contains(&name) || is_metadata(name));
+        [self.storage_properties(&head), grants, tags].into_iter().for_each(|more| properties.append(more));
+        Ok((properties, header_of(&head, dialect.file_id).map(str::to_owned)))
+    }
+
+    /// The properties of a version that a copy with a single request does not keep by itself. Two requests at the same time.
+    pub(super) async fn uncopied_properties(&self, key: &str, version: &str) -> Result<Properties> {
+        let (head, mut properties) = try_join(self.head_of(key, version), self.grants(key)).await?;
+        properties.append(self.storage_properties(&head));
+        Ok(properties)
+    }
+
+    async fn head_of(&self, key: &str, version: &str) -> Result<HeaderMap> {
+        let headers = self.send_head(key).await?.headers;
+        if self.version(&headers) != version {
+            return Err(Error::VersionChanged { path: key.to_owned() });
+        }
+        Ok(headers)
+    }
+
+    fn storage_properties(&self, head: &HeaderMap) -> Properties {
+        // A store refuses a retention that has ended.
+        let now_ms =
+            self.client.web.traffic.server_now_ms().map_or_else(|| Utc::now().timestamp_millis(), u64::cast_signed);
+        let is_retained = header_of(head, RETAIN_UNTIL).is_some_and(|until| rfc3339_ms(until) > now_ms);
+        let mut properties = Properties::select(head, |name| match name {
+            RETENTION_MODE | RETAIN_UNTIL => is_retained,
+            LEGAL_HOLD => header_of(head, LEGAL_HOLD) == Some("ON"),
+            _ => self.client.dialect.storage_headers.contains(&name),
+        });
+        // Google tells the version of the key, and takes only the key.
+        if let Some(name) = header_of(head, GOOGLE_KEY) {
+            properties.push(GOOGLE_KEY, name.split_once("/cryptoKeyVersions/").map_or(name, |(key, _)| key));
+        }
+        properties
+    }
+
+    async fn grants(&self, key: &str) -> Result<Properties> {
+        let acl = if self.client.dialect.has_grants { self.subresource::<AclAnswer>(key, "acl").await? } else { None };
+        Ok(acl.map(AclAnswer::into_properties).unwrap_or_default())
+    }
+
+    async fn tags(&self, key: &str) -> Result<Properties> {
+        let mut properties = Properties::default();
+        if let Some(name) = self.client.dialect.tagging
+            && let Some(answer) = self.subresource::<TaggingAnswer>(key, "tagging").await?
+        {
+            properties.push_tags(name, &answer.tag_set);
+        }
+        Ok(properties)
+    }
+
+    /// A document about an object; `None` if the store has no such documents, or does not show them to these keys.
+    async fn subresource<T: Document>(&self, key: &str, name: &str) -> Result<Option<T>> {
+        let request = Request { query: &[(name, "")], ..Request::new(Operation::Stat, Method::GET, key) };
+        let answer = self.client.send(&request).await?;
+        match Failure::of(&answer) {
+            None => Ok(answer.document(key).ok()),
+            Some(failure) if matches!(failure.status.as_u16(), 400 | 403..=405 | 501) => Ok(None),
+            Some(failure) => Err(self.client.to_error(key, &failure)),
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Fields that are added to a message without a new protocol version.
+//!
+//! An rkyv archive has a fixed layout, so an added field takes no room in it. Its value travels in a table in front of the
+//! archive, where a reader that does not know it never looks:
+//!
+//! ```text
+//!  header with Flags::ADDED: | length u32 | table: rkyv archive of a vector of entries | zeros | archive of the message |
+//! ```
+//!
+//! An entry has the number of its field, and its occurrence: a field of `FileInfo` occurs once for each entry of a listing.
+//! Writer and reader count alike, because rkyv visits a message in the same order in both directions. A default value has no
+//! entry, and a message without entries has no table. So it has the bytes, and the cost, that it had before the field.
+
+use crate::codec::{Encode, Message};
+use rkyv::api::high::HighSerializer;
+use rkyv::rancor::{self, Strategy};
+use rkyv::ser::allocator::ArenaHandle;
+use rkyv::ser::{Positional, Writer};
+use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
+use rkyv::{Archive, Archived, Place, Serialize};
+
+/// The error type of rkyv without a trace, so that validating hostile bytes allocates nothing.
+pub(crate) type ArchiveError = rancor::Failure;
+pub(crate) type Serializer<'a> = HighSerializer<Serialized, ArenaHandle<'a>, ArchiveError>;
+pub(crate) type Deserializer<'a> = Strategy<TableReader<'a>, ArchiveError>;
+
+/// Marks a field that was added to a struct or a variant: `#[rkyv(with = Added<1>)] pub user: String`.
+///
+/// A reader that lacks the field ignores it, and one whose writer lacks it sees its default. `NUMBER` identifies it in the
+/// whole protocol, and is never used again. Only [`Head::read`](crate::Head::read) sees it; in an archive it is `()`.
+///
+/// Types with such a field cannot be stored in the log or in a capability, which have no table: that does not compile.
+#[derive(Debug)]
+pub struct Added<const NUMBER: u16>;
+
+#[derive(Archive, Serialize)]
+struct Entry {
+    number: u16,
+    occurrence: u32,
+    /// A table, which is always there, and the archive of the value. So the value may have added fields too.
+    value: Vec<u8>,
+}
+
+/// How often each added field has occurred in a message so far.
+#[derive(Default)]
+struct Occurrences(Vec<(u16, u32)>);
+
+impl Occurrences {
+    fn next(&mut self, number: u16) -> u32 {
+        let Some((_, last)) = self.0.iter_mut().find(|(known, _)| *known == number) else {
+            self.0.push((number, 0));
+            return 0;
+        };
+        *last += 1;
+        *last
+    }
+}
+
+/// A serialized message. Its memory is reused for the next one.
+#[derive(Default)]
+pub struct Serialized {
+    pub(crate) archive: Vec<u8>,
+    entries: Vec<Entry>,
+    occurrences: Occurrences,
+}
+
+impl Serialized {
+    /// Replaces the content with a message.
+    #[inline]
+    pub(crate) fn with<T: Encode>(mut self, message: &T) -> Self {
+        self.archive.clear();
+        self.entries.clear();
+        self.occurrences.0.clear();
+        rkyv::api::high::to_bytes_in::<_, ArchiveError>(message, self).expect(INFALLIBLE)
+    }
+
+    #[inline]
+    pub(crate) fn needs_table(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    /// Takes the table, with its length in front.
+    pub(crate) fn take_table(&mut self) -> Vec<u8> {
+        let mut entries = std::mem::take(&mut self.entries);
+        entries.sort_unstable_by_key(|entry| (entry.number, entry.occurrence));
+        let table = rkyv::to_bytes::<ArchiveError>(&entries).expect(INFALLIBLE);
+        [&(table.len() as u32).to_le_bytes()[..], &table].concat()
+    }
+}
+
+const INFALLIBLE: &str = "serializing into memory fails only when memory runs out";
+
+impl Positional for Serialized {
+    #[inline]
+    fn pos(&self) -> usize {
+        self.archive.len()
+    }
+}
+
+impl<E> Writer<E> for Serialized {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), E> {
+        self.archive.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// The table of a message that is being deserialized.
+#[derive(Default)]
+pub struct TableReader<'a> {
+    /// Sorted by number and occurrence.
+    entries: &'a [ArchivedEntry],
+    occurrences: Occurrences,
+}
+
+impl<'a> TableReader<'a> {
+    /// Validates the table at the start of `bytes`.
+    pub(crate) fn at_start_of(bytes: &'a [u8]) -> Result<Self, ArchiveError> {
+        let (length, rest) = bytes.split_first_chunk().ok_or(rancor::Failure)?;
+        let table = rest.get(..u32::from_le_bytes(*length) as usize).ok_or(rancor::Failure)?;
+        let entries = rkyv::access::<Archived<Vec<Entry>>, ArchiveError>(table)?;
+        Ok(Self { entries, occurrences: Occurrences::default() })
+    }
+
+    /// Deserializes the archive at the end of `bytes`.
+    #[inline]
+    pub(crate) fn read<T: Message>(mut self, bytes: &[u8]) -> Result<T, ArchiveError> {
+        rkyv::api::deserialize_using(rkyv::access::<T::Archived, ArchiveError>(bytes)?, &mut self)
+    }
+
+    fn next(&mut self, number: u16) -> Option<&'a [u8]> {
+        if self.entries.is_empty() {
+            return None;
+        }
+        let wanted = (number, self.occurrences.next(number));
+        let found = self.entries.binary_search_by_key(&wanted, |it| (it.number.to_native(), it.occurrence.to_native()));
+        Some(self.entries[found.ok()?].value.as_slice())
+    }
+}
+
+impl<T, const NUMBER: u16> ArchiveWith<T> for Added<NUMBER> {
+    type Archived = ();
+    type Resolver = ();
+
+    fn resolve_with(_: &T, (): (), _: Place<()>) {}
+}
+
+impl<T: Encode + Default + PartialEq, const NUMBER: u16> SerializeWith<T, Serializer<'_>> for Added<NUMBER> {
+    fn serialize_with(field: &T, serializer: &mut Serializer<'_>) -> Result<(), ArchiveError> {
+        let message = &mut serializer.writer;
+        let occurrence = message.occurrences.next(NUMBER);
+        if *field != T::default() {
+            let mut serialized = Serialized::default().with(field);
+            let value = [serialized.take_table(), serialized.archive].concat();
+            message.entries.push(Entry { number: NUMBER, occurrence, value });
+        }
+        Ok(())
+    }
+}
+
+impl<T: Message + Default, const NUMBER: u16> DeserializeWith<(), T, Deserializer<'_>> for Added<NUMBER> {
+    fn deserialize_with((): &(), table: &mut Deserializer<'_>) -> Result<T, ArchiveError> {
+        table.next(NUMBER).map_or_else(|| Ok(T::default()), |value| TableReader::at_start_of(value)?.read(value))
+    }
+}

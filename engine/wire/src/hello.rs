@@ -1,0 +1,379 @@
+//! The handshake that opens every connection: both sides prove that they have the token, and neither sends it.
+//!
+//! ```text
+//! client                                          server
+//!   Hello{nonce, client, user, target}   ->
+//!                                        <-   Challenge{nonce}
+//!   Proof{client's MAC}                  ->       tries both tokens; the one that fits gives the role
+//!                                        <-   Admission{server's MAC, Welcome} + payload, or a failure
+//! ```
+//!
+//! Each MAC is a BLAKE3 hash of the client's token and the bytes of hello and challenge. Therefore:
+//!
+//! - a recorded MAC is of no use, because each side has put a new nonce into it;
+//! - a MAC cannot be reflected, because client and server hash with different contexts;
+//! - the client token cannot answer a client that uses the cluster's token;
+//! - a hello that is meant for a worker opens no connection to a master, because the MAC covers the [`Target`].
+//!
+//! Nothing ties later frames to the handshake. A program that relays it to a real server of the same target can read and
+//! change the rest of that connection; only encryption prevents that.
+
+use crate::codec::{Encoder, FrameBuffer, Head, Request};
+use crate::frame::{FRAME_BYTES_MAX, Flags, Kind};
+use crate::ids::{ClientId, Epoch, WorkerId};
+use crate::status::{Failure, Status};
+use crate::token::{Role, Token};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::io;
+
+/// The longest frame of a handshake, so that a peer without the token cannot use up memory. The longest is a welcome that
+/// names all masters.
+pub const HELLO_FRAME_BYTES_MAX: usize = 4 << 10;
+/// The longest name of a user, as on Linux.
+pub const USER_BYTES_MAX: usize = 256;
+
+const _: () = assert!((crate::MASTERS_MAX + 2) * crate::ADDRESS_BYTES_MAX + 1024 <= HELLO_FRAME_BYTES_MAX);
+
+const CLIENT_CONTEXT: &str = "citius 2026-12-26 proof of a client";
+const SERVER_CONTEXT: &str = "citius 2026-12-26 proof of a server";
+/// The request id of both requests of a handshake.
+const REQUEST_ID: u64 = 0;
+
+/// Random bytes from the operating system, new for each handshake.
+pub type Nonce = [u8; 32];
+
+/// The service that a connection is for. A server refuses those that it does not have.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The metadata RPC of a master.
+    Master,
+    /// This shard of a worker.
+    Shard(u16),
+    /// The log of a master, for another master.
+    Log,
+    /// Tells a master that its cluster was recovered without it. The welcome confirms it, and ends the connection.
+    Retirement {
+        /// The id of that master.
+        master: u64,
+    },
+}
+
+/// All that a process needs to open a connection.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    /// The cluster's token or the client token. It is not sent.
+    pub token: Token,
+    /// The client that connects.
+    pub client: ClientId,
+    /// The user who runs the client, in at most [`USER_BYTES_MAX`]; empty for workers and masters. It is not verified.
+    pub user: String,
+    /// The service to connect to.
+    pub target: Target,
+}
+
+/// The first request of a connection. Its fields are those of [`Credentials`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// The client's nonce.
+    pub nonce: Nonce,
+    /// The client that connects.
+    pub client: ClientId,
+    /// Its user.
+    pub user: String,
+    /// The service to connect to.
+    pub target: Target,
+}
+
+/// Answers [`Hello`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Challenge {
+    /// The server's nonce.
+    pub nonce: Nonce,
+}
+
+impl Request for Hello {
+    const KIND: Kind = Kind::Hello;
+    type Reply = Challenge;
+}
+
+/// The second request of a connection.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Proof {
+    /// The client's MAC.
+    pub mac: [u8; 32],
+}
+
+/// Answers [`Proof`]. The payload of a master is a [`LeaderHint`](crate::LeaderHint).
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Admission {
+    /// The server's MAC.
+    pub mac: [u8; 32],
+    /// The server.
+    pub welcome: Welcome,
+}
+
+impl Request for Proof {
+    const KIND: Kind = Kind::Proof;
+    type Reply = Admission;
+}
+
+/// The identity of a server.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Welcome {
+    /// The worker; 0 for a master.
+    pub worker: WorkerId,
+    /// The newest ring epoch that it knows.
+    pub epoch: Epoch,
+    /// Number of its shards.
+    pub shards: u16,
+    /// Its Citius release, for error messages.
+    pub release: String,
+}
+
+/// The client's side of a handshake.
+///
+/// Call [`ClientHandshake::advance`], send its output, receive into the input, and repeat until it returns the welcome.
+/// Nothing else may be sent until then.
+#[derive(Debug)]
+pub struct ClientHandshake {
+    token: Token,
+    state: ClientState,
+}
+
+#[derive(Debug)]
+enum ClientState {
+    Start(Hello),
+    /// With the header of the hello.
+    AwaitsChallenge(Vec<u8>),
+    AwaitsAdmission(Transcript),
+}
+
+impl ClientHandshake {
+    /// Begins a handshake.
+    pub fn new(credentials: &Credentials, nonce: Nonce) -> Self {
+        let Credentials { token, client, user, target } = credentials.clone();
+        Self { token, state: ClientState::Start(Hello { nonce, client, user, target }) }
+    }
+
+    /// Takes a frame from `input` if one has arrived, and appends the next one to `output`. Returns the welcome and its
+    /// payload once the server has proven the token. Until then `input` accepts only short frames.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if the two sides have different tokens; `Protocol` if the server speaks another protocol or
+    /// version, or is not the target; `Busy` or `Unavailable` if it refuses for now. The connection must be closed.
+    pub fn advance(
+        &mut self,
+        input: &mut FrameBuffer,
+        output: &mut Vec<u8>,
+    ) -> Result<Option<(Welcome, Vec<u8>)>, Failure> {
+        input.limit_frames(HELLO_FRAME_BYTES_MAX);
+        match &self.state {
+            ClientState::Start(hello) => {
+                let start = output.len();
+                Encoder::default().try_request(output, REQUEST_ID, hello, 0)?;
+                self.state = ClientState::AwaitsChallenge(header_from(output, start).to_vec());
+            }
+            ClientState::AwaitsChallenge(hello) => {
+                let Some((head, _)) = input.next_frame()? else { return Ok(None) };
+                head.read_reply::<Hello>().map_err(unproven)?;
+                let transcript = Transcript::of(hello, head.header);
+                let mac = transcript.mac(CLIENT_CONTEXT, &self.token).into();
+                Encoder::default().request(output, REQUEST_ID, &Proof { mac }, 0);
+                self.state = ClientState::AwaitsAdmission(transcript);
+            }
+            ClientState::AwaitsAdmission(transcript) => {
+                let Some((head, payload)) = input.next_frame()? else { return Ok(None) };
+                let Admission { mac, welcome } = head.read_reply::<Proof>().map_err(unproven)?;
+                if transcript.mac(SERVER_CONTEXT, &self.token) != mac {
+                    let message = "the server cannot prove that it has the cluster's token: check the address";
+                    return Err(Failure::new(Status::Unauthenticated, message));
+                }
+                let payload = payload.to_vec();
+                input.limit_frames(FRAME_BYTES_MAX);
+                return Ok(Some((welcome, payload)));
+            }
+        }
+        check_turn(input).map(|()| None)
+    }
+
+    /// Runs the whole handshake on a blocking stream.
+    ///
+    /// # Errors
+    /// As [`ClientHandshake::advance`]; `Unavailable` if the stream fails.
+    pub fn run(mut self, stream: &mut (impl io::Read + io::Write)) -> Result<(Welcome, Vec<u8>), Failure> {
+        run(stream, |input, output| self.advance(input, output))
+    }
+}
+
+/// The server's side of a handshake.
+///
+/// Call [`ServerHandshake::advance`], send its output, receive into the input, and repeat until it returns the client.
+/// Then send [`Authenticated::welcome`]. After a failure, or in place of the welcome, send [`ServerHandshake::refuse`].
+#[derive(Debug)]
+pub struct ServerHandshake {
+    token: Token,
+    nonce: Nonce,
+    challenged: Option<(Hello, Transcript)>,
+    /// The kind and the id of the last request.
+    request: (Kind, u64),
+}
+
+/// A client that has proven a token.
+#[derive(Debug)]
+pub struct Authenticated {
+    /// Its hello.
+    pub hello: Hello,
+    /// The rights of its token.
+    pub role: Role,
+    server_mac: [u8; 32],
+    request_id: u64,
+}
+
+impl ServerHandshake {
+    /// Begins a handshake. `token` is the cluster's.
+    pub fn new(token: &Token, nonce: Nonce) -> Self {
+        Self { token: token.clone(), nonce, challenged: None, request: (Kind::Hello, REQUEST_ID) }
+    }
+
+    /// Takes a frame from `input` if one has arrived, and appends the challenge to `output` when it is due. Returns the
+    /// client once it has proven a token; `input` is empty then. Until then `input` accepts only short frames.
+    ///
+    /// # Errors
+    /// `Unauthenticated` for a wrong token or a request before the handshake; `Protocol` for invalid bytes.
+    pub fn advance(&mut self, input: &mut FrameBuffer, output: &mut Vec<u8>) -> Result<Option<Authenticated>, Failure> {
+        input.limit_frames(HELLO_FRAME_BYTES_MAX);
+        let Some((head, _)) = input.next_frame()? else { return Ok(None) };
+        let request_id = head.prelude.request_id;
+        self.request = (head.prelude.kind, request_id);
+        let Some((hello, transcript)) = &self.challenged else {
+            let hello: Hello = expect(&head)?;
+            if hello.user.len() > USER_BYTES_MAX {
+                let message = format!("the name of the user is longer than {USER_BYTES_MAX} bytes");
+                return Err(Failure::new(Status::Protocol, message));
+            }
+            let start = output.len();
+            Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
+            self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start))));
+            return check_turn(input).map(|()| None);
+        };
+        let Proof { mac } = expect(&head)?;
+        check_turn(input)?;
+        let tokens = [(Role::Administrator, self.token.clone()), (Role::Client, self.token.for_clients())];
+        let Some((role, token)) = tokens.iter().find(|(_, token)| transcript.mac(CLIENT_CONTEXT, token) == mac) else {
+            let message = "the token is not valid for this cluster: use the token file in the home of the master";
+            return Err(Failure::new(Status::Unauthenticated, message));
+        };
+        input.limit_frames(FRAME_BYTES_MAX);
+        let server_mac = transcript.mac(SERVER_CONTEXT, token).into();
+        Ok(Some(Authenticated { hello: hello.clone(), role: *role, server_mac, request_id }))
+    }
+
+    /// The target in the hello, if that has arrived. Anybody may have sent it.
+    pub fn claimed_target(&self) -> Option<Target> {
+        self.challenged.as_ref().map(|(hello, _)| hello.target)
+    }
+
+    /// Appends the reply that ends the handshake with a failure. Clients accept only the statuses that
+    /// [`ClientHandshake::advance`] lists.
+    pub fn refuse(&self, failure: &Failure, output: &mut Vec<u8>) {
+        Encoder::default().failure(output, self.request.0, self.request.1, failure);
+    }
+
+    /// Runs the whole handshake on a blocking stream. `admit` returns the welcome and its payload.
+    ///
+    /// # Errors
+    /// As [`ServerHandshake::advance`] and `admit`, after the refusal is sent; `Unavailable` if the stream fails.
+    pub fn run(
+        mut self,
+        stream: &mut (impl io::Read + io::Write),
+        admit: impl FnOnce(&Authenticated) -> Result<(Welcome, Vec<u8>), Failure>,
+    ) -> Result<Authenticated, Failure> {
+        let mut output = Vec::new();
+        let result = run(stream, |input, output| self.advance(input, output)).and_then(|client| {
+            let (welcome, payload) = admit(&client)?;
+            client.welcome(welcome, &payload, &mut output);
+            Ok(client)
+        });
+        if let Err(failure) = &result {
+            self.refuse(failure, &mut output);
+        }
+        let sent = stream.write_all(&output).map_err(|error| broken(&error));
+        result.and_then(|client| sent.map(|()| client))
+    }
+}
+
+impl Authenticated {
+    /// Appends the reply that admits the client, with its payload.
+    pub fn welcome(&self, welcome: Welcome, payload: &[u8], output: &mut Vec<u8>) {
+        let admission = Admission { mac: self.server_mac, welcome };
+        Encoder::default().encode(output, Kind::Proof, Flags::REPLY, self.request_id, &admission, payload.len());
+        output.extend_from_slice(payload);
+    }
+}
+
+/// A hash of the headers of hello and challenge as they were sent, so that it covers fields that one side does not know.
+#[derive(Debug)]
+struct Transcript(blake3::Hash);
+
+impl Transcript {
+    fn of(hello: &[u8], challenge: &[u8]) -> Self {
+        Self(blake3::Hasher::new().update(blake3::hash(hello).as_bytes()).update(challenge).finalize())
+    }
+
+    /// The result is compared in constant time.
+    fn mac(&self, context: &str, token: &Token) -> blake3::Hash {
+        blake3::Hasher::new_derive_key(context).update(&token.0).update(self.0.as_bytes()).finalize()
+    }
+}
+
+/// The header of the last frame in `output`, which begins at `start` and has no payload.
+fn header_from(output: &[u8], start: usize) -> &[u8] {
+    &output[start + crate::PRELUDE_BYTES..]
+}
+
+/// Reads the request that the handshake needs next.
+fn expect<R: Request>(head: &Head<'_>) -> Result<R, Failure> {
+    if head.prelude.kind != R::KIND || head.prelude.flags.has(Flags::REPLY) {
+        let message = "a connection must begin with a hello and a proof of the token";
+        return Err(Failure::new(Status::Unauthenticated, message));
+    }
+    Ok(head.read()?)
+}
+
+/// The sides take turns, so nothing may follow a frame until it is answered.
+fn check_turn(input: &FrameBuffer) -> Result<(), Failure> {
+    if input.buffered() > 0 {
+        return Err(Failure::new(Status::Protocol, "the peer did not wait for the reply during the handshake"));
+    }
+    Ok(())
+}
+
+/// Limits a failure to those of a handshake. Its sender has proven nothing, and must not make the caller believe that a file
+/// is missing, or hand it a ring.
+fn unproven(Failure { status, message, .. }: Failure) -> Failure {
+    let is_refusal = matches!(status, Status::Unauthenticated | Status::Busy | Status::Unavailable);
+    Failure::new(if is_refusal { status } else { Status::Protocol }, message)
+}
+
+fn run<T>(
+    stream: &mut (impl io::Read + io::Write),
+    mut advance: impl FnMut(&mut FrameBuffer, &mut Vec<u8>) -> Result<Option<T>, Failure>,
+) -> Result<T, Failure> {
+    let mut input = FrameBuffer::new(HELLO_FRAME_BYTES_MAX);
+    loop {
+        let mut output = Vec::new();
+        if let Some(done) = advance(&mut input, &mut output)? {
+            return Ok(done);
+        }
+        match stream.write_all(&output).and_then(|()| stream.read(input.spare())) {
+            Ok(0) => return Err(broken(&io::ErrorKind::UnexpectedEof.into())),
+            Ok(count) => input.filled(count),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(broken(&error)),
+        }
+    }
+}
+
+fn broken(error: &io::Error) -> Failure {
+    Failure::new(Status::Unavailable, format!("the connection broke during the handshake: {error}"))
+}

@@ -1,0 +1,7 @@
+//! Calls that administer the cluster: pins and quotas, jobs and TTLs, lineage, masters and workers.
+
+mod cache_rules;
+mod jobs;
+mod lineage;
+mod masters;
+mod workers;

@@ -1,0 +1,263 @@
+//! The blocking client, and its listings.
+
+use super::{File, Writer, forward, wait};
+use crate::{
+    AsyncClient, AsyncListing, Cached, Config, CreateOptions, Endpoint, Error, EvictionMark, MountOptions, Written,
+};
+use citius_rpc::{STOP_CHECK_INTERVAL, race};
+use citius_wire::{
+    Attributes, BacklogInfo, CacheRuleInfo, ClientId, ClusterInfo, FileInfo, JobId, JobInfo, JobOperation, JobOutcome,
+    JobSpec, LineageId, LineageInfo, LineageSpec, MasterHealth, MasterInfo, MountCheckup, MountInfo, Operation,
+    Outcome, ReadType, RunReport, Secret, StateDigest, Ttl, TtlInfo, WorkerStatus, WriterInfo,
+};
+use core::cell::Cell;
+use core::task::{Poll, ready};
+use core::time::Duration;
+use futures::{FutureExt as _, StreamExt as _, future, stream};
+
+/// How often a load asks for further paths while it waits for workers.
+const NEXT_PATH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A connection to one Citius cluster. Every call blocks the calling thread, which may be any thread.
+///
+/// Cloning is cheap, and all clones share connections, mapped blocks and counters. A client can be used from any number
+/// of threads at the same time; a program needs only one per cluster.
+#[derive(Clone)]
+pub struct Client(AsyncClient);
+
+impl Client {
+    /// As [`AsyncClient::connect`], blocking. It has the same errors.
+    pub fn connect(endpoint: Endpoint, config: Config) -> Result<Self, Error> {
+        wait(AsyncClient::connect(endpoint, config))?.map(Self)
+    }
+
+    /// The same client, for async code.
+    pub fn as_async(&self) -> &AsyncClient {
+        &self.0
+    }
+
+    forward! { AsyncClient:
+        fn id() -> ClientId;
+        fn stats() -> crate::ClientStats;
+        fn master() -> String;
+        fn config() -> &Config;
+        fn endpoint() -> Endpoint;
+
+        async fn stat(path: &str) -> FileInfo;
+        async fn mkdir(path: &str, parents: bool) -> ();
+        async fn delete(path: &str, recursive: bool) -> ();
+        async fn rename(from: &str, to: &str, overwrite: bool) -> ();
+        async fn set_attributes(path: &str, attributes: Attributes) -> ();
+        async fn writers(path: &str) -> Vec<WriterInfo>;
+
+        async fn mount_add(path: &str, uri: &str, options: MountOptions) -> MountInfo;
+        async fn mount_set(path: &str, options: Vec<(String, Secret)>, unset: Vec<String>) -> MountInfo;
+        async fn mount_remove(path: &str) -> ();
+        async fn mount_check(path: &str, may_write: bool) -> MountCheckup;
+        async fn mounts() -> Vec<MountInfo>;
+
+        async fn load_missing(path: &str) -> ();
+        async fn start_persist(path: &str) -> BacklogInfo;
+        async fn persist(path: &str) -> ();
+        async fn persist_with_progress(path: &str, on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>) -> ();
+
+        async fn pin(path: &str) -> ();
+        async fn unpin(path: &str) -> ();
+        async fn set_quota(path: &str, quota_bytes: Option<u64>) -> ();
+        async fn cache_rules() -> Vec<CacheRuleInfo>;
+        async fn wait_for_workers() -> ();
+
+        async fn submit_job(spec: JobSpec) -> JobId;
+        async fn job(id: JobId, wait: Duration) -> JobInfo;
+        async fn jobs() -> Vec<JobInfo>;
+        async fn cancel_job(id: JobId) -> ();
+        async fn set_ttl(path: &str, ttl: Option<Ttl>) -> ();
+        async fn ttls() -> Vec<TtlInfo>;
+        async fn job_operation(operation: JobOperation, extra: Duration) -> Option<JobOutcome>;
+
+        async fn lineage_create(spec: &LineageSpec) -> LineageInfo;
+        async fn lineage_submit(spec: &LineageSpec) -> LineageInfo;
+        async fn lineage_wait(id: LineageId) -> LineageInfo;
+        async fn lineage_wait_for(id: LineageId, timeout: Duration) -> Option<LineageInfo>;
+        async fn lineage(id: LineageId) -> LineageInfo;
+        async fn lineages() -> Vec<LineageInfo>;
+        async fn lineage_recompute(id: LineageId) -> LineageInfo;
+        async fn lineage_start_recompute(id: LineageId) -> ();
+        async fn lineage_remove(id: LineageId) -> ();
+        async fn lineage_report(id: LineageId, run: u32, report: RunReport) -> ();
+
+        async fn cluster() -> ClusterInfo;
+        async fn masters() -> Vec<MasterInfo>;
+        async fn masters_health() -> Vec<MasterHealth>;
+        async fn finish_recovery() -> ();
+        async fn remove_master(id: u64) -> Vec<MasterInfo>;
+        async fn state_digest(address: &str) -> StateDigest;
+        async fn workers() -> Vec<WorkerStatus>;
+        async fn drain_worker(listed: &WorkerStatus) -> WorkerStatus;
+        async fn remove_worker(listed: &WorkerStatus) -> ();
+    }
+
+    /// As [`AsyncClient::open`], blocking. It has the same errors.
+    pub fn open(&self, path: &str) -> Result<File, Error> {
+        wait(self.0.open(path))?.map(File)
+    }
+
+    /// As [`AsyncClient::open_with`], blocking. It has the same errors.
+    pub fn open_with(&self, path: &str, read_type: ReadType) -> Result<File, Error> {
+        wait(self.0.open_with(path, read_type))?.map(File)
+    }
+
+    /// As [`AsyncClient::create`], blocking. It has the same errors.
+    pub fn create(&self, path: &str, options: CreateOptions) -> Result<Writer, Error> {
+        wait(self.0.create(path, options))?.map(Writer)
+    }
+
+    /// As [`AsyncClient::write_file`], blocking. It has the same errors.
+    pub fn write_file(&self, path: &str, content: &[u8], options: CreateOptions) -> Result<Written, Error> {
+        let mut writer = self.create(path, options)?;
+        writer.append(content)?;
+        writer.close()
+    }
+
+    /// As [`AsyncClient::copy_in_store`], blocking. It has the same errors.
+    pub fn copy_in_store(
+        &self,
+        from: &File,
+        to: &str,
+        options: CreateOptions,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<Written, Error> {
+        wait(self.0.copy_in_store(&from.0, to, options, should_continue))?
+    }
+
+    /// As [`AsyncClient::list`], as an iterator. It has the same errors.
+    pub fn list(&self, path: &str) -> Result<Listing, Error> {
+        self.list_from(path, "", None)
+    }
+
+    /// As [`AsyncClient::list_from`], as an iterator. It has the same errors.
+    pub fn list_from(&self, path: &str, after: &str, limit: Option<u64>) -> Result<Listing, Error> {
+        self.0.list_from(path, after, limit).map(|listing| Listing { listing, is_interrupted: false })
+    }
+
+    /// As [`AsyncClient::batch`], blocking.
+    pub fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Outcome, Error>> {
+        let count = operations.len();
+        wait(self.0.batch(operations)).unwrap_or_else(|interrupted| vec![Err(interrupted); count])
+    }
+
+    /// As [`AsyncClient::read_files`], blocking. It has the same errors.
+    pub fn read_files(&self, paths: &[impl AsRef<str>]) -> Vec<Result<Vec<u8>, Error>> {
+        wait(self.0.read_files(paths)).unwrap_or_else(|interrupted| vec![Err(interrupted); paths.len()])
+    }
+
+    /// As [`AsyncClient::cached`], blocking. It has the same errors.
+    pub fn cached<T: AsRef<str>>(&self, paths: impl Iterator<Item = T>) -> Result<Cached, Error> {
+        wait(self.0.cached(paths))?
+    }
+
+    /// As [`AsyncClient::eviction_mark`], blocking.
+    pub fn eviction_mark(&self) -> Option<EvictionMark> {
+        wait(self.0.eviction_mark()).ok()?
+    }
+
+    /// As [`AsyncClient::has_evicted_since`], blocking.
+    pub fn has_evicted_since(&self, mark: Option<EvictionMark>) -> bool {
+        wait(self.0.has_evicted_since(mark)).unwrap_or(true)
+    }
+
+    /// As [`AsyncClient::backup`], blocking. It has the same errors.
+    pub fn backup<E: From<Error>>(&self, id: u64, write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        wait(self.0.backup(id, write))?
+    }
+
+    /// As [`AsyncClient::load_all`]. Blocks until each file is loaded or has failed.
+    ///
+    /// `next` returns the paths. If its argument is `true`, it may block, and `None` means that there are no more
+    /// files. If it is `false`, `next` must not block, and `None` means that there is no path yet. `done` is called
+    /// once for each file, in any order, with the length of the file in bytes or the error.
+    pub fn load_all<T: AsRef<str>>(
+        &self,
+        blocks_in_flight_max: usize,
+        next: impl FnMut(bool) -> Option<T>,
+        done: impl FnMut(T, Result<u64, Error>),
+    ) {
+        self.load_all_while(blocks_in_flight_max, next, done, &|| true);
+    }
+
+    /// As [`Client::load_all`], but returns as soon as `should_continue` is false, also in the middle of a file. `done` is
+    /// not called for unfinished files.
+    pub fn load_all_while<T: AsRef<str>>(
+        &self,
+        blocks_in_flight_max: usize,
+        mut next: impl FnMut(bool) -> Option<T>,
+        mut done: impl FnMut(T, Result<u64, Error>),
+        should_continue: &dyn Fn() -> bool,
+    ) {
+        let (runtime, unfinished, mut pause) = (self.config().runtime, Cell::new(0_u64), None);
+        let paths = stream::poll_fn(|context| {
+            loop {
+                let is_idle = unfinished.get() == 0;
+                let path = if should_continue() { next(is_idle) } else { return Poll::Ready(None) };
+                if path.is_some() || is_idle {
+                    unfinished.update(|count| count + u64::from(path.is_some()));
+                    return Poll::Ready(path);
+                }
+                ready!(pause.get_or_insert_with(|| runtime.sleep(NEXT_PATH_INTERVAL)).poll_unpin(context));
+                pause = None;
+            }
+        });
+        let load = self.0.load_all(blocks_in_flight_max, paths).for_each(|(file, loaded)| {
+            unfinished.update(|count| count - 1);
+            done(file, loaded);
+            future::ready(())
+        });
+        let stopped = async {
+            while should_continue() {
+                runtime.sleep(STOP_CHECK_INTERVAL).await;
+            }
+        };
+        drop(wait(race(load, stopped)));
+    }
+}
+
+impl From<AsyncClient> for Client {
+    fn from(client: AsyncClient) -> Self {
+        Self(client)
+    }
+}
+
+impl core::fmt::Debug for Client {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// An [`AsyncListing`] as an iterator, which blocks while it fetches a page.
+#[derive(Debug)]
+pub struct Listing {
+    listing: AsyncListing,
+    is_interrupted: bool,
+}
+
+impl Listing {
+    /// As [`AsyncListing::unnameable`].
+    pub fn unnameable(&self) -> u64 {
+        self.listing.unnameable()
+    }
+}
+
+impl Iterator for Listing {
+    type Item = Result<FileInfo, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.is_interrupted {
+            return None;
+        }
+        self.listing.next_buffered().map(Ok).or_else(|| {
+            let next = wait(self.listing.next());
+            self.is_interrupted = next.is_err();
+            next.unwrap_or_else(|interrupted| Some(Err(interrupted)))
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! An open file, for blocking code.
+
+use super::{forward, is_interrupted, wait};
+use crate::{AsyncFile, BlockLocation, BlockResidence, Error, FileMap, View};
+use citius_wire::{FileInfo, FileKey, NamespacePath};
+use core::ops::Range;
+
+/// A file open for reading, as an [`AsyncFile`] whose calls block. Any number of threads can use it at the same time.
+#[derive(Clone)]
+pub struct File(pub(super) AsyncFile);
+
+#[allow(clippy::len_without_is_empty)]
+impl File {
+    /// The same handle, for async code.
+    pub fn as_async(&self) -> &AsyncFile {
+        &self.0
+    }
+
+    forward! { AsyncFile:
+        fn len() -> u64;
+        fn info() -> FileInfo;
+        fn path() -> &NamespacePath;
+        fn read_mapped(buffer: &mut [u8], offset: u64) -> Option<usize>;
+        async fn read_exact_at(buffer: &mut [u8], offset: u64) -> ();
+        async fn readv(ranges: &mut [(u64, &mut [u8])]) -> usize;
+        async fn view(offset: u64, length: usize) -> View;
+        async fn map() -> FileMap;
+        async fn load() -> ();
+        async fn free() -> u64;
+        async fn resident() -> Vec<BlockResidence>;
+        async fn locations(range: Range<u64>) -> Vec<BlockLocation>;
+    }
+
+    /// As [`AsyncFile::read_at`], blocking. It has the same errors.
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
+        match self.0.0.read_warm(buffer, offset, is_interrupted) {
+            Some(count) => Ok(count),
+            None => wait(self.0.0.read_cold(&mut [(offset, buffer)]))?,
+        }
+    }
+
+    /// As [`AsyncFile::has_content_of`], blocking.
+    pub fn has_content_of(&self, earlier: FileKey) -> bool {
+        wait(self.0.has_content_of(earlier)).unwrap_or(false)
+    }
+
+    /// An iterator over views of a range given in bytes, one view for each block that the range touches.
+    pub fn views(&self, range: Range<u64>) -> Views<'_> {
+        Views { file: self, range }
+    }
+}
+
+impl From<AsyncFile> for File {
+    fn from(file: AsyncFile) -> Self {
+        Self(file)
+    }
+}
+
+impl core::fmt::Debug for File {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// An iterator over views of a range, one for each block; see [`File::views`]. Each step blocks like [`File::view`].
+/// Ends after the first error.
+#[derive(Debug)]
+pub struct Views<'a> {
+    file: &'a File,
+    range: Range<u64>,
+}
+
+impl Iterator for Views<'_> {
+    type Item = Result<View, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.range.is_empty() {
+            return None;
+        }
+        let length = usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX);
+        let view = self.file.view(self.range.start, length);
+        match &view {
+            Ok(view) if view.is_empty() => {
+                self.range.start = self.range.end;
+                return None;
+            }
+            Ok(view) => self.range.start += view.len() as u64,
+            Err(_) => self.range.start = self.range.end,
+        }
+        Some(view)
+    }
+}

@@ -1,0 +1,77 @@
+//! Lets a program end the calls of a thread early, as Python does at Ctrl-C.
+//!
+//! An interruption cancels the future of the call, which leaves the client as usable.
+
+use citius_rpc::STOP_CHECK_INTERVAL;
+use core::cell::Cell;
+use std::time::Instant;
+
+#[derive(Clone, Copy)]
+enum State {
+    Uninterruptible,
+    /// `due` is the time of the next question. It is set at the first wait, so that warm reads do not look at the clock.
+    Running {
+        should_stop: fn() -> bool,
+        due: Option<Instant>,
+    },
+    Interrupted,
+}
+
+thread_local! {
+    static STATE: Cell<State> = const { Cell::new(State::Uninterruptible) };
+}
+
+/// Runs `action`, and calls `should_stop` on this thread every 50 ms while a call of a client in it waits or transfers data.
+/// Once that returns true, the calls in `action` fail as if their time limits had passed: a change may still take effect, and
+/// a writer discards its file. Calls that take less than 50 ms are never interrupted.
+pub fn interruptible<T>(should_stop: fn() -> bool, action: impl FnOnce() -> T) -> T {
+    struct Restore(State);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            STATE.set(self.0);
+        }
+    }
+    let _restore = Restore(STATE.replace(State::Running { should_stop, due: None }));
+    action()
+}
+
+/// Whether the [`interruptible`] action of this thread is to stop. Asks the program if that is due, so the caller must not hold
+/// a lock that other calls need.
+pub fn is_interrupted() -> bool {
+    let State::Running { should_stop, due } = STATE.get() else { return was_interrupted() };
+    let now = Instant::now();
+    if due.is_some_and(|due| now < due) {
+        return false;
+    }
+    STATE.set(State::Running { should_stop, due: Some(now + STOP_CHECK_INTERVAL) });
+    if due.is_some() && should_stop() {
+        STATE.set(State::Interrupted);
+    }
+    was_interrupted()
+}
+
+/// As [`is_interrupted`], without asking the program.
+pub(super) fn was_interrupted() -> bool {
+    matches!(STATE.get(), State::Interrupted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::blocking::wait;
+    use core::future::pending;
+
+    #[test]
+    fn interruption_ends_the_calls_of_its_action_only() {
+        interruptible(
+            || true,
+            || {
+                assert!(!is_interrupted(), "a call that has just begun goes on");
+                assert!(wait(pending::<()>()).is_err());
+                interruptible(|| false, || assert!(wait(async {}).is_ok()));
+                assert!(wait(async {}).is_err());
+            },
+        );
+        assert!(wait(async {}).is_ok());
+    }
+}

@@ -1,0 +1,49 @@
+//! The blocking interface: each call runs the future of the async one on the calling thread, which reads its own socket.
+
+mod client;
+mod file;
+mod interrupt;
+pub(crate) mod raw;
+mod read_queue;
+mod walk;
+mod writer;
+
+pub use client::{Client, Listing};
+pub use file::{File, Views};
+pub use interrupt::{interruptible, is_interrupted};
+pub use read_queue::{QueuedRead, ReadQueue};
+pub use walk::{Walk, WalkEntry, WalkError};
+pub use writer::Writer;
+
+use crate::error::Error;
+use citius_wire::Status;
+
+/// Runs a call until it ends.
+///
+/// # Errors
+/// `TimedOut` if the thread is interrupted, which cancels the call.
+fn wait<T>(call: impl Future<Output = T>) -> Result<T, Error> {
+    let output = if interrupt::was_interrupted() { None } else { citius_rpc::block_on_until(call, is_interrupted) };
+    output.ok_or_else(|| Error::new(Status::TimedOut, "the call was interrupted; a change may still take effect"))
+}
+
+/// Defines methods that call the method of the same name on `self.0`, an `$inner`. Those that are marked `async` wait for its
+/// future, and return a `Result`.
+macro_rules! forward {
+    ($inner:ident:) => {};
+    ($inner:ident: async fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
+        #[doc = concat!("As [`", stringify!($inner), "::", stringify!($name), "`], blocking. It has the same errors.")]
+        pub fn $name(&self, $($argument: $type),*) -> Result<$output, Error> {
+            super::wait(self.0.$name($($argument),*))?
+        }
+        forward!($inner: $($rest)*);
+    };
+    ($inner:ident: fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
+        #[doc = concat!("As [`", stringify!($inner), "::", stringify!($name), "`].")]
+        pub fn $name(&self, $($argument: $type),*) -> $output {
+            self.0.$name($($argument),*)
+        }
+        forward!($inner: $($rest)*);
+    };
+}
+use forward;

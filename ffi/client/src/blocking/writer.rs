@@ -1,0 +1,65 @@
+//! A file being written, for blocking code.
+
+use super::{forward, interrupt, wait};
+use crate::{AsyncWriter, Error, Written};
+use citius_rpc::{Deadline, STOP_CHECK_INTERVAL, block_on};
+use citius_wire::NamespacePath;
+use std::io;
+
+/// Writes one file from start to end, as an [`AsyncWriter`] whose calls block.
+///
+/// No reader sees the file before [`Writer::close`] returns. Dropping the writer without closing it discards the file.
+/// Also implements [`io::Write`]; a buffer around it is not needed.
+pub struct Writer(pub(super) AsyncWriter);
+
+impl Writer {
+    forward! { AsyncWriter:
+        fn path() -> &NamespacePath;
+        fn position() -> u64;
+    }
+
+    /// As [`AsyncWriter::append`], blocking. It has the same errors.
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        // The call may be interrupted before it has begun, and the file would lack these bytes.
+        wait(self.0.append(bytes)).inspect_err(|_| self.0.mark_interrupted())?
+    }
+
+    /// As [`AsyncWriter::close`], blocking. It has the same errors.
+    pub fn close(mut self) -> Result<Written, Error> {
+        wait(self.0.complete())?
+    }
+
+    /// Discards the file. Dropping the writer does the same.
+    pub fn abort(self) {
+        drop(self);
+    }
+}
+
+impl io::Write for Writer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes)?;
+        Ok(bytes.len())
+    }
+
+    /// Reports earlier failures, but guarantees nothing: only [`Writer::close`] does.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(self.0.check_failure()?)
+    }
+}
+
+impl Drop for Writer {
+    /// Waits until the path is free, because the program may end now, or write it again.
+    fn drop(&mut self) {
+        if interrupt::was_interrupted() {
+            block_on(Deadline::after(STOP_CHECK_INTERVAL).timeout(self.0.discard()));
+        } else {
+            drop(wait(self.0.discard()));
+        }
+    }
+}
+
+impl core::fmt::Debug for Writer {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.0.fmt(f)
+    }
+}

@@ -1,0 +1,173 @@
+//! Calls to the master, with retries, and the rings that it hands out.
+
+use crate::client::ClientInner;
+use crate::cluster::retry::Retry;
+use crate::cluster::routes::Routes;
+use crate::cluster::wait::{Awaited, MasterWait};
+use crate::config::MEMBERSHIP_CHECK_INTERVAL;
+use crate::error::Error;
+use citius_rpc::{Deadline, Fault, SharedCall, Usage, race};
+use citius_wire::{Batch, BatchReply, Epoch, Failure, Operation, Outcome, Owner, Ring, Serial, Status};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+impl ClientInner {
+    /// Sends a batch to the master and retries until it answers or the deadline passes. The deadline starts anew while a delete
+    /// or rename of the batch makes progress.
+    pub(crate) async fn call_master(&self, batch: &Batch, deadline: &mut Deadline) -> Result<BatchReply, FailedCall> {
+        let mut retry = Retry::new(*deadline, self);
+        let mut is_unanswered = false;
+        let mut wait = MasterWait::new(self, Awaited::Batch(batch), *deadline);
+        loop {
+            let (called, was_idle) = match self.masters.checkout(Usage::Small, *deadline).await {
+                Ok(mut leader) => {
+                    let peer = Arc::clone(leader.peer());
+                    let called = race(self.masters.call(&mut leader, batch), wait.watch(&peer)).await;
+                    is_unanswered |= !matches!(called, Ok(_) | Err(Fault::Failed(_)));
+                    (called, leader.was_idle())
+                }
+                Err(fault) => (Err(fault), false),
+            };
+            *deadline = wait.deadline();
+            let fault = match called {
+                Ok(reply) => return Ok(reply),
+                Err(fault) => fault.within(*deadline),
+            };
+            retry.set_deadline(*deadline);
+            wait.before_retry(&mut retry, fault, was_idle)
+                .await
+                .map_err(|error| FailedCall { error, is_unanswered })?;
+        }
+    }
+
+    /// Executes one operation. Retries keep the serial, so the master executes a change only once. It is boxed, because nearly
+    /// every other future would contain it.
+    pub(crate) fn execute(&self, operation: Operation, deadline: Deadline) -> BoxFuture<'_, Result<Outcome, Error>> {
+        // Reads need no serial of their own, and would separate those of changes that could share a batch.
+        let serial = self.reserve_serials(usize::from(operation.is_mutation()));
+        Box::pin(self.execute_retrying(serial, operation, deadline, Status::is_retryable))
+    }
+
+    /// As [`ClientInner::execute`], with a given serial. Repeats the operation only after some of its failures.
+    pub(crate) async fn execute_retrying(
+        &self,
+        first: Serial,
+        operation: Operation,
+        mut deadline: Deadline,
+        is_retried: fn(Status) -> bool,
+    ) -> Result<Outcome, Error> {
+        let (mut retry, mut is_unanswered) = (Retry::new(deadline, self), false);
+        match self.masters.share_batch(first, &operation, deadline).await {
+            SharedCall::Answered(Err(failure)) if is_retried(failure.status) => retry.wait(failure.into()).await?,
+            SharedCall::Answered(result) => return Ok(result?),
+            SharedCall::Unanswered => is_unanswered = true,
+            SharedCall::Alone => {}
+        }
+        let batch = Batch { first, operations: vec![operation] };
+        loop {
+            let mut results = match self.call_master(&batch, &mut deadline).await {
+                Ok(reply) => reply.results,
+                Err(mut call) => {
+                    call.is_unanswered |= is_unanswered;
+                    return Err(call.add_doubt(&batch.operations[0], retry.root_cause(call.error.clone())));
+                }
+            };
+            is_unanswered = false;
+            retry.set_deadline(deadline);
+            match (results.pop(), results.is_empty()) {
+                (Some(Ok(outcome)), true) => return Ok(outcome),
+                (Some(Err(failure)), true) if is_retried(failure.status) => retry.wait(failure.into()).await?,
+                (Some(Err(failure)), true) => return Err(failure.into()),
+                _ => return Err(self.protocol_error("its reply to one operation does not hold one result")),
+            }
+        }
+    }
+
+    /// The ring of an epoch, from memory or else from the master.
+    pub(crate) async fn routes_of_epoch(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
+        self.known_or_fetched(|| self.rings.of_epoch(epoch), epoch, deadline).await
+    }
+
+    /// The newest known ring, or the master's if that ring is older than `epoch`.
+    pub(crate) async fn routes_since(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
+        self.known_or_fetched(|| self.rings.newest().filter(|routes| routes.epoch() >= epoch), Epoch(0), deadline).await
+    }
+
+    /// Of all calls that lack a ring, one asks the master.
+    async fn known_or_fetched(
+        &self,
+        known: impl Fn() -> Option<Arc<Routes>>,
+        epoch: Epoch,
+        deadline: Deadline,
+    ) -> Result<Arc<Routes>, Error> {
+        if let Some(routes) = known() {
+            return Ok(routes);
+        }
+        let _fetching = deadline.at_most(MEMBERSHIP_CHECK_INTERVAL).timeout(self.rings.fetching.lock()).await;
+        match known() {
+            Some(routes) => Ok(routes),
+            None => self.fetch_ring(epoch, deadline).await,
+        }
+    }
+
+    /// Fetches a ring from the master. Epoch 0 stands for the newest.
+    pub(crate) async fn fetch_ring(&self, epoch: Epoch, deadline: Deadline) -> Result<Arc<Routes>, Error> {
+        match self.execute(Operation::Ring { epoch }, deadline).await? {
+            Outcome::Ring(ring) if epoch == Epoch(0) || ring.epoch == epoch => Ok(self.install_ring(*ring)),
+            _ => Err(self.protocol_error("its reply does not hold the requested ring")),
+        }
+    }
+
+    /// Whether the worker that is an owner by `routes` has left the ring since, or was restarted. If the master does not answer
+    /// by the deadline, it is taken to be there.
+    pub(crate) async fn has_left_ring(&self, routes: &Routes, owner: Owner, deadline: Deadline) -> bool {
+        self.fetch_ring(Epoch(0), deadline).await.is_ok_and(|newest| newest.lacks(routes, owner))
+    }
+
+    /// As [`ClientInner::has_left_ring`], for the many calls that may wait for a silent worker. They take turns to ask the master.
+    pub(crate) async fn has_left_ring_lately(&self, routes: &Routes, owner: Owner, deadline: Deadline) -> bool {
+        if self.rings.take_turn_to_ask(self.config.runtime.now(), MEMBERSHIP_CHECK_INTERVAL / 2) {
+            return self.has_left_ring(routes, owner, deadline).await;
+        }
+        self.rings.newest().is_some_and(|newest| newest.lacks(routes, owner))
+    }
+
+    /// Adds a ring to the known ones. Requests are routed by the newest.
+    pub(crate) fn install_ring(&self, ring: Ring) -> Arc<Routes> {
+        let routes = self.rings.insert(Routes::new(ring, self.config.local, &self.host));
+        self.peers.remove_unused();
+        routes
+    }
+
+    /// The error for a reply of the master that does not match the request.
+    pub(crate) fn protocol_error(&self, what: &'static str) -> Error {
+        Error::from_fault(Fault::Unexpected(what), self.masters.leader().name())
+    }
+}
+
+/// A batch for which the master has returned no results.
+pub(crate) struct FailedCall {
+    pub(crate) error: Error,
+    /// Whether an attempt was sent and got no reply. The master completes a request even if its client has left.
+    pub(crate) is_unanswered: bool,
+}
+
+impl FailedCall {
+    /// Adds to the error of an operation that it may take effect nevertheless, if that is so. Without this, the error of an
+    /// earlier attempt would suggest that nothing has changed.
+    pub(crate) fn add_doubt(&self, operation: &Operation, error: Error) -> Error {
+        if self.is_unanswered && operation.is_mutation() {
+            return error.with_remark("an attempt got no reply, so the change may still take effect");
+        }
+        error
+    }
+}
+
+/// Converts the failure of an operation to an error that names the operation's path.
+pub(crate) fn error_at(failure: Failure, path: Option<&str>) -> Error {
+    let error = Error::from(failure);
+    match path {
+        Some(path) => error.with_path(path),
+        None => error,
+    }
+}

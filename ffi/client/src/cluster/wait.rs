@@ -1,0 +1,184 @@
+//! Tells the program why a call waits, and lets it give up.
+
+use crate::client::ClientInner;
+use crate::cluster::retry::Retry;
+use crate::config::Config;
+use crate::error::Error;
+use crate::namespace::path_of;
+use citius_rpc::{Deadline, Fault, Peer, Usage};
+use citius_wire::{Batch, CountersRequest, Operation, Outcome, Request, Serial, Status};
+use core::fmt;
+use core::future::pending;
+use core::time::Duration;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// How long a master or worker may be silent before it is asked why, and the interval between such questions.
+pub(crate) const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for the answer.
+const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// Questions in flight. Each takes a connection, and thousands of calls may wait.
+const QUESTIONS_MAX: usize = 16;
+/// Shorter waits are not reported.
+const REPORTED_WAIT_MIN: Duration = Duration::from_secs(2);
+/// The least time between two reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+type Callback = dyn Fn(&Error, Duration) -> bool + Send + Sync;
+
+/// See [`Config::on_wait`].
+#[derive(Clone)]
+pub struct WaitObserver(Arc<Callback>);
+
+impl WaitObserver {
+    /// Begins the lines of [`WaitObserver::reporting`].
+    pub const PREFIX: &str = "waiting: ";
+
+    /// `callback` gets the reason of a wait and its duration so far, from the call that waits. The status of the reason is
+    /// `Busy` if the call waits for its turn. If `callback` returns false, the call fails with that reason.
+    pub fn new(callback: impl Fn(&Error, Duration) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(callback))
+    }
+
+    /// Passes a line to `report` now and then while calls wait for their turn: after 2 s, and then every 10 s.
+    pub fn reporting(report: impl Fn(String) + Send + Sync + 'static) -> Self {
+        let reported_at = Mutex::new(None::<Instant>);
+        let take_turn = move || {
+            // Never waits: after a fork, the thread that holds the lock no longer exists.
+            let mut at = reported_at.try_lock().filter(|at| at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL))?;
+            Some(at.replace(Instant::now()))
+        };
+        Self::new(move |reason, waited| {
+            if reason.status() == Status::Busy && waited >= REPORTED_WAIT_MIN && take_turn().is_some() {
+                report(format!("{}{reason}", Self::PREFIX));
+            }
+            true
+        })
+    }
+}
+
+impl fmt::Debug for WaitObserver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WaitObserver")
+    }
+}
+
+impl Config {
+    /// Tells [`Config::on_wait`] of a wait, and returns whether it may go on. For waits that are built on the client.
+    pub fn may_wait(&self, reason: &Error, waited: Duration) -> bool {
+        self.on_wait.as_ref().is_none_or(|observer| observer.0(reason, waited))
+    }
+}
+
+/// A request to the master that may take long: it waits for the lock on a path, or an under-store works through a large tree.
+pub(crate) struct MasterWait<'a> {
+    client: &'a ClientInner,
+    request: Awaited<'a>,
+    /// Starts anew whenever the request makes progress.
+    deadline: Deadline,
+    /// When the master was first found silent.
+    since: Option<Instant>,
+    /// The reason that it has given.
+    reason: Option<Error>,
+    is_given_up: bool,
+}
+
+/// The request that a call waits for.
+#[derive(Clone, Copy)]
+pub(crate) enum Awaited<'a> {
+    Batch(&'a Batch),
+    /// The listing of this path.
+    Listing(&'a str),
+}
+
+impl Awaited<'_> {
+    /// A question for each operation, with its serial; `None` if the request names no path.
+    fn questions(self) -> Option<Batch> {
+        let question = |path: &str| Operation::WaitReason { path: path.to_owned() };
+        match self {
+            Self::Listing(path) => Some(Batch { first: Serial(0), operations: vec![question(path)] }),
+            Self::Batch(Batch { first, operations }) => {
+                let first_path = path_of(operations.first()?)?;
+                let operations = operations.iter().map(|it| question(path_of(it).unwrap_or(first_path))).collect();
+                Some(Batch { first: *first, operations })
+            }
+        }
+    }
+}
+
+impl<'a> MasterWait<'a> {
+    pub(crate) fn new(client: &'a ClientInner, request: Awaited<'a>, deadline: Deadline) -> Self {
+        Self { client, request, deadline, since: None, reason: None, is_given_up: false }
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.deadline
+    }
+
+    /// Runs beside the request, and fails when the call must end: at the deadline, or when the program gives up.
+    pub(crate) async fn watch<T>(&mut self, leader: &Arc<Peer>) -> Result<T, Fault> {
+        loop {
+            let silence = self.deadline.at_most(QUESTION_INTERVAL).limit(pending()).await;
+            if self.deadline.remaining().is_none() || !Box::pin(self.ask(leader)).await {
+                return silence;
+            }
+        }
+    }
+
+    /// Asks the silent leader for the reason, and returns whether to go on waiting.
+    async fn ask(&mut self, leader: &Arc<Peer>) -> bool {
+        let Some(questions) = self.request.questions() else { return true };
+        let (client, runtime) = (self.client, self.client.config.runtime);
+        let waited = runtime.elapsed(*self.since.get_or_insert(runtime.now())) + QUESTION_INTERVAL;
+        match ask(client, leader, &questions, self.deadline).await.map(|reply| reply.results) {
+            Some(answers) if answers.contains(&Ok(Outcome::Progressing)) => {
+                (self.deadline, self.reason) = (self.deadline.renewed(), None);
+            }
+            Some(answers) => {
+                let mut failures = answers.into_iter().filter_map(Result::err);
+                self.reason = failures.find(|failure| failure.status == Status::Busy).map(Error::from);
+            }
+            None => {}
+        }
+        self.is_given_up = self.reason.as_ref().is_some_and(|reason| !client.config.may_wait(reason, waited));
+        !self.is_given_up
+    }
+
+    /// As [`Retry::wait_after`], unless the program has given up. Adds the reason to a timeout.
+    pub(crate) async fn before_retry(&self, retry: &mut Retry<'_>, fault: Fault, was_idle: bool) -> Result<(), Error> {
+        let waited = match self.reason.clone().filter(|_| self.is_given_up) {
+            Some(reason) => Err(reason),
+            None => retry.wait_after(fault, &self.client.masters.leader(), was_idle).await,
+        };
+        waited.map_err(|error| match &self.reason {
+            Some(reason) if error.status() == Status::TimedOut => error.with_remark(reason.message()),
+            _ => error,
+        })
+    }
+}
+
+/// The reason why a worker takes no bytes, if that is its memory. Only its first shard knows.
+pub(crate) async fn lack_of_memory(client: &ClientInner, first_shard: &Arc<Peer>, deadline: Deadline) -> Option<Error> {
+    let counters = ask(client, first_shard, &CountersRequest {}, deadline).await.filter(|it| it.waiting_writers > 0)?;
+    let held_bytes = counters.memory_pinned_bytes.saturating_add(counters.memory_mapped_bytes);
+    let message = format!(
+        "the worker at {} has no memory for this write yet: unfinished, unpersisted, pinned or mapped files hold {} of its {} \
+         MiB; write fewer files at once, or give it more --memory",
+        first_shard.name(),
+        held_bytes >> 20,
+        counters.memory_capacity_bytes >> 20
+    );
+    Some(Error::new(Status::Busy, message))
+}
+
+/// Each question in flight holds a clone, so that they can be counted.
+pub(crate) type Questions = Arc<()>;
+
+/// Asks on a connection of its own, because the peer may read no more from those whose requests wait.
+async fn ask<R: Request>(client: &ClientInner, peer: &Arc<Peer>, question: &R, deadline: Deadline) -> Option<R::Reply> {
+    let _turn = Some(Arc::clone(&client.questions)).filter(|turn| Arc::strong_count(turn) <= QUESTIONS_MAX + 1)?;
+    let deadline = deadline.at_most(QUESTION_TIMEOUT);
+    let mut channel = peer.checkout(Usage::Exclusive, deadline).await.ok()?;
+    deadline.limit(channel.call(question)).await.ok()
+}

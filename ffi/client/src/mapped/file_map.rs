@@ -1,0 +1,216 @@
+//! A whole file as one piece of memory.
+//!
+//! ```text
+//! reserve address space ──► for each block, a few at a time:  ask the worker of this host for the block's memfd
+//!                                                             ──► map it at its offset ──► verify its checksums
+//! ```
+//!
+//! Blocks that other workers own are copied by the local worker, which keeps them for all processes of the host. Some blocks
+//! are copied into this process instead: those of a file that is only in the memory of another worker, those that stay
+//! corrupt in the memory of the local one, and a few that it cannot keep, because it is full or the file was changed a
+//! moment ago.
+
+use crate::client::ClientInner;
+use crate::config::{MAPS_IN_FLIGHT_MAX, READ_PIECE_BYTES};
+use crate::error::Error;
+use crate::mapped::mapping::{PlaceError, Region, Reservation};
+use crate::mapped::reads::map_error;
+use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::file::{AsyncFile, FileState};
+use crate::read::shard_requests::{MapRequest, ReadRequest};
+use crate::read::version::Version;
+use crate::stats::add;
+use citius_rpc::unblock;
+use citius_wire::{FileKey, MapMode, Mapped, ReadMode, Status};
+use core::fmt;
+use core::ops::Deref;
+use core::sync::atomic::{AtomicU64, Ordering};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use rustix::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+
+/// Bytes of one file that are copied into this process because the worker cannot keep them.
+const UNCACHED_BYTES_MAX: u64 = 256 << 20;
+/// Attempts to map a block whose bytes do not match their checksums.
+const ATTEMPTS_MAX: usize = 2;
+
+/// The content of a whole file in contiguous memory. Dereferences to `[u8]`.
+///
+/// The bytes stay valid and never change as long as the map lives, even if the file is deleted, the worker ends or the client
+/// is dropped. Cloning is cheap. While a map lives, the worker cannot reuse the memory of the file.
+#[derive(Clone)]
+pub struct FileMap {
+    /// `None` for an empty file.
+    region: Option<Arc<Region>>,
+}
+
+impl Deref for FileMap {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.region.as_ref().map_or(&[], |region| region.bytes())
+    }
+}
+
+impl AsRef<[u8]> for FileMap {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl fmt::Debug for FileMap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FileMap({} bytes)", self.len())
+    }
+}
+
+/// The files that this process has mapped as a whole, so that a second map of the same file costs nothing.
+#[derive(Default)]
+pub(crate) struct FileMaps(Mutex<Vec<(FileKey, Weak<Region>)>>);
+
+impl FileMaps {
+    fn get(&self, file: FileKey) -> Option<Arc<Region>> {
+        self.0.lock().iter().find(|(key, _)| *key == file)?.1.upgrade()
+    }
+
+    fn insert(&self, file: FileKey, region: &Arc<Region>) {
+        let mut known = self.0.lock();
+        known.retain(|(key, region)| *key != file && region.strong_count() > 0);
+        known.push((file, Arc::downgrade(region)));
+    }
+}
+
+impl AsyncFile {
+    /// Maps the whole file into contiguous, read-only memory, without copying it. All processes of the host share this
+    /// memory.
+    ///
+    /// Waits until the worker of this host holds the whole file and the checksums are verified. What it does not hold, it
+    /// fetches from the workers that do, or from the under-store. Each block may take
+    /// [`Config::transfer_timeout`](crate::Config::transfer_timeout).
+    ///
+    /// # Errors
+    /// `Unsupported` if no worker runs on this host, or mapping is turned off in the configuration; `NoSpace` if the file does
+    /// not fit into the worker's memory; otherwise as [`AsyncFile::read_at`].
+    pub async fn map(&self) -> Result<FileMap, Error> {
+        let file = &self.0;
+        file.with_version(file.client.transfer_deadline(), |version| file.map_all(version), |_| true).await
+    }
+}
+
+impl FileState {
+    async fn map_all(&self, version: &Version) -> Result<FileMap, Error> {
+        let client = &*self.client;
+        if version.info.length == 0 {
+            return Ok(FileMap { region: None });
+        }
+        if let Some(region) = client.file_maps.get(version.key()) {
+            return Ok(FileMap { region: Some(region) });
+        }
+        let cannot =
+            |why: &str| Error::new(Status::Unsupported, format!("cannot map the file: {why}; use reads instead"));
+        if !client.config.map {
+            return Err(cannot("mapping is turned off in this client's configuration"));
+        }
+        let memory_bytes = version.routes(client, client.deadline()).await?.local_memory_bytes();
+        if memory_bytes == 0 {
+            return Err(cannot("no worker runs on this host"));
+        }
+        if version.info.length > memory_bytes {
+            let message = format!(
+                "cannot map the file: it has {} bytes, and the workers of this host have {memory_bytes} bytes of memory; use reads \
+                 instead, or start them with more --memory",
+                version.info.length
+            );
+            return Err(Error::new(Status::NoSpace, message));
+        }
+        let reservation = Reservation::new(version.info.length).map_err(|error| map_error(error, "the file"))?;
+        let (reservation, uncached_bytes) = (Arc::new(reservation), AtomicU64::new(0));
+        let place = |index| self.place_block(version, &reservation, index, &uncached_bytes);
+        stream::iter(0..version.block_count()).map(Ok).try_for_each_concurrent(MAPS_IN_FLIGHT_MAX, place).await?;
+        let region = Arc::new(Arc::into_inner(reservation).expect("all blocks are placed").into_region());
+        client.file_maps.insert(version.key(), &region);
+        Ok(FileMap { region: Some(region) })
+    }
+
+    /// Puts one block into its place.
+    async fn place_block(
+        &self,
+        version: &Version,
+        reservation: &Arc<Reservation>,
+        index: u32,
+        uncached_bytes: &AtomicU64,
+    ) -> Result<(), Error> {
+        let client = &*self.client;
+        let offset = u64::from(index) * u64::from(version.info.block_bytes);
+        for _ in 0..ATTEMPTS_MAX {
+            let mut request = self.request_shared(version, index).await;
+            if request.as_ref().is_err_and(|error| error.status() == Status::NoSpace)
+                && client.blocks.unmap_idle(&client.stats)
+            {
+                request = self.request_shared(version, index).await;
+            }
+            if request.as_ref().is_err_and(|error| error.status() == Status::NoSpace) {
+                let length = u64::from(version.block_length(index));
+                if uncached_bytes.fetch_add(length, Ordering::Relaxed) + length <= UNCACHED_BYTES_MAX {
+                    break;
+                }
+            }
+            let Some((descriptor, mapped)) = request? else { break };
+            let shared = Arc::clone(reservation);
+            let map = move || shared.map(offset as usize, &descriptor, &mapped);
+            // Verifying takes most of the time, so the blocks of a large file use several cores.
+            let placed = if version.block_count() > 1 { unblock(map).await } else { Ok(map()) };
+            match placed.map_err(|error| Error::new(Status::Unavailable, format!("cannot map the file: {error}")))? {
+                Ok(()) => {
+                    add(&client.stats.maps, 1);
+                    return Ok(());
+                }
+                Err(PlaceError::Corrupt(bad)) => {
+                    add(&client.stats.refetches, 1);
+                    self.refetch(version, offset + u64::from(bad.start), bad, client.transfer_deadline()).await?;
+                }
+                Err(PlaceError::Map(error)) => return Err(map_error(error, "the file")),
+            }
+        }
+        let length = version.block_length(index) as usize;
+        let block = reservation.private(offset as usize, length).map_err(|error| map_error(error, "the file"))?;
+        read_block(client, version, offset, block.content).await?;
+        block.mark_filled();
+        Ok(())
+    }
+
+    /// Asks the worker of this host for a block. Returns `None` if this host can have no shared copy of it.
+    async fn request_shared(&self, version: &Version, index: u32) -> Result<Option<(OwnedFd, Mapped)>, Error> {
+        let client = &*self.client;
+        let routes = version.routes(client, client.deadline()).await?;
+        let is_local = routes.owner(version.place(), index).is_some_and(|owner| routes.is_local(owner));
+        let (mode, holder) = match (is_local, version.is_in_memory_only()) {
+            (true, true) => (MapMode::Complete, None),
+            (true, false) => (MapMode::Copy, None),
+            (false, true) => return Ok(None),
+            (false, false) => {
+                let member = routes.local_member().ok_or_else(|| {
+                    Error::new(
+                        Status::Unsupported,
+                        "cannot map the file: the worker of this host has left; use reads instead",
+                    )
+                })?;
+                let shard = routes.ring().copy_holder(member, version.place(), index).shard;
+                (MapMode::Copy, Some((routes.ring().members[member].worker, shard)))
+            }
+        };
+        let request = MapRequest { index, mode, holder, mapped: None };
+        self.request_memory(version, request, client.transfer_deadline()).await
+    }
+}
+
+/// Reads a block through sockets.
+async fn read_block(client: &ClientInner, version: &Version, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
+    let pieces = buffer.chunks_mut(READ_PIECE_BYTES).enumerate().map(|(i, piece)| {
+        let at = offset + (i * READ_PIECE_BYTES) as u64;
+        Tracked::new(ReadRequest::new(&client.stats, version, at, piece, ReadMode::Cache))
+    });
+    let pieces = pieces.collect();
+    dispatch(client, version, pieces, client.transfer_deadline()).await.map(drop)
+}

@@ -1,0 +1,63 @@
+//! Maps blocks ahead of sequential readers, in a few background tasks.
+//!
+//! Mapping a block makes its worker fetch the missing parts, so the next blocks are fetched while the reader still
+//! copies this one. If the queue is full, a block is not read ahead; the reader maps it itself.
+
+use crate::read::file::FileState;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+/// Blocks that may wait for a task.
+const QUEUE_MAX: usize = 16;
+/// Blocks mapped at the same time.
+const TASKS_MAX: usize = 3;
+
+/// The queue of blocks to map.
+#[derive(Default)]
+pub(crate) struct Readahead(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    queue: VecDeque<Job>,
+    tasks: usize,
+}
+
+struct Job {
+    file: Weak<FileState>,
+    index: u32,
+}
+
+impl Readahead {
+    /// Queues a block for mapping, unless the queue is full.
+    pub(crate) fn push(self: &Arc<Self>, file: &Arc<FileState>, index: u32) {
+        let mut state = self.0.lock();
+        let is_known = |job: &Job| job.index == index && core::ptr::eq(job.file.as_ptr(), Arc::as_ptr(file));
+        if state.queue.len() >= QUEUE_MAX || state.queue.iter().any(is_known) {
+            return;
+        }
+        state.queue.push_back(Job { file: Arc::downgrade(file), index });
+        // Without a task there is no readahead; reads work all the same.
+        if state.tasks < TASKS_MAX && file.client.config.runtime.spawn(Arc::clone(self).run()).is_ok() {
+            state.tasks += 1;
+        }
+    }
+
+    /// Ends when the queue is empty.
+    fn run(self: Arc<Self>) -> futures::future::BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(job) = self.take_job() {
+                if let Some(file) = job.file.upgrade() {
+                    file.map_ahead(job.index).await;
+                }
+            }
+        })
+    }
+
+    fn take_job(&self) -> Option<Job> {
+        let mut state = self.0.lock();
+        let job = state.queue.pop_front();
+        state.tasks -= usize::from(job.is_none());
+        job
+    }
+}

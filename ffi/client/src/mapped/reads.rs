@@ -1,0 +1,429 @@
+//! Reads of an open file through mapped memory. A block is mapped once, when [`crate::mapped::access_pattern`] chooses to or a
+//! view needs it.
+
+use crate::client::ClientInner;
+use crate::error::Error;
+use crate::mapped::access_pattern::{AccessPattern, ReadMethod};
+use crate::mapped::blocks::Slot;
+use crate::mapped::mapping::{BadSector, MapError, MappedBlock, Touch};
+use crate::mapped::view::View;
+use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::file::{BlockSpan, FileState};
+use crate::read::shard_requests::{MapRequest, ReadRequest};
+use crate::read::version::Version;
+use crate::stats::add;
+use citius_rpc::{Deadline, Fault};
+use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{MapMode, Mapped, ReadMode, ReadType, Status};
+use core::fmt;
+use rustix::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a read waits for workers to say whether they hold all of a block.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time limits of one read.
+pub(crate) struct TimeBudget {
+    deadline: Deadline,
+    /// Time limit for asking whether blocks are complete.
+    probe_deadline: Deadline,
+    /// Whether a block was not mapped in time. The read then waits for no other block, and reads through sockets get
+    /// the time limit of a transfer, because the requested bytes may be queued behind the rest of that block.
+    is_block_late: bool,
+}
+
+impl TimeBudget {
+    pub(crate) fn new(client: &ClientInner) -> Self {
+        Self { deadline: client.deadline(), probe_deadline: client.deadline_after(PROBE_TIMEOUT), is_block_late: false }
+    }
+
+    /// Restarts both limits after part of the read completed.
+    pub(crate) fn restart(&mut self) {
+        (self.deadline, self.probe_deadline) = (self.deadline.renewed(), self.probe_deadline.renewed());
+    }
+
+    /// The deadline for reading through sockets.
+    pub(crate) fn socket_deadline(&self, client: &ClientInner) -> Deadline {
+        if self.is_block_late { client.transfer_deadline() } else { self.deadline }
+    }
+}
+
+/// The result of reading from mapped memory.
+pub(crate) enum MappedRead {
+    /// All bytes were read.
+    Done,
+    /// A sector did not match its checksum. The block is unmapped, and the worker must fetch the data again.
+    Corrupt,
+    /// The block is not mapped; read through the socket.
+    Unmapped,
+}
+
+impl FileState {
+    /// Reads a span from mapped memory. Maps its block first if that is worthwhile.
+    pub(crate) async fn read_mapped(
+        self: &Arc<Self>,
+        version: &Version,
+        span: &mut BlockSpan<'_>,
+        budget: &mut TimeBudget,
+    ) -> Result<MappedRead, Error> {
+        if !self.client.config.map || version.read_type == ReadType::NoCache {
+            return Ok(MappedRead::Unmapped);
+        }
+        let Some(slot) = version.slots.get_or_make(span.index, &self.client.blocks) else {
+            return Ok(MappedRead::Unmapped);
+        };
+        let block = match slot.block() {
+            Some(block) => block,
+            None => match self.map_if_worthwhile(version, span, slot, budget).await {
+                Ok(Some(block)) => block,
+                Ok(None) => return Ok(MappedRead::Unmapped),
+                Err(error) if can_read_inline(error.status()) => {
+                    slot.mark_unmappable();
+                    return Ok(MappedRead::Unmapped);
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        let start = (span.offset % u64::from(version.info.block_bytes)) as u32;
+        match block.copy(start, span.buffer) {
+            Ok(touch) => {
+                self.continue_readahead(version, span.offset, touch, slot);
+                Ok(MappedRead::Done)
+            }
+            Err(_) => {
+                add(&self.client.stats.refetches, 1);
+                slot.unmap(&block);
+                Ok(MappedRead::Corrupt)
+            }
+        }
+    }
+
+    /// Maps the block of a span if the access pattern makes that worthwhile.
+    async fn map_if_worthwhile(
+        self: &Arc<Self>,
+        version: &Version,
+        span: &BlockSpan<'_>,
+        slot: &Arc<Slot>,
+        budget: &mut TimeBudget,
+    ) -> Result<Option<Arc<MappedBlock>>, Error> {
+        let readahead_max = self.client.config.readahead_blocks;
+        let length = span.buffer.len() as u64;
+        let (reads, read_bytes) = slot.count_read(length);
+        let method = AccessPattern {
+            block_bytes: u64::from(version.block_length(span.index)),
+            length,
+            is_sequential: span.is_sequential,
+            bytes_before: span.bytes_before,
+            bytes_after: span.bytes_after,
+            is_expected: is_block_start(version, span.offset) && slot.take_expected_read(),
+            reads,
+            read_bytes,
+        }
+        .read_method(readahead_max);
+        budget.is_block_late |= slot.is_late();
+        if method == ReadMethod::Inline
+            || slot.is_unmappable()
+            || !self.is_local(version, span.index, budget.deadline).await?
+        {
+            return Ok(None);
+        }
+        let method = if budget.is_block_late { ReadMethod::MapIfComplete { completes: true } } else { method };
+        let ReadMethod::CompleteAndMap { readahead } = method else {
+            let mapped = self.map_if_complete(version, span.index, slot, budget.probe_deadline).await;
+            if mapped.is_none() && method == (ReadMethod::MapIfComplete { completes: true }) {
+                self.client.readahead.push(self, span.index);
+            }
+            return Ok(mapped);
+        };
+        let last_read_block =
+            ((span.offset + length + span.bytes_after - 1) / u64::from(version.info.block_bytes)) as u32;
+        self.queue_readahead(version, span.index, readahead, last_read_block);
+        // Keeps half of the time for the rest of the read, and for reading through the socket if mapping fails.
+        let deadline = self.client.deadline_after(budget.deadline.remaining().unwrap_or_default() / 2);
+        let mut mapped = self.map_block(version, span.index, slot, deadline).await;
+        if mapped.as_ref().is_err_and(|error| error.status() == Status::NoSpace)
+            && self.client.blocks.unmap_idle(&self.client.stats)
+        {
+            mapped = self.map_block(version, span.index, slot, deadline).await;
+        }
+        if mapped.as_ref().is_err_and(|error| error.status() == Status::TimedOut || error.status().is_retryable()) {
+            slot.mark_late();
+            budget.is_block_late = true;
+            self.client.readahead.push(self, span.index);
+            return Ok(None);
+        }
+        mapped.map(Some)
+    }
+
+    /// Maps the next blocks if this is the first read of a block that was read ahead for a sequential reader.
+    pub(crate) fn continue_readahead(self: &Arc<Self>, version: &Version, offset: u64, touch: Touch, slot: &Slot) {
+        if touch == Touch::First && is_block_start(version, offset) && slot.take_expected_read() {
+            let index = (offset / u64::from(version.info.block_bytes)) as u32;
+            self.queue_readahead(version, index, self.client.config.readahead_blocks, index);
+        }
+    }
+
+    /// See [`crate::File::view`].
+    pub(crate) async fn view(
+        self: &Arc<Self>,
+        version: &Version,
+        offset: u64,
+        length: usize,
+        deadline: Deadline,
+    ) -> Result<View, Error> {
+        let left = version.info.length.saturating_sub(offset);
+        if left == 0 || length == 0 {
+            return Ok(View::empty());
+        }
+        let block_bytes = u64::from(version.info.block_bytes);
+        let index = (offset / block_bytes) as u32;
+        let start = (offset % block_bytes) as usize;
+        let end = start + (version.block_end(offset) - offset).min(length as u64) as usize;
+        let no_view = |why: &str| Error::new(Status::Unsupported, format!("cannot map: {why}; use a read instead"));
+        if !self.client.config.map {
+            return Err(no_view("mapping is turned off in this client's configuration"));
+        }
+        let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else {
+            return Err(no_view("the block lies beyond the number of blocks that can be mapped"));
+        };
+        slot.mark_viewed();
+        let mut is_second = false;
+        loop {
+            let block = match slot.block() {
+                Some(block) => block,
+                None => self.map_block(version, index, slot, deadline).await?,
+            };
+            if !block.show_to_forks() {
+                slot.unmap(&block);
+                continue;
+            }
+            match block.view(start..end).map(|(_, touch)| touch) {
+                Ok(touch) => {
+                    self.continue_readahead(version, offset, touch, slot);
+                    return Ok(View::new(block, start..end));
+                }
+                Err(bad) => {
+                    slot.unmap(&block);
+                    let at = u64::from(index) * block_bytes + u64::from(bad.start);
+                    if core::mem::replace(&mut is_second, true) {
+                        let message = format!(
+                            "the sector at offset {at} does not match its checksum, even after fetching it again"
+                        );
+                        return Err(Error::new(Status::Corrupt, message));
+                    }
+                    add(&self.client.stats.refetches, 1);
+                    self.refetch(version, at, bad, deadline).await?;
+                }
+            }
+        }
+    }
+
+    /// See [`crate::AsyncFile::view_if_worthwhile`].
+    pub(crate) async fn view_if_worthwhile(
+        self: &Arc<Self>,
+        version: &Version,
+        offset: u64,
+        length: usize,
+        deadline: Deadline,
+    ) -> Result<Option<View>, Error> {
+        let wanted = version.info.length.saturating_sub(offset).min(length as u64);
+        if wanted == 0 || !self.client.config.map || version.read_type == ReadType::NoCache {
+            return Ok(None);
+        }
+        let index = (offset / u64::from(version.info.block_bytes)) as u32;
+        let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return Ok(None) };
+        let in_block = wanted.min(version.block_end(offset) - offset);
+        // Judged as a first read, and not counted: the read that may follow counts itself.
+        let method = AccessPattern {
+            block_bytes: u64::from(version.block_length(index)),
+            length: in_block,
+            bytes_after: wanted - in_block,
+            reads: 1,
+            read_bytes: in_block,
+            ..AccessPattern::default()
+        }
+        .read_method(self.client.config.readahead_blocks);
+        if method == ReadMethod::Inline || slot.is_unmappable() || !self.is_local(version, index, deadline).await? {
+            return Ok(None);
+        }
+        if let ReadMethod::CompleteAndMap { readahead } = method {
+            self.queue_readahead(version, index, readahead, u32::MAX);
+        } else if slot.block().is_none()
+            && self.map_if_complete(version, index, slot, self.client.deadline_after(PROBE_TIMEOUT)).await.is_none()
+        {
+            return Ok(None);
+        }
+        match self.view(version, offset, length, deadline).await {
+            Err(error) if can_read_inline(error.status()) => Ok(None),
+            viewed => viewed.map(Some),
+        }
+    }
+
+    /// Has the worker fetch a corrupt sector again, so that its block is intact when it is mapped next.
+    pub(crate) async fn refetch(
+        &self,
+        version: &Version,
+        at: u64,
+        bad: BadSector,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        debug_assert!((bad.start as usize).is_multiple_of(SECTOR_BYTES));
+        let mut sector = [0; SECTOR_BYTES];
+        let length = (version.block_end(at) - at).min(SECTOR_BYTES as u64) as usize;
+        let request = ReadRequest::new(&self.client.stats, version, at, &mut sector[..length], ReadMode::Refetch);
+        dispatch(&self.client, version, vec![Tracked::new(request)], deadline).await.map(drop)
+    }
+
+    /// Maps a block, unless another call has done so. If another call is doing so, waits for it and returns its
+    /// result, also if that is an error. If each call tried in turn instead, the last one would wait for as many
+    /// timeouts of an unavailable store as there are readers.
+    async fn map_block(
+        &self,
+        version: &Version,
+        index: u32,
+        slot: &Arc<Slot>,
+        deadline: Deadline,
+    ) -> Result<Arc<MappedBlock>, Error> {
+        let runtime = self.client.config.runtime;
+        let asked = runtime.now();
+        let Some(mut last_failure) = deadline.timeout(slot.map_lock.lock()).await else {
+            let message = format!("block {index} was not mapped within {:?}", deadline.allowed());
+            return Err(Error::new(Status::TimedOut, message));
+        };
+        if let Some(block) = slot.block() {
+            return Ok(block);
+        }
+        if let Some((_, error)) = last_failure.as_ref().filter(|(failed, _)| *failed >= asked) {
+            return Err(error.clone());
+        }
+        *last_failure = None;
+        let mapped = self.request_map(version, index, slot, MapMode::Complete, deadline).await;
+        let absent = || Error::new(Status::Internal, "the worker mapped a block but sent no descriptor");
+        mapped.and_then(|block| block.ok_or_else(absent)).inspect_err(|error| {
+            // A timeout of this call says nothing about calls with later deadlines.
+            if deadline.remaining().is_some() {
+                *last_failure = Some((runtime.now(), error.clone()));
+            }
+        })
+    }
+
+    /// Maps a block if its worker holds all of it and says so before the deadline, and no other call is mapping it.
+    /// Errors are ignored: if they matter, the read itself will fail.
+    async fn map_if_complete(
+        &self,
+        version: &Version,
+        index: u32,
+        slot: &Arc<Slot>,
+        deadline: Deadline,
+    ) -> Option<Arc<MappedBlock>> {
+        deadline.remaining()?;
+        // A call that holds the lock may be waiting for missing parts of the block.
+        let _map_lock = slot.map_lock.try_lock()?;
+        match slot.block() {
+            Some(block) => Some(block),
+            None => self.request_map(version, index, slot, MapMode::Resident, deadline).await.ok().flatten(),
+        }
+    }
+
+    /// Maps a block. Returns `None` if the worker does not hold all of it in [`MapMode::Resident`]. The caller holds
+    /// `map_lock`.
+    async fn request_map(
+        &self,
+        version: &Version,
+        index: u32,
+        slot: &Arc<Slot>,
+        mode: MapMode,
+        deadline: Deadline,
+    ) -> Result<Option<Arc<MappedBlock>>, Error> {
+        let request = MapRequest { index, mode, holder: None, mapped: None };
+        let Some((descriptor, mapped)) = self.request_memory(version, request, deadline).await? else {
+            return Ok(None);
+        };
+        let mut block = MappedBlock::new(&descriptor, mapped.length, mapped.crcs)
+            .map_err(|error| map_error(error, format_args!("block {index}")))?;
+        if !slot.is_viewed() {
+            block.hide_from_forks();
+        }
+        add(&self.client.stats.maps, 1);
+        let block = Arc::new(block);
+        self.client.blocks.insert(slot, block.clone(), &self.client.stats);
+        let routes = version.routes(&self.client, deadline).await?;
+        if let Some(owner) = routes.owner(version.place(), index).filter(|owner| routes.is_local(*owner)) {
+            self.client.listen_for_recalls(routes.peer(owner, &self.client.peers));
+        }
+        Ok(Some(block))
+    }
+
+    /// Asks a worker for the memory of a block, which has the length that the file's metadata says.
+    pub(crate) async fn request_memory(
+        &self,
+        version: &Version,
+        request: MapRequest,
+        deadline: Deadline,
+    ) -> Result<Option<(OwnedFd, Mapped)>, Error> {
+        let index = request.index;
+        let mut requests = dispatch(&self.client, version, vec![Tracked::new(request)], deadline).await?;
+        let memory = requests.pop().and_then(|request| request.mapped);
+        if memory.as_ref().is_some_and(|(_, mapped)| mapped.length != version.block_length(index)) {
+            let fault = Fault::Unexpected("it mapped a block with another length than the file's");
+            return Err(Error::from_fault(fault, "its worker"));
+        }
+        Ok(memory)
+    }
+
+    /// Queues up to `readahead` blocks after `index` for mapping. The current read ends in block `last_read_block`; the
+    /// first read of a later block shows that the reader continues.
+    fn queue_readahead(self: &Arc<Self>, version: &Version, index: u32, readahead: u32, last_read_block: u32) {
+        let next = index.saturating_add(1);
+        for index in next..next.saturating_add(readahead).min(version.block_count()) {
+            let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
+            if slot.try_read().is_none() {
+                if index > last_read_block {
+                    slot.expect_sequential_read();
+                }
+                self.client.readahead.push(self, index);
+            }
+        }
+    }
+
+    /// Maps a block ahead of its reader, in the background. Errors are ignored, since the reader will meet them.
+    pub(crate) async fn map_ahead(&self, index: u32) {
+        let deadline = self.client.transfer_deadline();
+        let version = self.current();
+        let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
+        // If the lock is held, another call is mapping the block already.
+        if slot.is_unmappable() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
+            return;
+        }
+        if self.map_block(version, index, slot, deadline).await.is_ok() {
+            add(&self.client.stats.readaheads, 1);
+        }
+    }
+
+    /// Whether requests to the owner of a block use its Unix socket.
+    async fn is_local(&self, version: &Version, index: u32, deadline: Deadline) -> Result<bool, Error> {
+        let routes = version.routes(&self.client, deadline).await?;
+        Ok(routes.owner(version.place(), index).is_some_and(|owner| routes.is_local(owner)))
+    }
+}
+
+/// The error if `what` cannot be mapped.
+pub(crate) fn map_error(error: MapError, what: impl fmt::Display) -> Error {
+    match error {
+        MapError::Kernel(error) => Error::new(
+            Status::Unsupported,
+            format!("the kernel cannot map {what}: {error}; vm.max_map_count may be too low"),
+        ),
+        error @ MapError::Invalid(_) => Error::new(Status::Protocol, error.to_string()),
+    }
+}
+
+fn is_block_start(version: &Version, offset: u64) -> bool {
+    offset.is_multiple_of(u64::from(version.info.block_bytes))
+}
+
+/// Whether a block that could not be mapped may still be read through the socket.
+fn can_read_inline(status: Status) -> bool {
+    matches!(status, Status::Unsupported | Status::NoSpace)
+}

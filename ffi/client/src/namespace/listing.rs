@@ -1,0 +1,132 @@
+//! Directory listings, fetched page by page.
+
+use crate::client::ClientInner;
+use crate::cluster::retry::Retry;
+use crate::cluster::wait::{Awaited, MasterWait};
+use crate::error::Error;
+use citius_rpc::{Checkout, Deadline, Fault, Usage, race};
+use citius_wire::{FileInfo, Flags, List, NamespacePath};
+use futures::{Stream, stream};
+use std::sync::Arc;
+
+/// The entries of a directory, in the order of their names. In each entry, `path` is only the name.
+///
+/// Holds one page in memory, whatever the size of the directory, and waits while it fetches the next one. Until the
+/// last page has arrived, the listing uses a connection of its own. If that breaks, the listing continues after the
+/// last entry received. It ends after the first error.
+pub struct AsyncListing {
+    client: Arc<ClientInner>,
+    path: NamespacePath,
+    /// Name of the last entry received.
+    after: String,
+    remaining: Option<u64>,
+    page: std::vec::IntoIter<FileInfo>,
+    stream: PageStream,
+    unnameable: u64,
+}
+
+enum PageStream {
+    /// The next page was not requested yet, or its connection was lost.
+    NotRequested,
+    /// The next page is on its way.
+    Requested(Box<Checkout>),
+    Ended,
+}
+
+impl AsyncListing {
+    pub(crate) fn new(client: Arc<ClientInner>, path: NamespacePath, after: String, limit: Option<u64>) -> Self {
+        let stream = if limit == Some(0) { PageStream::Ended } else { PageStream::NotRequested };
+        Self { client, path, after, remaining: limit, page: Vec::new().into_iter(), stream, unnameable: 0 }
+    }
+
+    /// The number of names so far that exist in the under-store but cannot be represented in Citius. They are skipped.
+    pub fn unnameable(&self) -> u64 {
+        self.unnameable
+    }
+
+    /// The next entry, or `None` at the end. Can be cancelled and repeated.
+    pub async fn next(&mut self) -> Option<Result<FileInfo, Error>> {
+        loop {
+            if let Some(entry) = self.next_buffered() {
+                return Some(Ok(entry));
+            }
+            if self.remaining == Some(0) {
+                self.stream = PageStream::Ended;
+            }
+            if matches!(self.stream, PageStream::Ended) {
+                return None;
+            }
+            // A page may be empty although more follow: all its names may be unrepresentable.
+            if let Err(error) = Box::pin(self.fetch_page()).await {
+                self.stream = PageStream::Ended;
+                return Some(Err(error.with_path(&self.path)));
+            }
+        }
+    }
+
+    /// The entries as a [`Stream`].
+    pub fn into_stream(self) -> impl Stream<Item = Result<FileInfo, Error>> + Send {
+        stream::unfold(self, |mut listing| async move { Some((listing.next().await?, listing)) })
+    }
+
+    /// The next entry of the page that has arrived.
+    pub(crate) fn next_buffered(&mut self) -> Option<FileInfo> {
+        let entry = self.page.next()?;
+        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
+        Some(entry)
+    }
+
+    /// Receives the next page, with retries.
+    async fn fetch_page(&mut self) -> Result<(), Error> {
+        let (client, path) = (Arc::clone(&self.client), self.path.clone());
+        let deadline = client.deadline();
+        let mut retry = Retry::new(deadline, &client);
+        let mut wait = MasterWait::new(&client, Awaited::Listing(path.as_str()), deadline);
+        loop {
+            let (fault, was_idle) = match self.request(deadline).await {
+                Ok(mut leader) => match self.receive_page(&mut leader, &mut wait).await {
+                    Ok(has_more) => {
+                        self.stream = if has_more { PageStream::Requested(leader) } else { PageStream::Ended };
+                        return Ok(());
+                    }
+                    Err(fault) => (fault, leader.was_idle()),
+                },
+                Err(fault) => (fault, false),
+            };
+            wait.before_retry(&mut retry, fault.within(deadline), was_idle).await?;
+        }
+    }
+
+    /// Takes the channel on which the next page arrives.
+    async fn request(&mut self, deadline: Deadline) -> Result<Box<Checkout>, Fault> {
+        if let PageStream::Requested(leader) = core::mem::replace(&mut self.stream, PageStream::NotRequested) {
+            return Ok(leader);
+        }
+        let mut leader = self.client.masters.checkout(Usage::Exclusive, deadline).await?;
+        leader.queue(&List {
+            path: self.path.to_string(),
+            after: self.after.clone(),
+            limit: self.remaining.unwrap_or(0),
+        });
+        Ok(Box::new(leader))
+    }
+
+    /// Returns whether more pages follow.
+    async fn receive_page(&mut self, leader: &mut Checkout, wait: &mut MasterWait<'_>) -> Result<bool, Fault> {
+        let peer = Arc::clone(leader.peer());
+        let prelude = race(self.client.masters.receive(leader), wait.watch(&peer)).await?;
+        let page = leader.reply::<List>()?;
+        self.unnameable = page.unnameable;
+        if let Some(last) = page.entries.last() {
+            self.after.clone_from(&last.path);
+        }
+        self.page = page.entries.into_iter();
+        Ok(prelude.flags.has(Flags::MORE))
+    }
+}
+
+impl core::fmt::Debug for AsyncListing {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "Listing({} after {:?})", self.path, self.after)
+    }
+}

@@ -1,0 +1,398 @@
+//! Operations on the namespace: stat, list, mkdir, delete, rename, mounts, and batches of operations.
+
+pub(crate) mod listing;
+
+use crate::client::{AsyncClient, ClientInner};
+use crate::cluster::master::{FailedCall, error_at};
+use crate::cluster::retry::Retry;
+use crate::error::Error;
+use crate::namespace::listing::AsyncListing;
+use citius_wire::{
+    Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
+    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriterInfo,
+};
+
+/// Estimated bytes that one batch may have, and likewise its reply. A header has at most [`HEADER_BYTES_MAX`] bytes;
+/// the difference leaves room for errors of the estimate.
+const BATCH_BYTES_MAX: usize = HEADER_BYTES_MAX - (HEADER_BYTES_MAX / 8);
+/// Bytes that an operation and its reply take in addition to their strings: fixed fields, a capability and attributes.
+const OPERATION_BYTES: usize = 1024;
+
+/// Options of a mount.
+#[derive(Clone, Default)]
+pub struct MountOptions {
+    /// Options of the under-store, such as `aws_region`, by the names that the `object_store` crate gives them. `Debug`
+    /// prints only the names, since values may be secrets.
+    pub options: Vec<(String, Secret)>,
+    /// Whether to reject writes.
+    pub read_only: bool,
+    /// How long the master uses cached metadata of the under-store, in milliseconds: 0 to check on each access, -1 to
+    /// never check again, `None` for the default of the URI's scheme.
+    pub sync_interval_ms: Option<i64>,
+}
+
+impl core::fmt::Debug for MountOptions {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let names: Vec<_> = self.options.iter().map(|(name, _)| name).collect();
+        f.debug_struct("MountOptions")
+            .field("options", &names)
+            .field("read_only", &self.read_only)
+            .finish_non_exhaustive()
+    }
+}
+
+impl AsyncClient {
+    /// The metadata of the file or directory at `path`.
+    ///
+    /// # Errors
+    /// `NotFound`, or another status that the master returns.
+    pub async fn stat(&self, path: &str) -> Result<FileInfo, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::Stat { path: path.to_string() }, &path).await? {
+            Outcome::Info(info) => Ok(info),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Lists a directory in the order of names. The listing fetches the entries page by page.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if `path` is malformed. The listing returns all other errors.
+    pub fn list(&self, path: &str) -> Result<AsyncListing, Error> {
+        self.list_from(path, "", None)
+    }
+
+    /// As [`AsyncClient::list`], starting after the name `after` and returning at most `limit` entries. An empty `after`
+    /// starts at the first entry.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::list`].
+    pub fn list_from(&self, path: &str, after: &str, limit: Option<u64>) -> Result<AsyncListing, Error> {
+        Ok(AsyncListing::new(self.0.clone(), parse_path(path)?, after.to_owned(), limit))
+    }
+
+    /// Creates a directory. With `parents`, also creates missing parent directories, and succeeds if the directory
+    /// exists.
+    ///
+    /// # Errors
+    /// `AlreadyExists`, `NotFound` if the parent does not exist, or another status that the master returns.
+    pub async fn mkdir(&self, path: &str, parents: bool) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(Operation::Mkdir { path: path.to_string(), parents }, &path).await
+    }
+
+    /// Deletes a file or an empty directory. With `recursive`, deletes a directory with all its contents.
+    ///
+    /// # Errors
+    /// `NotFound`, `NotEmpty`, or another status that the master returns.
+    pub async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(Operation::Delete { path: path.to_string(), recursive }, &path).await
+    }
+
+    /// Renames a file or directory. With `overwrite`, replaces an existing file at `to`.
+    ///
+    /// # Errors
+    /// `NotFound`, `AlreadyExists`, `CrossMount` if the paths are in different mounts, or another status that the
+    /// master returns.
+    pub async fn rename(&self, from: &str, to: &str, overwrite: bool) -> Result<(), Error> {
+        let (from, to) = (parse_path(from)?, parse_path(to)?);
+        self.execute_expecting_done(Operation::Rename { from: from.to_string(), to: to.to_string(), overwrite }, &from)
+            .await
+    }
+
+    /// Sets owner, group, mode or times of a file or directory, or of a file that is being written. Citius stores and shows
+    /// them, but does not enforce them, and does not change the under-store.
+    ///
+    /// # Errors
+    /// `NotFound`, `ReadOnly`, `InvalidArgument` as [`Attributes::check`], or another status that the master returns.
+    pub async fn set_attributes(&self, path: &str, attributes: Attributes) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        attributes.check().map_err(|failure| error_at(failure, Some(path.as_str())))?;
+        let operation = Operation::SetAttributes { path: path.to_string(), attributes: Box::new(attributes) };
+        self.execute_expecting_done(operation, &path).await
+    }
+
+    /// Up to 256 files that are being written at or below a path, sorted by path.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn writers(&self, path: &str) -> Result<Vec<WriterInfo>, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::Writers { path: path.to_string() }, &path).await? {
+            Outcome::Writers(writers) => Ok(writers),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Mounts the under-store at `uri` at a path of the namespace.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn mount_add(&self, path: &str, uri: &str, options: MountOptions) -> Result<MountInfo, Error> {
+        let path = parse_path(path)?;
+        let operation = Operation::MountAdd {
+            path: path.to_string(),
+            uri: uri.to_owned(),
+            options: options.options,
+            read_only: options.read_only,
+            sync_interval_ms: options.sync_interval_ms,
+        };
+        match self.execute(operation, &path).await? {
+            Outcome::Mount(mount) => Ok(*mount),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Changes options of a mount, such as its access keys: sets `options`, and removes those named in `unset`. The
+    /// under-store stays the same, and cached data remains valid. If the under-store does not work with the new
+    /// options, nothing is changed.
+    ///
+    /// # Errors
+    /// `NotFound`, `InvalidArgument`, or another status that the master returns.
+    pub async fn mount_set(
+        &self,
+        path: &str,
+        options: Vec<(String, Secret)>,
+        unset: Vec<String>,
+    ) -> Result<MountInfo, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::MountSet { path: path.to_string(), options, unset }, &path).await? {
+            Outcome::Mount(mount) => Ok(*mount),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Removes a mount. The files remain in the under-store.
+    ///
+    /// # Errors
+    /// `NotFound`, or another status that the master returns.
+    pub async fn mount_remove(&self, path: &str) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(Operation::MountRemove { path: path.to_string() }, &path).await
+    }
+
+    /// Checks step by step whether the master can use the under-store of a mount. With `may_write`, also creates a
+    /// directory there, uses it and deletes it.
+    ///
+    /// # Errors
+    /// `NotFound`, or another status that the master returns. Failed steps are not errors; they are part of the result.
+    pub async fn mount_check(&self, path: &str, may_write: bool) -> Result<MountCheckup, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::MountCheck { path: path.to_string(), may_write }, &path).await? {
+            Outcome::Checkup(checkup) => Ok(*checkup),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// All mounts. Secrets in their options are replaced.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn mounts(&self) -> Result<Vec<MountInfo>, Error> {
+        match self.0.execute(Operation::MountList, self.0.deadline()).await? {
+            Outcome::Mounts(mounts) => Ok(mounts),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// The state of the cluster: workers, capacity, mounts and their traffic.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn cluster(&self) -> Result<ClusterInfo, Error> {
+        match self.0.execute(Operation::Cluster, self.0.deadline()).await? {
+            Outcome::Cluster(cluster) => Ok(*cluster),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Executes operations in order, many in one request, and returns their results in the same order.
+    ///
+    /// Each operation succeeds or fails independently. One that fails with a retryable status is repeated, after the
+    /// others of its request were executed. The master executes each change only once. Waits for at most
+    /// [`Config::timeout`](crate::Config::timeout) for each request.
+    pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Outcome, Error>> {
+        let mut results = Vec::with_capacity(operations.len());
+        let mut rest = operations.into_iter().peekable();
+        while rest.peek().is_some() {
+            let (mut part, mut bytes) = (Vec::new(), 0);
+            while let Some(operation) = rest.next_if(|operation| {
+                part.is_empty()
+                    || (part.len() < OPERATIONS_MAX && bytes + operation_bytes(operation) <= BATCH_BYTES_MAX)
+            }) {
+                bytes += operation_bytes(&operation);
+                part.push(operation);
+            }
+            if bytes > BATCH_BYTES_MAX {
+                let error = Error::new(Status::InvalidArgument, format!("an operation of {bytes} bytes is too long"));
+                results.push(Err(error));
+                continue;
+            }
+            results.extend(self.0.execute_batch(&part).await);
+        }
+        results
+    }
+
+    async fn execute(&self, operation: Operation, path: &NamespacePath) -> Result<Outcome, Error> {
+        self.0.execute(operation, self.0.deadline()).await.map_err(|error| error.with_path(path))
+    }
+
+    pub(crate) async fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
+        match self.execute(operation, path).await? {
+            Outcome::Done => Ok(()),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    pub(crate) fn unexpected_outcome(&self) -> Error {
+        self.0.protocol_error("its reply does not fit the operation")
+    }
+}
+
+impl ClientInner {
+    /// Executes operations that fit into one request.
+    pub(crate) async fn execute_batch(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
+        let mut deadline = self.deadline();
+        let mut retry = Retry::new(deadline, self);
+        let first_serial = self.reserve_serials(operations.len());
+        let mut results: Vec<Option<Result<Outcome, Failure>>> = vec![None; operations.len()];
+        loop {
+            if let Err(call) = self.execute_pending(first_serial, operations, &mut results, &mut deadline).await {
+                // Results received so far are valid. Whether the other operations were executed is unknown.
+                return results
+                    .into_iter()
+                    .zip(operations)
+                    .map(|(result, operation)| match result {
+                        Some(Err(failure)) if failure.status.is_retryable() => {
+                            Err(call.add_doubt(operation, error_at(failure, path_of(operation))))
+                        }
+                        Some(result) => result.map_err(|failure| error_at(failure, path_of(operation))),
+                        None => Err(call.add_doubt(operation, call.error.clone())),
+                    })
+                    .collect();
+            }
+            let is_retryable = |failure: &&Failure| failure.status.is_retryable();
+            let retryable =
+                results.iter().flatten().filter_map(|result| result.as_ref().err()).find(is_retryable).cloned();
+            retry.set_deadline(deadline);
+            let retries = match retryable {
+                Some(failure) => retry.wait(failure.into()).await.is_ok(),
+                None => false,
+            };
+            if !retries {
+                return results
+                    .into_iter()
+                    .zip(operations)
+                    .map(|(result, operation)| {
+                        let result = result.expect("every operation of the frame was answered");
+                        result.map_err(|failure| error_at(failure, path_of(operation)))
+                    })
+                    .collect();
+            }
+        }
+    }
+
+    /// Sends the operations that have no result yet or failed with a retryable status. Each run of consecutive ones is
+    /// a batch of its own, so that every operation keeps its serial.
+    async fn execute_pending(
+        &self,
+        first_serial: Serial,
+        operations: &[Operation],
+        results: &mut [Option<Result<Outcome, Failure>>],
+        deadline: &mut citius_rpc::Deadline,
+    ) -> Result<(), FailedCall> {
+        let is_pending = |result: &Option<Result<Outcome, Failure>>| match result {
+            None => true,
+            Some(result) => result.as_ref().is_err_and(|failure| failure.status.is_retryable()),
+        };
+        let mut start = 0;
+        while start < operations.len() {
+            let count = results[start..].iter().take_while(|result| is_pending(result)).count();
+            if count == 0 {
+                start += 1;
+                continue;
+            }
+            let range = start..start + count;
+            let batch =
+                Batch { first: Serial(first_serial.0 + start as u64), operations: operations[range.clone()].to_vec() };
+            let reply = Box::pin(self.call_master(&batch, deadline)).await?;
+            if reply.results.len() != count {
+                let error = self.protocol_error("its reply to a batch has another number of results");
+                return Err(FailedCall { error, is_unanswered: true });
+            }
+            for (slot, result) in results[range].iter_mut().zip(reply.results) {
+                *slot = Some(result);
+            }
+            start += count;
+        }
+        Ok(())
+    }
+}
+
+/// Normalizes a path and checks that it is valid.
+pub(crate) fn parse_path(path: &str) -> Result<NamespacePath, Error> {
+    NamespacePath::parse(path).map_err(|failure| Error::from(failure).with_path(path))
+}
+
+/// The path to name when the operation fails.
+pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
+    match operation {
+        Operation::Stat { path }
+        | Operation::Open { path, .. }
+        | Operation::Create { path, .. }
+        | Operation::Put { path, .. }
+        | Operation::Mkdir { path, .. }
+        | Operation::Delete { path, .. }
+        | Operation::Rename { from: path, .. }
+        | Operation::SetAttributes { path, .. }
+        | Operation::SetPinned { path, .. }
+        | Operation::SetQuota { path, .. }
+        | Operation::MountAdd { path, .. }
+        | Operation::MountRemove { path }
+        | Operation::MountSet { path, .. }
+        | Operation::MountCheck { path, .. }
+        | Operation::Persist { path } => Some(path),
+        Operation::Job(operation) if let citius_wire::JobOperation::SetTtl(path, _) = &**operation => Some(path),
+        _ => None,
+    }
+}
+
+fn options_bytes(options: &[(String, Secret)]) -> usize {
+    options.iter().map(|(key, value)| key.len() + value.expose().len() + 16).sum()
+}
+
+/// Upper estimate of the header bytes that an operation or its reply takes. Replies repeat the path twice, in the
+/// metadata and in the capability.
+fn operation_bytes(operation: &Operation) -> usize {
+    let text = match operation {
+        Operation::Rename { from, to, .. } => from.len() + to.len(),
+        Operation::MountAdd { path, uri, options, .. } => path.len() + uri.len() + options_bytes(options),
+        Operation::MountSet { path, options, unset } => {
+            path.len() + options_bytes(options) + unset.iter().map(|name| name.len() + 16).sum::<usize>()
+        }
+        Operation::StageStarted { record, .. } | Operation::PublishIntent { record, .. } => record.len(),
+        Operation::PublishDone { token, .. } => token.len(),
+        // The content is not repeated in the reply.
+        Operation::Put { path, content, .. } => path.len() + content.len().div_ceil(2),
+        other => path_of(other).map_or(0, str::len),
+    };
+    OPERATION_BYTES + 2 * text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_wire::{Encoder, Request as _};
+
+    #[test]
+    fn the_longest_batch_fits_a_header() {
+        let path = format!("/{}", "n".repeat(255)).repeat(16);
+        let operation = Operation::Open { path, stale: None };
+        let count = (BATCH_BYTES_MAX / operation_bytes(&operation)).min(OPERATIONS_MAX);
+        let batch = Batch { first: Serial(1), operations: vec![operation; count] };
+        let mut out = Vec::new();
+        Encoder::default().encode(&mut out, Batch::KIND, citius_wire::Flags::default(), 1, &batch, 0);
+        assert!(out.len() < HEADER_BYTES_MAX);
+    }
+}

@@ -1,0 +1,363 @@
+//! Sends requests for the blocks of a file to the shards that own them, pipelined, and retries while that can help.
+//!
+//! ```text
+//! requests ──sort by owner──► pipelines, one channel each    ──► queue, flush, receive … ──► completed requests
+//!             ▲                                                     │
+//!             └── new ring, renewed capability, backoff, refetch ◄── errors of the attempt
+//! ```
+//!
+//! The pipelines of one call run at the same time, in the future of that call.
+
+use crate::client::ClientInner;
+use crate::cluster::retry::{Retry, is_retryable};
+use crate::cluster::routes::Routes;
+use crate::config::{MEMBERSHIP_CHECK_INTERVAL, PIPELINE_MAX};
+use crate::error::Error;
+use crate::read::version::{ReadAccess, Version};
+use crate::stats::add;
+use citius_rpc::{Channel, Checkout, Deadline, Fault, Peer, Usage, yield_now};
+use citius_wire::{Access, Epoch, Failure, Handle, Owner, Persistence, Ring, Status, WorkerId};
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+
+/// A single request whose reply has up to this many bytes may share a connection by choice, which costs a copy of them.
+const SMALL_REPLY_BYTES_MAX: usize = 128 << 10;
+
+/// Which shard handles a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Target {
+    /// The owner of this block.
+    Block(u32),
+    /// This shard. The request is dropped if its worker left the ring.
+    Shard(WorkerId, u16),
+}
+
+/// A request to one shard, and what to do with the reply.
+pub(crate) trait ShardRequest: Send {
+    /// Whether the request can only be sent over a Unix socket.
+    const LOCAL_ONLY: bool = false;
+    /// Whether the request names its file by a handle. Otherwise it carries the capability, which saves a round trip.
+    const NEEDS_HANDLE: bool = true;
+
+    fn target(&self) -> Target;
+
+    /// Queues exactly one frame.
+    fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]);
+
+    /// Payload length of the expected reply, in bytes.
+    fn expected_payload_bytes(&self) -> usize {
+        0
+    }
+
+    /// Reads the reply that was just received.
+    fn receive(&mut self, channel: &mut Channel) -> impl Future<Output = Result<(), Fault>> + Send;
+
+    /// Called after `Corrupt`. Returns whether to send the request again, which then makes the worker
+    /// fetch the data from the under-store.
+    fn prepare_refetch(&mut self) -> bool {
+        false
+    }
+}
+
+/// A request, its owner and its progress.
+pub(crate) struct Tracked<R> {
+    request: R,
+    owner: Owner,
+    is_in_flight: bool,
+    is_done: bool,
+}
+
+impl<R> Tracked<R> {
+    pub(crate) fn new(request: R) -> Self {
+        Self { request, owner: Owner { member: usize::MAX, shard: 0 }, is_in_flight: false, is_done: false }
+    }
+}
+
+/// Sends all requests, waits for their replies, and returns the requests in any order. Each completed request restarts
+/// the deadline for the others.
+///
+/// # Errors
+/// The first error that a retry cannot help, or the last one when the deadline passes.
+pub(crate) fn dispatch<'a, R: ShardRequest + 'a>(
+    client: &'a ClientInner,
+    version: &'a Version,
+    requests: Vec<Tracked<R>>,
+    deadline: Deadline,
+) -> BoxFuture<'a, Result<Vec<R>, Error>> {
+    Box::pin(dispatch_retrying(client, version, requests, Retry::new(deadline, client)))
+}
+
+/// As [`dispatch`], with the deadline and the patience of `retry`.
+pub(crate) async fn dispatch_retrying<R: ShardRequest>(
+    client: &ClientInner,
+    version: &Version,
+    mut requests: Vec<Tracked<R>>,
+    mut retry: Retry<'_>,
+) -> Result<Vec<R>, Error> {
+    let mut is_access_renewed = false;
+    while !requests.iter().all(|tracked| tracked.is_done) {
+        let routes = version.routes(client, retry.deadline()).await?;
+        let (access, outcome) = (version.access(), Mutex::default());
+        let attempt = Attempt { client, version, routes: &routes, access: &access, outcome };
+        match assign(&routes, version, &mut requests) {
+            Some(pending) => attempt.run(&mut requests[..pending], retry.deadline()).await,
+            None => {
+                let outcome = &mut *attempt.outcome.lock();
+                (outcome.is_peer_unreachable, outcome.retryable) = (true, Some(no_worker_running()));
+            }
+        }
+        if let Some(deadline) = attempt.outcome.lock().renewed_deadline {
+            retry.record_progress(deadline);
+            is_access_renewed = false;
+        }
+        if !requests.iter().all(|tracked| tracked.is_done) {
+            let recovered = Box::pin(attempt.recover(&mut retry, &mut is_access_renewed)).await;
+            recovered.map_err(|error| error.with_path(&version.path))?;
+        }
+    }
+    Ok(requests.into_iter().map(|tracked| tracked.request).collect())
+}
+
+/// The error for a block without an owner.
+pub(crate) fn no_worker_running() -> Error {
+    Error::new(Status::Unavailable, "no worker is running: see `citius cluster`")
+}
+
+/// Assigns each pending request to its owner and sorts: pending requests first, grouped by owner. Returns the number of
+/// pending requests, or `None` if a block has no owner.
+fn assign<R: ShardRequest>(routes: &Routes, version: &Version, requests: &mut [Tracked<R>]) -> Option<usize> {
+    for tracked in requests.iter_mut().filter(|tracked| !tracked.is_done) {
+        tracked.is_in_flight = false;
+        match tracked.request.target() {
+            Target::Block(index) => tracked.owner = routes.owner(version.place(), index)?,
+            Target::Shard(worker, shard) => match routes.shard(worker, shard) {
+                Some(owner) => tracked.owner = owner,
+                None => tracked.is_done = true,
+            },
+        }
+    }
+    requests.sort_by_key(|tracked| (tracked.is_done, tracked.owner.member, tracked.owner.shard));
+    Some(requests.partition_point(|tracked| !tracked.is_done))
+}
+
+/// One attempt at all pending requests.
+struct Attempt<'a> {
+    client: &'a ClientInner,
+    version: &'a Version,
+    routes: &'a Routes,
+    access: &'a ReadAccess,
+    outcome: Mutex<Outcome>,
+}
+
+impl Attempt<'_> {
+    async fn run<R: ShardRequest>(&self, requests: &mut [Tracked<R>], deadline: Deadline) {
+        let mut pipelines = Vec::new();
+        for of_owner in requests.chunk_by_mut(|one, other| one.owner == other.owner) {
+            pipelines.push(self.run_pipeline(of_owner, deadline));
+        }
+        join_all(pipelines).await;
+    }
+
+    /// Sends the requests to one owner, and records their errors.
+    async fn run_pipeline<R: ShardRequest>(&self, requests: &mut [Tracked<R>], deadline: Deadline) {
+        let (owner, peers) = (requests[0].owner, &self.client.peers);
+        let is_small = matches!(&*requests, [only] if only.request.expected_payload_bytes() <= SMALL_REPLY_BYTES_MAX);
+        let usage = if is_small { Usage::Small } else { Usage::Bulk };
+        let not_local = || {
+            let name = &self.routes.ring().members[owner.member].data_address;
+            let message = format!("the worker at {name} is not on this host: its blocks cannot be mapped");
+            Error::new(Status::Unsupported, message)
+        };
+        match self.routes.checkout(owner, peers, usage, deadline).await {
+            _ if R::LOCAL_ONLY && !self.routes.is_local(owner) => {
+                self.outcome.lock().fatal.get_or_insert_with(not_local);
+            }
+            Ok(mut channel) => {
+                if let Err(fault) = self.exchange(&mut channel, requests, deadline).await {
+                    self.outcome.lock().record(fault, channel.peer(), channel.was_idle());
+                }
+            }
+            Err(fault) => self.outcome.lock().record(fault, &self.routes.peer(owner, peers), false),
+        }
+    }
+
+    /// Keeps a window of requests in flight until all are answered. Their ids are consecutive, so an id gives the index of its
+    /// request.
+    async fn exchange<R: ShardRequest>(
+        &self,
+        channel: &mut Checkout,
+        requests: &mut [Tracked<R>],
+        mut deadline: Deadline,
+    ) -> Result<(), Fault> {
+        let capability = &self.access.capability;
+        let mut handle = Handle(0);
+        if R::NEEDS_HANDLE {
+            // A worker answers this at once, unless it hangs.
+            let at_once = deadline.at_most(self.client.config.connect_timeout);
+            handle = at_once.limit(channel.attach(self.version.key(), Access::Read, capability)).await?;
+        }
+        let (first_id, mut sent, mut oldest_in_flight) = (channel.request_id_next(), 0, 0);
+        for answered in 0..requests.len() {
+            // Refills the window when half of it is free, so that many small reads share one system call.
+            if sent < requests.len() && sent - answered <= PIPELINE_MAX / 2 {
+                let end = requests.len().min(answered + PIPELINE_MAX);
+                for tracked in &mut requests[core::mem::replace(&mut sent, end)..end] {
+                    tracked.request.queue(channel, handle, capability);
+                    tracked.is_in_flight = true;
+                }
+                deadline.limit(channel.flush()).await?;
+            } else {
+                // Bytes may keep arriving for long.
+                yield_now().await;
+            }
+            while !requests[oldest_in_flight].is_in_flight {
+                oldest_in_flight += 1;
+            }
+            let (owner, expected) = (requests[0].owner, requests[oldest_in_flight].request.expected_payload_bytes());
+            let id = self.receive(channel, owner, expected, deadline).await?;
+            let tracked = id.checked_sub(first_id).and_then(|index| requests.get_mut(usize::try_from(index).ok()?));
+            let tracked = tracked.filter(|tracked| tracked.is_in_flight).ok_or(Fault::UNKNOWN_REPLY)?;
+            tracked.is_in_flight = false;
+            match deadline.limit(tracked.request.receive(channel)).await {
+                Ok(()) => {
+                    (tracked.is_done, deadline) = (true, deadline.renewed());
+                    self.outcome.lock().renewed_deadline = Some(deadline);
+                }
+                Err(Fault::Corrupt { .. }) if tracked.request.prepare_refetch() => add(&self.client.stats.refetches, 1),
+                Err(fault) if fault.is_answer() => {
+                    if fault.status() == Status::CapabilityExpired {
+                        channel.forget(self.version.key());
+                    }
+                    add(&self.client.stats.wrong_epochs, (fault.status() == Status::WrongEpoch).into());
+                    self.outcome.lock().record(fault, channel.peer(), false);
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the head of a reply, and returns the id of its request.
+    ///
+    /// # Errors
+    /// `TimedOut` as soon as the worker is silent and has left the ring; as [`Channel::receive`].
+    async fn receive(
+        &self,
+        channel: &mut Channel,
+        owner: Owner,
+        expected_payload_bytes: usize,
+        deadline: Deadline,
+    ) -> Result<u64, Fault> {
+        loop {
+            match deadline.at_most(MEMBERSHIP_CHECK_INTERVAL).limit(channel.receive(expected_payload_bytes)).await {
+                Err(Fault::TimedOut(_)) if deadline.remaining().is_some() => {
+                    if self.client.has_left_ring_lately(self.routes, owner, deadline).await {
+                        return Err(Fault::TimedOut(MEMBERSHIP_CHECK_INTERVAL));
+                    }
+                }
+                received => return Ok(received.map_err(|fault| fault.within(deadline))?.request_id),
+            }
+        }
+    }
+
+    /// Takes the steps that the errors call for, and returns when it is time for the next attempt.
+    async fn recover(self, retry: &mut Retry<'_>, is_access_renewed: &mut bool) -> Result<(), Error> {
+        let Self { client, version, routes, access, outcome } = self;
+        let (outcome, deadline) = (outcome.into_inner(), retry.deadline());
+        if let Some(error) = outcome.fatal {
+            return Err(error);
+        }
+        if let Some(ring) = outcome.newer_ring {
+            let epoch = ring.epoch;
+            client.install_ring(*ring);
+            if version.is_in_memory_only() {
+                // The worker rejects the file's epoch only if the blocks were moved, so the file has another epoch now.
+                version.renew(client, access, deadline).await?;
+            }
+            if version.routes(client, deadline).await?.epoch() <= routes.epoch() {
+                let message =
+                    format!("a worker rejected epoch {} but knows no newer ring than {epoch}", routes.epoch());
+                retry.wait(Error::new(Status::WrongEpoch, message)).await?;
+            } else {
+                add(&client.stats.retries, 1);
+            }
+        }
+        if let Some(error) = outcome.capability_expired {
+            if core::mem::replace(is_access_renewed, true) {
+                return Err(error);
+            }
+            version.renew(client, access, deadline).await?;
+        }
+        if let Some(error) = outcome.broken_idle
+            && outcome.retryable.is_none()
+            && !retry.take_immediate_retry()
+        {
+            retry.wait(error).await?;
+        }
+        if let Some(error) = outcome.retryable {
+            match error.status() {
+                // The peer is reachable.
+                Status::Busy => retry.wait(error).await?,
+                _ => retry.wait_unreachable(error).await?,
+            }
+            if version.info.persistence == Persistence::Pending {
+                // The file may have been persisted meanwhile, and then no longer needs the workers that it was written to.
+                version.renew(client, access, deadline).await.map_err(|error| retry.root_cause(error))?;
+            }
+            if outcome.is_peer_unreachable && version.is_in_memory_only() {
+                // The worker may have held the only copy. The master then reports the data as lost, which ends the
+                // retries.
+                version.renew(client, access, deadline).await.map_err(|error| retry.root_cause(error))?;
+            } else if outcome.is_peer_unreachable {
+                client.fetch_ring(Epoch(0), deadline).await.map_err(|error| retry.root_cause(error))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The progress and the errors of one attempt, grouped by what to do about them.
+#[derive(Default)]
+struct Outcome {
+    /// Set when a request has completed.
+    renewed_deadline: Option<Deadline>,
+    /// Fail the call.
+    fatal: Option<Error>,
+    /// Use this newer ring.
+    newer_ring: Option<Box<Ring>>,
+    /// Open the file again to renew the capability.
+    capability_expired: Option<Error>,
+    /// Wait, then retry.
+    retryable: Option<Error>,
+    /// Set with `retryable` if a peer could not be reached: its worker may have left the ring.
+    is_peer_unreachable: bool,
+    /// Retry with a new connection.
+    broken_idle: Option<Error>,
+}
+
+impl Outcome {
+    fn record(&mut self, fault: Fault, peer: &Peer, was_idle: bool) {
+        match fault {
+            Fault::Failed(Failure { status: Status::WrongEpoch, ring: Some(ring), .. }) => {
+                let known = self.newer_ring.as_ref().map_or(Epoch(0), |ring| ring.epoch);
+                if ring.epoch > known {
+                    self.newer_ring = Some(ring);
+                }
+            }
+            fault if fault.status() == Status::CapabilityExpired => {
+                self.capability_expired = Some(Error::from_fault(fault, peer.name()));
+            }
+            fault @ Fault::Broken(_) if was_idle => {
+                peer.close_idle();
+                self.broken_idle = Some(Error::from_fault(fault, peer.name()));
+            }
+            fault if is_retryable(&fault) => {
+                self.is_peer_unreachable |= !matches!(fault, Fault::Failed(_));
+                self.retryable = Some(Error::from_fault(fault, peer.name()));
+            }
+            fault => {
+                self.fatal.get_or_insert_with(|| Error::from_fault(fault, peer.name()));
+            }
+        }
+    }
+}

@@ -1,0 +1,619 @@
+//! An open file, which can be read at any offset and from any thread.
+//!
+//! ```text
+//! read_at ──► every block mapped and verified? ── yes ──► copy          (no system call, no blocking, no allocation)
+//!                      │ no
+//!                      ▼
+//!             for each block: mapped ──► verify, copy        worth mapping ──► map, verify, copy
+//!                             else ──► split into pieces ──► dispatch to the owners, by TCP or Unix socket
+//! ```
+//!
+//! Once a file has returned a byte, or its length, it stays at that version. If the file is replaced before that, the
+//! client opens the new version by itself. The versions form a linked list, whose last element is the current one.
+
+use crate::client::{AsyncClient, ClientInner};
+use crate::cluster::retry::Retry;
+use crate::config::{READ_PIECE_BYTES, VERSIONS_MAX};
+use crate::error::Error;
+use crate::mapped::access_pattern::SequenceDetector;
+use crate::mapped::reads::{MappedRead, TimeBudget};
+use crate::mapped::view::View;
+use crate::namespace::parse_path;
+use crate::read::dispatch::{ShardRequest, Tracked, dispatch, no_worker_running};
+use crate::read::shard_requests::{FreeRequest, LoadRequest, ReadRequest, ResidentRequest};
+use crate::read::version::{Version, is_same_content, version_changed};
+use crate::stats::add;
+use citius_rpc::{Deadline, yield_now};
+use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{FileInfo, FileKey, NamespacePath, Persistence, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
+use core::fmt;
+use core::ops::Range;
+use core::sync::atomic::Ordering;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Blocks that [`AsyncFile::load`] requests before it waits for them.
+const LOAD_BLOCKS_MAX: usize = 1024;
+
+/// A file open for reading, for async code.
+///
+/// Cloning is cheap; all clones are the same handle, which any number of threads can use at the same time.
+///
+/// A handle reads one version of the file. If the file is replaced, the handle switches to the new version only if it
+/// has not returned any data, length or metadata yet. Otherwise reads return bytes that are still cached, or fail with
+/// `VersionChanged`; open the path again to read the new version.
+#[derive(Clone)]
+pub struct AsyncFile(pub(crate) Arc<FileState>);
+
+pub(crate) struct FileState {
+    pub(crate) client: Arc<ClientInner>,
+    first: Version,
+    /// Held to replace or pin the current version.
+    version_lock: Mutex<()>,
+    sequence: SequenceDetector,
+}
+
+/// A block in the cache of a worker, completely or in part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockResidence {
+    /// The worker that holds it.
+    pub worker: WorkerId,
+    /// The shard of that worker.
+    pub shard: u16,
+    /// The block, and how much of it is resident.
+    pub block: ResidentBlock,
+}
+
+/// The worker to read a block from. Schedulers can use it to place work near its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockLocation {
+    /// Offset of the block in the file, in bytes.
+    pub offset: u64,
+    /// Length of the block in bytes.
+    pub length: u32,
+    /// The worker that owns the block.
+    pub worker: WorkerId,
+    /// Host name of that worker.
+    pub host: String,
+    /// `HOST:PORT` of that worker's data listener.
+    pub address: String,
+}
+
+/// The part of a read that falls into one block.
+pub(crate) struct BlockSpan<'a> {
+    pub(crate) index: u32,
+    /// Offset in the file, in bytes.
+    pub(crate) offset: u64,
+    pub(crate) buffer: &'a mut [u8],
+    /// Whether the read starts where an earlier one ended.
+    pub(crate) is_sequential: bool,
+    /// Bytes of the block read sequentially before this span, by this and earlier reads.
+    pub(crate) bytes_before: u64,
+    /// Bytes that the same read needs after this span.
+    pub(crate) bytes_after: u64,
+}
+
+impl AsyncClient {
+    /// Opens a file for reading. Waits until the master answers, for at most
+    /// [`Config::timeout`](crate::Config::timeout); the file's content is not read yet.
+    ///
+    /// # Errors
+    /// `NotFound`, `IsADirectory`, `DataLost` if the only copies of an unpersisted file are gone, or another status
+    /// that the master returns.
+    pub async fn open(&self, path: &str) -> Result<AsyncFile, Error> {
+        let path = parse_path(path)?;
+        Ok(AsyncFile::from_version(&self.0, Version::open(&self.0, &path, self.0.deadline()).await?))
+    }
+
+    /// Like [`AsyncClient::open`], with a read type instead of that of the configuration or the mount.
+    ///
+    /// With [`ReadType::NoCache`] reads go through a socket, since mapping a block caches it. [`AsyncFile::load`], [`AsyncFile::view`]
+    /// and [`AsyncFile::map`] cache with every read type.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::open`].
+    pub async fn open_with(&self, path: &str, read_type: ReadType) -> Result<AsyncFile, Error> {
+        let mut version = Version::open(&self.0, &parse_path(path)?, self.0.deadline()).await?;
+        version.read_type = read_type;
+        Ok(AsyncFile::from_version(&self.0, version))
+    }
+}
+
+impl AsyncFile {
+    /// An open file that starts with this version.
+    pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
+        let (client, version_lock) = (Arc::clone(client), Mutex::new(()));
+        Self(Arc::new(FileState { client, first, version_lock, sequence: SequenceDetector::default() }))
+    }
+
+    /// Length of the file in bytes.
+    ///
+    /// Fixes the version that this handle reads: a length would be wrong for the bytes of another version.
+    #[allow(clippy::len_without_is_empty)]
+    pub fn len(&self) -> u64 {
+        self.0.pinned().info.length
+    }
+
+    /// Metadata of the file. Like [`AsyncFile::len`], this fixes the version that the handle reads.
+    pub fn info(&self) -> FileInfo {
+        self.0.pinned().info.clone()
+    }
+
+    /// Whether this handle reads the bytes of `earlier`, a version that [`AsyncFile::info`] of any handle has returned. A file gets a new
+    /// version when it is persisted or recomputed, and keeps its bytes. May ask the master, and is false if that does not answer.
+    pub async fn has_content_of(&self, earlier: FileKey) -> bool {
+        let (current, client) = (self.0.pinned(), &self.0.client);
+        self.0.versions().any(|version| version.key() == earlier && version.is_pinned.load(Ordering::Acquire))
+            || is_same_content(client, earlier, current.key(), client.deadline()).await
+    }
+
+    /// The path that was opened.
+    pub fn path(&self) -> &NamespacePath {
+        &self.0.first.path
+    }
+
+    /// Reads into `buffer`, starting at `offset` bytes in the file. Returns the number of bytes read, which is less
+    /// than the length of `buffer` only at the end of the file, and 0 past it.
+    ///
+    /// Waits until the data has arrived. Each part of a large read may take
+    /// [`Config::timeout`](crate::Config::timeout).
+    ///
+    /// # Performance
+    /// Reading bytes that are mapped and verified takes no system call, no allocation and no waiting;
+    /// `tests/warm_read_budget.rs` checks this. Over a socket, a warm read of up to 1 MiB takes one round trip.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the file was replaced, `DataLost`, `Corrupt`, `TimedOut`, or another status that a worker
+    /// returns. The content of `buffer` is unspecified then.
+    pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
+        self.readv(&mut [(offset, buffer)]).await
+    }
+
+    /// Like [`AsyncFile::read_at`], but returns `None` instead of waiting: unless all requested bytes are mapped into this
+    /// process, and an earlier read returned data of the file. The content of `buffer` is unspecified then.
+    pub fn read_mapped(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
+        self.0.read_warm(buffer, offset, || false)
+    }
+
+    /// Reads exactly as many bytes as `buffer` holds, starting at `offset`. Waits like [`AsyncFile::read_at`].
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`]; `InvalidArgument` if the file ends before `buffer` is full.
+    pub async fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> Result<(), Error> {
+        let wanted = buffer.len();
+        match self.read_at(buffer, offset).await? {
+            count if count == wanted => Ok(()),
+            count => {
+                let message =
+                    format!("the file ends at offset {}, {} bytes too early", offset + count as u64, wanted - count);
+                Err(Error::new(Status::InvalidArgument, message).with_path(self.path()))
+            }
+        }
+    }
+
+    /// Reads many ranges, each an offset and a buffer, from all their workers in parallel. Returns the total number of
+    /// bytes read. A buffer is filled only in part if the file ends within its range. Waits like [`AsyncFile::read_at`].
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`].
+    pub async fn readv(&self, ranges: &mut [(u64, &mut [u8])]) -> Result<usize, Error> {
+        let mut total = 0;
+        for (offset, buffer) in ranges.iter_mut() {
+            // A long copy would hold up the executor. The other path yields between blocks.
+            match self.0.read_warm(buffer, *offset, || true) {
+                Some(count) => total += count,
+                None => return self.0.read_cold(ranges).await,
+            }
+        }
+        Ok(total)
+    }
+
+    /// Maps bytes of the file without copying them, starting at `offset`. The view has up to `length` bytes, and ends
+    /// at the latest where the block or the file ends.
+    ///
+    /// Waits until the worker holds the whole block, for at most
+    /// [`Config::transfer_timeout`](crate::Config::transfer_timeout).
+    ///
+    /// # Errors
+    /// `Unsupported` if the worker is on another host, or mapping is turned off in the configuration; otherwise as
+    /// [`AsyncFile::read_at`].
+    pub async fn view(&self, offset: u64, length: usize) -> Result<View, Error> {
+        let deadline = self.0.client.transfer_deadline();
+        self.0
+            .with_version(deadline, |version| self.0.view(version, offset, length, deadline), |view| !view.is_empty())
+            .await
+    }
+
+    /// Like [`AsyncFile::view`], but only where a read of these bytes would map their block too: the worker is local, the read
+    /// type allows caching, the range is not small, and the block is either cached or needed to a large part. Returns `None`
+    /// otherwise, and if the worker has no room for the block; read the bytes then.
+    ///
+    /// If `length` reaches into later blocks, they are mapped ahead.
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`].
+    pub async fn view_if_worthwhile(&self, offset: u64, length: usize) -> Result<Option<View>, Error> {
+        let deadline = self.0.client.transfer_deadline();
+        let view = |version| self.0.view_if_worthwhile(version, offset, length, deadline);
+        self.0.with_version(deadline, view, Option::is_some).await
+    }
+
+    /// Loads all blocks of the file into the memory of their workers, and waits until they are there. Each part may
+    /// take [`Config::transfer_timeout`](crate::Config::transfer_timeout).
+    ///
+    /// # Errors
+    /// `NoSpace` if the blocks do not fit; otherwise as [`AsyncFile::read_at`].
+    pub async fn load(&self) -> Result<(), Error> {
+        let client = &self.0.client;
+        let deadline = client.transfer_deadline();
+        self.0
+            .with_version(
+                deadline,
+                |version| load_blocks(client, version, (0..version.block_count()).collect()),
+                |()| false,
+            )
+            .await
+    }
+
+    /// Drops the file's clean blocks from all tiers of all workers, unless it is pinned, and unmaps them in this client.
+    /// Returns the number of bytes dropped.
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`].
+    pub async fn free(&self) -> Result<u64, Error> {
+        self.0.client.blocks.unmap_file(self.0.current().key());
+        let requests = self.0.ask_shards(|(worker, shard)| FreeRequest { worker, shard, freed_bytes: 0 }).await?;
+        Ok(requests.iter().map(|request| request.freed_bytes).sum())
+    }
+
+    /// The blocks that workers have in any tier, completely or in part, sorted by block index.
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`].
+    pub async fn resident(&self) -> Result<Vec<BlockResidence>, Error> {
+        let requests =
+            self.0.ask_shards(|(worker, shard)| ResidentRequest { worker, shard, blocks: Vec::new() }).await?;
+        let mut blocks = Vec::new();
+        for ResidentRequest { worker, shard, blocks: of_shard } in requests {
+            blocks.extend(of_shard.into_iter().map(|block| BlockResidence { worker, shard, block }));
+        }
+        blocks.sort_by_key(|residence| (residence.block.index, residence.worker));
+        Ok(blocks)
+    }
+
+    /// The workers to read the blocks of a range from, in file order. `range` is in bytes; the part past the end of the
+    /// file is ignored. Workers are not contacted.
+    ///
+    /// # Errors
+    /// `Unavailable` if no worker is running or the master cannot be reached.
+    pub async fn locations(&self, range: Range<u64>) -> Result<Vec<BlockLocation>, Error> {
+        let version = self.0.current();
+        let routes = version.routes(&self.0.client, self.0.client.deadline()).await?;
+        let block_bytes = u64::from(version.info.block_bytes);
+        let end = range.end.min(version.info.length);
+        if range.start >= end {
+            return Ok(Vec::new());
+        }
+        let indexes = (range.start / block_bytes) as u32..end.div_ceil(block_bytes) as u32;
+        let locate = |index| {
+            let owner =
+                routes.owner(version.place(), index).ok_or_else(|| no_worker_running().with_path(self.path()))?;
+            let member = &routes.ring().members[owner.member];
+            Ok(BlockLocation {
+                offset: u64::from(index) * block_bytes,
+                length: version.block_length(index),
+                worker: member.worker,
+                host: member.host.clone(),
+                address: member.data_address.clone(),
+            })
+        };
+        indexes.map(locate).collect()
+    }
+}
+
+impl fmt::Debug for AsyncFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "File({}, {} bytes)", self.path(), self.0.current().info.length)
+    }
+}
+
+impl FileState {
+    /// The current version, which is the last in the list and nearly always also the first.
+    pub(crate) fn current(&self) -> &Version {
+        let mut version = &self.first;
+        while let Some(next) = version.replacement.get() {
+            version = next;
+        }
+        version
+    }
+
+    /// All versions that were opened, the current one last.
+    fn versions(&self) -> impl Iterator<Item = &Version> {
+        core::iter::successors(Some(&self.first), |version| version.replacement.get().map(|next| &**next))
+    }
+
+    /// Runs `action` on the current version. If the file was replaced and none of its bytes were returned yet, opens
+    /// the new version and runs `action` on that. `returns_bytes` tells whether a result contains data of the file,
+    /// which pins the version.
+    pub(crate) async fn with_version<'a, T, Action: Future<Output = Result<T, Error>>>(
+        &'a self,
+        deadline: Deadline,
+        mut action: impl FnMut(&'a Version) -> Action,
+        returns_bytes: fn(&T) -> bool,
+    ) -> Result<T, Error> {
+        let mut retry = Retry::new(deadline, &self.client);
+        loop {
+            let version = self.current();
+            match action(version).await {
+                Ok(result) if !returns_bytes(&result) || self.pin(version) => return Ok(result),
+                // Another call replaced the version in the meantime.
+                Ok(_) => {}
+                Err(error) => self.recover(version, error, &mut retry).await?,
+            }
+        }
+    }
+
+    /// Sends a request to each shard that may hold blocks of the file.
+    async fn ask_shards<R: ShardRequest>(&self, request: fn((WorkerId, u16)) -> R) -> Result<Vec<R>, Error> {
+        let (client, deadline) = (&self.client, self.client.deadline());
+        let ask = |version| async move {
+            let shards = Version::live_shards(version, client, deadline).await?;
+            dispatch(client, version, shards.into_iter().map(request).map(Tracked::new).collect(), deadline).await
+        };
+        self.with_version(deadline, ask, |_| false).await
+    }
+
+    /// Finds the version with which to repeat an action that has failed on `version`.
+    ///
+    /// # Errors
+    /// If there is none.
+    fn recover<'a>(
+        &'a self,
+        version: &'a Version,
+        error: Error,
+        retry: &'a mut Retry<'_>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if retry.deadline().remaining().is_none() {
+                // A transfer may take longer than a call. The following steps get the full time again.
+                retry.set_deadline(retry.deadline().renewed());
+            }
+            let deadline = retry.deadline();
+            match error.status() {
+                _ if self.follow_persisted(version, &error, deadline).await => Ok(()),
+                Status::VersionChanged => self.reopen(version, error, retry).await,
+                Status::DataLost => self.replace_lost_version(version, error, deadline).await,
+                _ => Err(error.with_path(&version.path)),
+            }
+        })
+    }
+
+    /// Pins the current version and returns it.
+    fn pinned(&self) -> &Version {
+        loop {
+            let version = self.current();
+            if self.pin(version) {
+                return version;
+            }
+        }
+    }
+
+    /// Pins a version before data of it is returned. Returns `false` if it was replaced.
+    fn pin(&self, version: &Version) -> bool {
+        if version.is_pinned.load(Ordering::Acquire) {
+            return true;
+        }
+        let _version_lock = self.version_lock.lock();
+        let is_current = version.replacement.get().is_none();
+        if is_current {
+            version.is_pinned.store(true, Ordering::Release);
+        }
+        is_current
+    }
+
+    /// Makes `next` the successor of `version`, unless that has one. Returns `false` if it is pinned and `next` has other bytes.
+    fn replace(&self, version: &Version, mut next: Version, has_same_bytes: bool) -> bool {
+        let _version_lock = self.version_lock.lock();
+        let is_pinned = version.is_pinned.load(Ordering::Acquire);
+        if version.replacement.get().is_none() && (has_same_bytes || !is_pinned) {
+            (next.read_type, next.is_pinned) = (version.read_type, is_pinned.into());
+            version.replacement.get_or_init(|| Box::new(next));
+            add(&self.client.stats.reopens, 1);
+        }
+        version.replacement.get().is_some()
+    }
+
+    /// Continues with the persisted or recomputed version of a file, if that is why reading `version` failed. The bytes are
+    /// the same, so a pinned version is replaced too.
+    async fn follow_persisted(&self, version: &Version, error: &Error, deadline: Deadline) -> bool {
+        let is_missing = matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound);
+        if !is_missing || version.info.persistence == Persistence::Persisted {
+            return false;
+        }
+        version.replacement.get().is_some()
+            || version
+                .open_persisted(&self.client, deadline)
+                .await
+                .is_some_and(|next| self.replace(version, next, true))
+    }
+
+    /// Opens the path again and makes the result the current version, unless `version` is pinned.
+    async fn reopen(&self, version: &Version, error: Error, retry: &mut Retry<'_>) -> Result<(), Error> {
+        let error = error.with_path(&version.path);
+        self.client.stale_versions.insert(&version.path, version.key());
+        if version.is_pinned.load(Ordering::Acquire) {
+            return Err(error);
+        }
+        if version.replacement.get().is_some() {
+            return Ok(());
+        }
+        if self.versions().count() >= VERSIONS_MAX {
+            return Err(version_changed(&version.path));
+        }
+        let next = Version::open(&self.client, &version.path, retry.deadline()).await?;
+        if next.key() == version.key() {
+            // The worker has seen a change in the under-store that the master does not see yet.
+            add(&self.client.stats.reopens, 1);
+            return retry.wait(error).await;
+        }
+        if self.replace(version, next, false) { Ok(()) } else { Err(error) }
+    }
+
+    /// Handles the loss of an unpersisted file's blocks. If the file was replaced or removed, the blocks were dropped
+    /// for that reason, and that is what the caller learns.
+    async fn replace_lost_version(&self, version: &Version, error: Error, deadline: Deadline) -> Result<(), Error> {
+        if version.replacement.get().is_some() {
+            return Ok(());
+        }
+        match Version::open(&self.client, &version.path, deadline).await {
+            Ok(next) if next.key() != version.key() => {
+                if self.replace(version, next, false) {
+                    Ok(())
+                } else {
+                    Err(version_changed(&version.path))
+                }
+            }
+            Err(recomputing) if recomputing.status() == Status::Busy => Err(recomputing),
+            Err(gone) if gone.status() == Status::NotFound => {
+                Err(if version.is_pinned.load(Ordering::Acquire) { version_changed(&version.path) } else { gone })
+            }
+            _ => Err(error.with_path(&version.path)),
+        }
+    }
+
+    /// Reads from mapped blocks of a pinned version. Returns `None` unless all requested bytes are mapped, or if
+    /// `should_stop` says so before a long copy.
+    ///
+    /// This is the warm path: it only loads atomics, takes read locks without waiting, and copies.
+    pub(crate) fn read_warm(
+        self: &Arc<Self>,
+        buffer: &mut [u8],
+        offset: u64,
+        should_stop: fn() -> bool,
+    ) -> Option<usize> {
+        let version = self.current();
+        if !version.is_pinned.load(Ordering::Acquire) {
+            return None;
+        }
+        let (length, block_bytes) = (version.info.length, u64::from(version.info.block_bytes));
+        let total = length.saturating_sub(offset).min(buffer.len() as u64) as usize;
+        let mut done = 0;
+        while done < total {
+            let at = offset + done as u64;
+            let (index, start) = ((at / block_bytes) as u32, at % block_bytes);
+            let count = (total - done).min((block_bytes - start) as usize);
+            if count >= READ_PIECE_BYTES && should_stop() {
+                return None;
+            }
+            let slot = version.slots.get(index)?;
+            let guard = slot.try_read()?;
+            let touch = guard.as_ref()?.copy(start as u32, &mut buffer[done..done + count]).ok()?;
+            drop(guard);
+            self.continue_readahead(version, at, touch, slot);
+            done += count;
+        }
+        Some(total)
+    }
+
+    /// Reads through mapped memory or sockets, whichever suits each block.
+    pub(crate) fn read_cold<'a>(
+        self: &'a Arc<Self>,
+        ranges: &'a mut [(u64, &mut [u8])],
+    ) -> BoxFuture<'a, Result<usize, Error>> {
+        // As `with_version`, whose action cannot borrow the buffers.
+        Box::pin(async move {
+            let mut retry = Retry::new(self.client.deadline(), &self.client);
+            loop {
+                let version = self.current();
+                match self.read_version(version, ranges).await {
+                    Ok(count) if count == 0 || self.pin(version) => return Ok(count),
+                    Ok(_) => {}
+                    Err(error) => self.recover(version, error, &mut retry).await?,
+                }
+            }
+        })
+    }
+
+    async fn read_version(
+        self: &Arc<Self>,
+        version: &Version,
+        ranges: &mut [(u64, &mut [u8])],
+    ) -> Result<usize, Error> {
+        let (client, mut requests, mut total) = (&*self.client, Vec::new(), 0);
+        let mut budget = TimeBudget::new(client);
+        for (offset, buffer) in ranges {
+            let count = version.info.length.saturating_sub(*offset).min(buffer.len() as u64) as usize;
+            total += count;
+            let earlier = self.sequence.record(*offset, count as u64);
+            for span in split_by_blocks(version, *offset, &mut buffer[..count], earlier) {
+                let queued_before = requests.len();
+                self.read_span(version, span, &mut requests, &mut budget).await?;
+                if requests.len() == queued_before {
+                    // The span was read from mapped memory, and mapping its block may have taken long.
+                    budget.restart();
+                    yield_now().await;
+                }
+            }
+        }
+        dispatch(client, version, requests, budget.socket_deadline(client)).await?;
+        Ok(total)
+    }
+
+    /// Reads a span from mapped memory, or adds the requests that read it through a socket.
+    async fn read_span<'a>(
+        self: &'a Arc<Self>,
+        version: &Version,
+        mut span: BlockSpan<'a>,
+        requests: &mut Vec<Tracked<ReadRequest<'a>>>,
+        budget: &mut TimeBudget,
+    ) -> Result<(), Error> {
+        let client = &*self.client;
+        let mode = match self.read_mapped(version, &mut span, budget).await? {
+            MappedRead::Done => return Ok(()),
+            MappedRead::Corrupt => ReadMode::Refetch,
+            MappedRead::Unmapped => version.read_type.mode(),
+        };
+        let (mut offset, mut rest) = (span.offset, span.buffer);
+        while !rest.is_empty() {
+            // Pieces end at sector boundaries, so that no sector is requested twice.
+            let sector_offset = (offset % SECTOR_BYTES as u64) as usize;
+            let length = rest.len().min(READ_PIECE_BYTES - sector_offset);
+            let (piece, tail) = rest.split_at_mut(length);
+            requests.push(Tracked::new(ReadRequest::new(&client.stats, version, offset, piece, mode)));
+            offset += length as u64;
+            rest = tail;
+        }
+        Ok(())
+    }
+}
+
+/// Splits a range at block boundaries. It must end within the file. `earlier` is the number of bytes read sequentially before it.
+fn split_by_blocks<'a>(
+    version: &Version,
+    mut offset: u64,
+    mut buffer: &'a mut [u8],
+    earlier: u64,
+) -> impl Iterator<Item = BlockSpan<'a>> + Send {
+    let (block_bytes, mut before) = (u64::from(version.info.block_bytes), earlier);
+    core::iter::from_fn(move || {
+        let rest = Some(core::mem::take(&mut buffer)).filter(|rest| !rest.is_empty())?;
+        let length = (rest.len() as u64).min(version.block_end(offset) - offset);
+        let part;
+        (part, buffer) = rest.split_at_mut(length as usize);
+        let (index, bytes_before) = ((offset / block_bytes) as u32, before.min(offset % block_bytes));
+        let (is_sequential, bytes_after) = (earlier > 0, buffer.len() as u64);
+        let span = BlockSpan { index, offset, buffer: part, is_sequential, bytes_before, bytes_after };
+        (offset, before) = (offset + length, before + length);
+        Some(span)
+    })
+}
+
+/// Has the owners load blocks into their memory.
+pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
+    for part in indexes.chunks(LOAD_BLOCKS_MAX) {
+        let requests = part.iter().map(|&index| Tracked::new(LoadRequest { index })).collect();
+        dispatch(client, version, requests, client.transfer_deadline()).await?;
+    }
+    Ok(())
+}

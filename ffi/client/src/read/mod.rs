@@ -1,0 +1,7 @@
+//! Open files, and their requests to the owners of blocks. `dispatch` is the one pipeline that all of them take.
+
+pub(crate) mod dispatch;
+pub(crate) mod file;
+pub(crate) mod shard_requests;
+pub(crate) mod stale_versions;
+pub(crate) mod version;

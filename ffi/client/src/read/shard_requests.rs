@@ -1,0 +1,166 @@
+//! The requests that files send to shards: reading, mapping, loading and freeing blocks, and listing what is resident.
+
+use crate::read::dispatch::{ShardRequest, Target};
+use crate::read::version::Version;
+use crate::stats::{Stats, add};
+use citius_rpc::{Channel, Fault};
+use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{
+    Free, Handle, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status, Warm, WorkerId,
+};
+use rustix::fd::OwnedFd;
+
+/// Reads bytes of one block into a buffer.
+pub(crate) struct ReadRequest<'a> {
+    stats: &'a Stats,
+    index: u32,
+    /// The range to request: whole sectors, as offsets in the file.
+    start: u64,
+    end: u64,
+    /// Bytes between `start` and the first byte of `buffer`.
+    skip_bytes: usize,
+    buffer: &'a mut [u8],
+    mode: ReadMode,
+}
+
+impl<'a> ReadRequest<'a> {
+    /// Reads from `offset` on. `buffer` must end within the block.
+    pub(crate) fn new(stats: &'a Stats, version: &Version, offset: u64, buffer: &'a mut [u8], mode: ReadMode) -> Self {
+        let sector = SECTOR_BYTES as u64;
+        let start = offset / sector * sector;
+        let block_end = version.block_end(offset);
+        let end = (offset + buffer.len() as u64).next_multiple_of(sector).min(block_end);
+        debug_assert!(offset + buffer.len() as u64 <= block_end);
+        let index = (offset / u64::from(version.info.block_bytes)) as u32;
+        Self { stats, index, start, end, skip_bytes: (offset - start) as usize, buffer, mode }
+    }
+
+    fn length(&self) -> u32 {
+        (self.end - self.start) as u32
+    }
+}
+
+impl ShardRequest for ReadRequest<'_> {
+    fn target(&self) -> Target {
+        Target::Block(self.index)
+    }
+
+    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
+        channel.queue(&Read { handle, length: self.length(), offset: self.start, mode: self.mode });
+    }
+
+    fn expected_payload_bytes(&self) -> usize {
+        self.length() as usize
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        channel.read_sectors(self.start..self.end, self.skip_bytes, self.buffer).await?;
+        let (reads, bytes) = if channel.is_unix() {
+            (&self.stats.inline_reads, &self.stats.inline_bytes)
+        } else {
+            (&self.stats.tcp_reads, &self.stats.tcp_bytes)
+        };
+        add(reads, 1);
+        add(bytes, self.end - self.start);
+        Ok(())
+    }
+
+    fn prepare_refetch(&mut self) -> bool {
+        core::mem::replace(&mut self.mode, ReadMode::Refetch) != ReadMode::Refetch
+    }
+}
+
+/// Maps a block. `mapped` stays `None` if the worker does not hold all of it in [`MapMode::Resident`], or left the ring.
+pub(crate) struct MapRequest {
+    pub(crate) index: u32,
+    pub(crate) mode: MapMode,
+    /// The shard that keeps a copy, in [`MapMode::Copy`]. Otherwise the owner is asked.
+    pub(crate) holder: Option<(WorkerId, u16)>,
+    pub(crate) mapped: Option<(OwnedFd, Mapped)>,
+}
+
+impl ShardRequest for MapRequest {
+    const LOCAL_ONLY: bool = true;
+
+    fn target(&self) -> Target {
+        self.holder.map_or(Target::Block(self.index), |(worker, shard)| Target::Shard(worker, shard))
+    }
+
+    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
+        channel.queue(&Map { handle, index: self.index, mode: self.mode });
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        let mapped = match channel.reply::<Map>() {
+            Err(fault) if self.mode == MapMode::Resident && fault.status() == Status::NotFound => return Ok(()),
+            mapped => mapped?,
+        };
+        self.mapped = Some((channel.take_descriptor()?, mapped));
+        Ok(())
+    }
+}
+
+/// Loads a block into the worker's memory.
+pub(crate) struct LoadRequest {
+    pub(crate) index: u32,
+}
+
+impl ShardRequest for LoadRequest {
+    const NEEDS_HANDLE: bool = false;
+
+    fn target(&self) -> Target {
+        Target::Block(self.index)
+    }
+
+    fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {
+        channel.queue(&Warm { capability: capability.to_vec(), index: self.index });
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        channel.reply::<Warm>().map(drop)
+    }
+}
+
+/// Has a shard drop the clean blocks of a file.
+pub(crate) struct FreeRequest {
+    pub(crate) worker: WorkerId,
+    pub(crate) shard: u16,
+    pub(crate) freed_bytes: u64,
+}
+
+impl ShardRequest for FreeRequest {
+    fn target(&self) -> Target {
+        Target::Shard(self.worker, self.shard)
+    }
+
+    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
+        channel.queue(&Free { handle });
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        self.freed_bytes = channel.reply::<Free>()?.bytes;
+        Ok(())
+    }
+}
+
+/// Lists the blocks of a file that a shard holds.
+pub(crate) struct ResidentRequest {
+    pub(crate) worker: WorkerId,
+    pub(crate) shard: u16,
+    pub(crate) blocks: Vec<ResidentBlock>,
+}
+
+impl ShardRequest for ResidentRequest {
+    fn target(&self) -> Target {
+        Target::Shard(self.worker, self.shard)
+    }
+
+    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
+        channel.queue(&Resident { handle });
+    }
+
+    async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
+        self.blocks = channel.reply::<Resident>()?.blocks;
+        Ok(())
+    }
+}

@@ -1,0 +1,226 @@
+//! One version of an open file: its metadata, the capability to read it, and its mapped blocks.
+
+use crate::client::ClientInner;
+use crate::cluster::routes::Routes;
+use crate::error::Error;
+use crate::mapped::blocks::SlotTable;
+use crate::stats::add;
+use citius_rpc::Deadline;
+use citius_wire::units::{block_count, block_length, is_block_bytes};
+use citius_wire::{
+    EntryKind, Epoch, FileInfo, FileKey, NamespacePath, Opened, Operation, Outcome, Persistence, Place, ReadType,
+    Status, WorkerId,
+};
+use core::sync::atomic::AtomicBool;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
+
+/// A version of a file, and its replacement if the file changed before any byte of this version was returned.
+pub(crate) struct Version {
+    pub(crate) path: NamespacePath,
+    pub(crate) info: FileInfo,
+    /// The read type of the open, or else of the client, or else of the mount.
+    pub(crate) read_type: ReadType,
+    pub(crate) slots: SlotTable,
+    /// Whether bytes of this version were returned. From then on, reads return this version or fail.
+    pub(crate) is_pinned: AtomicBool,
+    /// The newer version that readers switched to.
+    pub(crate) replacement: OnceLock<Box<Version>>,
+    place: Place,
+    access: Mutex<ReadAccess>,
+}
+
+/// The capability and the ring by which a reader reaches the blocks. Renewed when the capability expires or the blocks move.
+#[derive(Clone)]
+pub(crate) struct ReadAccess {
+    pub(crate) capability: Arc<[u8]>,
+    epoch: Epoch,
+    persistence: Persistence,
+    /// Number of renewals. When many readers find the capability expired, only the first renews it.
+    generation: u64,
+}
+
+impl Version {
+    /// Opens the current version of a path.
+    pub(crate) async fn open(client: &ClientInner, path: &NamespacePath, deadline: Deadline) -> Result<Self, Error> {
+        Self::from_opened(client, path, open_at_master(client, path, deadline).await?)
+    }
+
+    /// Opens many paths with one call to the master. Returns the results in their order.
+    pub(crate) async fn open_all(
+        client: &ClientInner,
+        paths: Vec<Result<NamespacePath, Error>>,
+    ) -> Vec<Result<Self, Error>> {
+        let operations: Vec<_> = paths.iter().flatten().map(|path| open_operation(client, path)).collect();
+        let mut outcomes = client.execute_batch(&operations).await.into_iter();
+        let mut open = |path: NamespacePath| {
+            let outcome = outcomes.next().expect("each operation has an outcome");
+            Self::from_opened(client, &path, parse_opened(client, &path, outcome)?)
+        };
+        paths.into_iter().map(|path| open(path?)).collect()
+    }
+
+    /// The version that the master opened.
+    fn from_opened(client: &ClientInner, path: &NamespacePath, opened: Opened) -> Result<Self, Error> {
+        let (length, block_bytes) = (opened.info.length, opened.info.block_bytes);
+        if opened.info.kind != EntryKind::File {
+            return Err(Error::new(Status::IsADirectory, "it is a directory: list it instead").with_path(path));
+        }
+        let block_count = is_block_bytes(block_bytes).then(|| block_count(length, block_bytes));
+        let Some(block_count) = block_count.and_then(|count| u32::try_from(count).ok()) else {
+            return Err(client.protocol_error("it opened a file with an invalid block size").with_path(path));
+        };
+        let access = access_of(&opened, 0);
+        Ok(Self {
+            path: path.clone(),
+            slots: SlotTable::new(opened.info.version, block_count),
+            info: opened.info,
+            read_type: client.config.read_type.unwrap_or(opened.read_type),
+            is_pinned: AtomicBool::new(false),
+            replacement: OnceLock::new(),
+            place: opened.place,
+            access: Mutex::new(access),
+        })
+    }
+
+    pub(crate) fn key(&self) -> FileKey {
+        self.info.version
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        self.place
+    }
+
+    pub(crate) fn block_count(&self) -> u32 {
+        // `from_opened` has checked that the count fits.
+        block_count(self.info.length, self.info.block_bytes) as u32
+    }
+
+    pub(crate) fn block_length(&self, index: u32) -> u32 {
+        block_length(self.info.length, self.info.block_bytes, index)
+    }
+
+    /// The end of the block that contains `offset`, as an offset in the file.
+    pub(crate) fn block_end(&self, offset: u64) -> u64 {
+        let block_bytes = u64::from(self.info.block_bytes);
+        ((offset / block_bytes + 1) * block_bytes).min(self.info.length)
+    }
+
+    pub(crate) fn access(&self) -> ReadAccess {
+        self.access.lock().clone()
+    }
+
+    /// Whether the file is `must-cache`. Its blocks are then located by the ring of its epoch, not by the newest.
+    pub(crate) fn is_in_memory_only(&self) -> bool {
+        !matches!(self.access.lock().persistence, Persistence::Persisted | Persistence::Pending)
+    }
+
+    /// The ring that locates the blocks.
+    pub(crate) async fn routes(&self, client: &ClientInner, deadline: Deadline) -> Result<Arc<Routes>, Error> {
+        let (epoch, persistence) = {
+            let access = self.access.lock();
+            (access.epoch, access.persistence)
+        };
+        let routes = match persistence {
+            Persistence::Persisted | Persistence::Pending => client.routes_since(epoch, deadline).await,
+            _ => client.routes_of_epoch(epoch, deadline).await,
+        };
+        routes.map_err(|error| error.with_path(&self.path))
+    }
+
+    /// The shards that may hold blocks of it. A file in memory keeps the ring of its write, whose other workers may be gone.
+    pub(crate) async fn live_shards(
+        &self,
+        client: &ClientInner,
+        deadline: Deadline,
+    ) -> Result<Vec<(WorkerId, u16)>, Error> {
+        let routes = self.routes(client, deadline).await?;
+        let is_in_memory = self.info.persistence == Persistence::MemoryOnly;
+        let newest = if is_in_memory { client.fetch_ring(Epoch(0), deadline).await? } else { routes.clone() };
+        let live = routes.ring().members.iter().filter(|member| newest.ring().members.contains(member));
+        Ok(live.flat_map(|member| (0..member.shards).map(|shard| (member.worker, shard))).collect())
+    }
+
+    /// Opens the path again, and returns the result if it is this file after it was persisted, recomputed or copied to
+    /// other workers.
+    pub(crate) async fn open_persisted(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
+        // First, because this waits for a recomputation. The recomputed file may then be persisted at any moment.
+        let next = Self::open(client, &self.path, deadline).await.ok()?;
+        if next.key() == self.key() {
+            return (self.info.persistence == Persistence::MemoryOnly && !next.is_in_memory_only()).then_some(next);
+        }
+        is_same_content(client, self.key(), next.key(), deadline).await.then_some(next)
+    }
+
+    /// Opens the path again to replace `used`, unless another reader has done so.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the file was replaced, or any error of opening it.
+    pub(crate) async fn renew(&self, client: &ClientInner, used: &ReadAccess, deadline: Deadline) -> Result<(), Error> {
+        if self.access.lock().generation != used.generation {
+            return Ok(());
+        }
+        let opened = open_at_master(client, &self.path, deadline).await?;
+        if opened.info.version != self.key() {
+            return Err(version_changed(&self.path));
+        }
+        add(&client.stats.reopens, 1);
+        let mut access = self.access.lock();
+        *access = access_of(&opened, access.generation + 1);
+        Ok(())
+    }
+}
+
+/// Whether the master knows `later` as the file `earlier` after it was persisted or recomputed.
+pub(crate) async fn is_same_content(
+    client: &ClientInner,
+    earlier: FileKey,
+    later: FileKey,
+    deadline: Deadline,
+) -> bool {
+    let Some(latest) = latest_key(client, earlier, deadline).await else { return false };
+    latest == later || Some(latest) == latest_key(client, later, deadline).await
+}
+
+async fn latest_key(client: &ClientInner, file: FileKey, deadline: Deadline) -> Option<FileKey> {
+    match client.execute(Operation::PersistedKey { file }, deadline).await {
+        Ok(Outcome::Persisted { file }) => Some(file),
+        _ => None,
+    }
+}
+
+/// The error for reading a file that was replaced meanwhile.
+pub(crate) fn version_changed(path: &NamespacePath) -> Error {
+    Error::new(Status::VersionChanged, "the file was replaced while it was being read: open it again").with_path(path)
+}
+
+fn access_of(opened: &Opened, generation: u64) -> ReadAccess {
+    ReadAccess {
+        capability: opened.capability.as_slice().into(),
+        epoch: opened.epoch,
+        persistence: opened.info.persistence,
+        generation,
+    }
+}
+
+/// The operation that opens a path. It names the version known to be stale, if any.
+fn open_operation(client: &ClientInner, path: &NamespacePath) -> Operation {
+    Operation::Open { path: path.to_string(), stale: client.stale_versions.get(path) }
+}
+
+/// Extracts the opened file from the result of [`open_operation`].
+fn parse_opened(client: &ClientInner, path: &NamespacePath, outcome: Result<Outcome, Error>) -> Result<Opened, Error> {
+    match outcome.map_err(|error| error.with_path(path))? {
+        Outcome::Opened(opened) => {
+            if let Some(stale) = client.stale_versions.get(path).filter(|stale| *stale != opened.info.version) {
+                client.stale_versions.remove(path, stale);
+            }
+            Ok(*opened)
+        }
+        _ => Err(client.protocol_error("its reply does not hold an opened file").with_path(path)),
+    }
+}
+
+async fn open_at_master(client: &ClientInner, path: &NamespacePath, deadline: Deadline) -> Result<Opened, Error> {
+    parse_opened(client, path, client.execute(open_operation(client, path), deadline).await)
+}

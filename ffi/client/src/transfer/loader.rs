@@ -1,0 +1,135 @@
+//! Loads many files into the memory of their workers.
+//!
+//! ```text
+//! paths ──many per call──► master: opened ──► blocks ──a bounded number at once──► their owners ──► each file is reported
+//! ```
+//!
+//! A file takes a share of one call to the master, and for each block one request and one reply. Memory use does not grow with
+//! the number of files.
+
+use crate::client::{AsyncClient, ClientInner};
+use crate::cluster::retry::Retry;
+use crate::error::Error;
+use crate::namespace::parse_path;
+use crate::read::dispatch::{Tracked, dispatch_retrying};
+use crate::read::file::AsyncFile;
+use crate::read::shard_requests::LoadRequest;
+use crate::read::version::Version;
+use citius_wire::Status;
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use futures::{Stream, StreamExt as _, future, stream};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Files opened by one call to the master.
+const OPENS_MAX: usize = 128;
+/// Blocks requested at the same time, whatever the caller allows. More would only wait in the sockets.
+const BLOCKS_IN_FLIGHT_MAX: usize = 1024;
+
+impl AsyncClient {
+    /// Loads many files into the memory of their workers, with at most `blocks_in_flight_max` blocks requested at the same time.
+    /// The files share calls to the master and connections to the workers, which suits many small files.
+    ///
+    /// Yields each file once, in any order, with its length in bytes or its error.
+    pub fn load_all<T: AsRef<str>, Paths: Stream<Item = T>>(
+        &self,
+        blocks_in_flight_max: usize,
+        paths: Paths,
+    ) -> impl Stream<Item = (T, Result<u64, Error>)> + use<T, Paths> {
+        let loader = Arc::new(Loader { client: Arc::clone(&self.0), loaded: 0.into(), is_cluster_down: false.into() });
+        paths
+            .ready_chunks(OPENS_MAX)
+            .then(move |files| Arc::clone(&loader).open(files))
+            .flat_map(stream::iter)
+            .flat_map(|file| {
+                stream::iter(0..file.steps()).map(move |index| Box::pin(Arc::clone(&file).load_block(index)))
+            })
+            .buffer_unordered(blocks_in_flight_max.clamp(1, BLOCKS_IN_FLIGHT_MAX))
+            .filter_map(future::ready)
+    }
+}
+
+/// The state that the files of one call share.
+struct Loader {
+    client: Arc<ClientInner>,
+    /// Blocks loaded so far.
+    loaded: AtomicU64,
+    /// Whether the last block has used up its retries. Then the next get none, or thousands of files would each wait as long.
+    is_cluster_down: AtomicBool,
+}
+
+/// A file that is being loaded.
+struct FileLoad<T> {
+    loader: Arc<Loader>,
+    file: Result<AsyncFile, Error>,
+    /// Taken by the last step, which reports the file.
+    progress: Mutex<Option<Progress<T>>>,
+}
+
+struct Progress<T> {
+    item: T,
+    steps_done: u32,
+    /// The first one. No more blocks are requested after it.
+    failure: Option<Error>,
+}
+
+impl Loader {
+    async fn open<T: AsRef<str>>(self: Arc<Self>, items: Vec<T>) -> Vec<Arc<FileLoad<T>>> {
+        let paths = items.iter().map(|item| parse_path(item.as_ref())).collect();
+        let opened = Version::open_all(&self.client, paths).await;
+        let start = |(item, opened): (T, Result<Version, Error>)| {
+            let file = opened.map(|version| AsyncFile::from_version(&self.client, version));
+            let progress = Mutex::new(Some(Progress { item, steps_done: 0, failure: None }));
+            Arc::new(FileLoad { loader: Arc::clone(&self), file, progress })
+        };
+        items.into_iter().zip(opened).map(start).collect()
+    }
+
+    async fn load_block(&self, version: &Version, index: u32) -> Result<(), Error> {
+        let client = &self.client;
+        loop {
+            let loaded_before = self.loaded.load(Ordering::Relaxed);
+            let is_down = self.is_cluster_down.load(Ordering::Relaxed);
+            let retry = Retry::new(client.transfer_deadline(), client).single_attempt(is_down);
+            let result = dispatch_retrying(client, version, vec![Tracked::new(LoadRequest { index })], retry).await;
+            let status = result.as_ref().err().map(Error::status);
+            // The block may have waited for its turn behind the others.
+            if status != Some(Status::TimedOut) || self.loaded.load(Ordering::Relaxed) == loaded_before {
+                self.loaded.fetch_add(result.is_ok().into(), Ordering::Relaxed);
+                self.is_cluster_down.store(status.is_some_and(Status::is_retryable), Ordering::Relaxed);
+                return result.map(drop);
+            }
+        }
+    }
+}
+
+impl<T> FileLoad<T> {
+    /// One for each block, and at least one.
+    fn steps(&self) -> u32 {
+        self.file.as_ref().map_or(0, |file| file.0.current().block_count()).max(1)
+    }
+
+    /// Returns the result of the file if this is its last step.
+    async fn load_block(self: Arc<Self>, index: u32) -> Option<(T, Result<u64, Error>)> {
+        let has_failed = self.progress.lock().as_ref()?.failure.is_some();
+        let loaded = match &self.file {
+            Ok(file) if has_failed || file.0.current().block_count() == 0 => Ok(()),
+            Ok(file) => self.loader.load_block(file.0.current(), index).await,
+            Err(error) => Err(error.clone()),
+        };
+        let Progress { item, failure, .. } = self.progress.lock().take_if(|progress| {
+            progress.steps_done += 1;
+            progress.failure = progress.failure.take().or(loaded.err());
+            progress.steps_done == self.steps()
+        })?;
+        let is_replaced =
+            |error: &Error| matches!(error.status(), Status::VersionChanged | Status::DataLost | Status::NotFound);
+        let result = match (&self.file, failure) {
+            // This follows the file to its new version.
+            (Ok(file), Some(error)) if is_replaced(&error) => file.load().await.map(|()| file.len()),
+            (_, Some(error)) => Err(error),
+            (file, None) => file.as_ref().map(AsyncFile::len).map_err(Error::clone),
+        };
+        Some((item, result))
+    }
+}

@@ -1,0 +1,6 @@
+//! Calls on many files at once, which move their bytes into the cache, the under-store or the program.
+
+mod loader;
+mod persist;
+pub(crate) mod residency;
+mod small_reads;

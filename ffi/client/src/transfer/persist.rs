@@ -1,0 +1,79 @@
+//! Waits for files to reach their under-store.
+
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::namespace::parse_path;
+use citius_wire::{BacklogInfo, ExitCode, NamespacePath, Operation, Outcome};
+use std::time::Duration;
+
+/// How often the master is asked for the files that are left.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl AsyncClient {
+    /// Has the `must-cache` files at and below a path written to their under-store in the background, and failed files
+    /// of the backlog there retried at once. Returns the backlog at and below the path, without waiting for it.
+    ///
+    /// # Errors
+    /// `Conflict` as [`AsyncClient::persist`], `NotFound`, or another status that the master returns.
+    pub async fn start_persist(&self, path: &str) -> Result<BacklogInfo, Error> {
+        let path = parse_path(path)?;
+        let persist = Operation::Persist { path: path.to_string() };
+        self.0.execute(persist, self.0.deadline()).await.map_err(|error| error.with_path(&path))?;
+        self.backlog(&path, u64::MAX).await
+    }
+
+    /// As [`AsyncClient::start_persist`], and waits until these files and the pending `async-through` files there are in
+    /// their under-store. It does not wait for files that are closed later, or that are deleted or moved away meanwhile.
+    ///
+    /// Waits without a time limit while nothing fails.
+    ///
+    /// # Errors
+    /// `DataLost` or `Corrupt` if a file cannot be read any more. The last failure, if attempts fail and no file is
+    /// persisted for [`Config::timeout`](crate::Config::timeout); the cluster goes on trying. `Conflict` if all are
+    /// persisted, but one under another name because another program wrote its path; until it is renamed or deleted.
+    pub async fn persist(&self, path: &str) -> Result<(), Error> {
+        self.persist_with_progress(path, |_| Ok(())).await
+    }
+
+    /// As [`AsyncClient::persist`], and tells `on_progress` several times a second what is left.
+    ///
+    /// # Errors
+    /// Also the first error of `on_progress`, which ends the wait.
+    pub async fn persist_with_progress(
+        &self,
+        path: &str,
+        mut on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut left = self.start_persist(path).await?;
+        on_progress(&left)?;
+        let (path, until_ms) = (parse_path(path)?, left.now_ms);
+        let mut deadline = self.0.deadline();
+        while left.files > 0 {
+            self.0.config.runtime.sleep(POLL_INTERVAL).await;
+            let latest = self.backlog(&path, until_ms).await?;
+            let before = core::mem::replace(&mut left, latest);
+            on_progress(&left)?;
+            match left.failure.take().filter(|_| left.files >= before.files) {
+                None => deadline = deadline.renewed(),
+                Some(lost) if lost.status.exit_code() == ExitCode::Integrity && left.failing_files == left.files => {
+                    return Err(lost.into());
+                }
+                Some(failure) if deadline.remaining().is_none() => {
+                    return Err(Error::new(
+                        failure.status,
+                        format!("{failure}; Citius keeps trying in the background"),
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn backlog(&self, path: &NamespacePath, until_ms: u64) -> Result<BacklogInfo, Error> {
+        match self.0.execute(Operation::Backlog { path: path.to_string(), until_ms }, self.0.deadline()).await? {
+            Outcome::Backlog(backlog) => Ok(*backlog),
+            _ => Err(self.0.protocol_error("its reply does not hold a backlog")),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Finds out how much of a file its owners have cached, and loads the rest.
+
+use crate::client::{AsyncClient, ClientInner};
+use crate::error::Error;
+use crate::namespace::parse_path;
+use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::file::load_blocks;
+use crate::read::shard_requests::ResidentRequest;
+use crate::read::version::Version;
+use citius_rpc::Usage;
+use citius_wire::{CountersRequest, Epoch, ExitCode};
+use futures::{StreamExt as _, stream};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Files that are asked about at the same time.
+const FILES_MAX: usize = 16;
+/// Time limit for asking all shards about their evictions.
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The part of some files that is in the cache, in any tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cached {
+    /// Files that are there completely.
+    pub files: u64,
+    /// Bytes of all files.
+    pub bytes: u64,
+}
+
+/// The ring, and the number of blocks that its workers have evicted. While it stays the same, no cached block is displaced or lost
+/// with a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EvictionMark(Epoch, u64);
+
+impl AsyncClient {
+    /// Asks all shards, because the figures of the master are a heartbeat old. `None` if one does not answer at once.
+    pub async fn eviction_mark(&self) -> Option<EvictionMark> {
+        let deadline = self.0.deadline().at_most(MARK_TIMEOUT);
+        let routes = self.0.fetch_ring(Epoch(0), deadline).await.ok()?;
+        let shards: Vec<_> = routes.shards().collect();
+        let mut evictions = 0;
+        for (worker, shard) in shards {
+            let mut channel =
+                routes.checkout(routes.shard(worker, shard)?, &self.0.peers, Usage::Small, deadline).await.ok()?;
+            evictions += deadline.timeout(channel.call(&CountersRequest {})).await?.ok()?.evictions;
+        }
+        Some(EvictionMark(routes.epoch(), evictions))
+    }
+
+    /// Whether cached blocks may have been displaced or lost since a result of [`AsyncClient::eviction_mark`].
+    pub async fn has_evicted_since(&self, mark: Option<EvictionMark>) -> bool {
+        mark.is_none() || mark != self.eviction_mark().await
+    }
+
+    /// Asks the owners of their blocks how much of these files is cached now. Files that do not exist any more count as not cached.
+    ///
+    /// # Errors
+    /// If the master or a worker does not answer.
+    pub async fn cached<T: AsRef<str>>(&self, paths: impl Iterator<Item = T>) -> Result<Cached, Error> {
+        let ask = |path: T| async move {
+            let version = self.open_version(path.as_ref()).await?;
+            Ok::<_, Error>((cached_by_block(&self.0, &version).await?.into_iter().sum::<u64>(), version.info.length))
+        };
+        let (mut answers, mut sum) = (stream::iter(paths).map(ask).buffer_unordered(FILES_MAX), Cached::default());
+        while let Some(found) = answers.next().await {
+            match found {
+                Ok((bytes, length)) => {
+                    sum = Cached { files: sum.files + u64::from(bytes == length), bytes: sum.bytes + bytes };
+                }
+                Err(error) if error.exit_code() == ExitCode::Unavailable => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Loads the blocks of a file that no tier of their owner has completely. Unlike [`AsyncFile::load`](crate::File::load), it leaves
+    /// the blocks on disk tiers where they are.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::open`] and [`AsyncFile::load`](crate::File::load).
+    pub async fn load_missing(&self, path: &str) -> Result<(), Error> {
+        let version = self.open_version(path).await?;
+        let cached = (0..).zip(cached_by_block(&self.0, &version).await?);
+        let missing = cached.filter(|(index, bytes)| *bytes < u64::from(version.block_length(*index)));
+        let missing = missing.map(|(index, _)| index).collect();
+        load_blocks(&self.0, &version, missing).await
+    }
+
+    async fn open_version(&self, path: &str) -> Result<Version, Error> {
+        Version::open(&self.0, &parse_path(path)?, self.0.deadline()).await
+    }
+}
+
+/// The cached bytes of each block at its owner.
+async fn cached_by_block(client: &ClientInner, version: &Version) -> Result<Vec<u64>, Error> {
+    let deadline = client.deadline();
+    let routes = version.routes(client, deadline).await?;
+    let owner_of = |index| {
+        let owner = routes.owner(version.place(), index)?;
+        Some((routes.ring().members[owner.member].worker, owner.shard))
+    };
+    let owners: BTreeSet<_> = (0..version.block_count()).filter_map(owner_of).collect();
+    let request = |(worker, shard)| Tracked::new(ResidentRequest { worker, shard, blocks: Vec::new() });
+    let mut cached = vec![0; version.block_count() as usize];
+    let requests = owners.into_iter().map(request).collect();
+    for reply in dispatch(client, version, requests, deadline).await? {
+        for block in reply.blocks.iter().filter(|block| owner_of(block.index) == Some((reply.worker, reply.shard))) {
+            if let Some(bytes) = cached.get_mut(block.index as usize) {
+                *bytes = block.cached_bytes;
+            }
+        }
+    }
+    Ok(cached)
+}

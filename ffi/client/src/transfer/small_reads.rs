@@ -1,0 +1,50 @@
+//! Reads many small files at once. They share one call to the master, and their requests to workers share system calls.
+
+use crate::client::{AsyncClient, ClientInner};
+use crate::error::Error;
+use crate::namespace::parse_path;
+use crate::read::file::AsyncFile;
+use crate::read::version::Version;
+use futures::future::join_all;
+use std::sync::Arc;
+
+/// Files that are read at the same time.
+const FILES_MAX: usize = 256;
+
+impl AsyncClient {
+    /// Reads whole files, and returns their contents in the order of the paths. This is much faster than one after the other, if
+    /// they are small. All contents are in memory at the same time.
+    ///
+    /// Waits for at most [`Config::timeout`](crate::Config::timeout) without progress.
+    ///
+    /// # Errors
+    /// For each file, as [`AsyncClient::open`] and [`AsyncFile::read_at`].
+    pub async fn read_files(&self, paths: &[impl AsRef<str>]) -> Vec<Result<Vec<u8>, Error>> {
+        let mut contents = Vec::with_capacity(paths.len());
+        for part in paths.chunks(FILES_MAX) {
+            let paths = part.iter().map(|path| parse_path(path.as_ref())).collect();
+            let mut reads = Vec::with_capacity(part.len());
+            for opened in Version::open_all(&self.0, paths).await {
+                reads.push(read_whole(&self.0, opened));
+            }
+            contents.extend(join_all(reads).await);
+        }
+        contents
+    }
+}
+
+async fn read_whole(client: &Arc<ClientInner>, opened: Result<Version, Error>) -> Result<Vec<u8>, Error> {
+    let version = opened?;
+    // One byte more than expected shows that this is the end.
+    let mut content = vec![0; version.info.length as usize + 1];
+    let file = AsyncFile::from_version(client, version);
+    let mut filled = 0;
+    loop {
+        filled += file.read_at(&mut content[filled..], filled as u64).await?;
+        if filled < content.len() {
+            content.truncate(filled);
+            return Ok(content);
+        }
+        content.resize(2 * filled, 0);
+    }
+}

@@ -1,0 +1,85 @@
+//! A file that the master has created, and must discard unless it is closed.
+//!
+//! The master would do so by itself when the lease expires, but the path would be busy until then. So a background task tells it
+//! at once, also if the call that was to do so is cancelled.
+
+use crate::client::ClientInner;
+use crate::config::ABORT_TIMEOUT;
+use crate::error::Error;
+use citius_wire::{FileKey, Operation, Outcome, Serial, Status};
+use futures::channel::oneshot;
+use std::sync::Arc;
+
+/// Discards its file when it is dropped, unless [`Draft::keep`] was called.
+pub(super) struct Draft {
+    client: Arc<ClientInner>,
+    file: Option<FileKey>,
+}
+
+impl Draft {
+    pub(super) fn new(client: &Arc<ClientInner>, file: FileKey) -> Self {
+        Self { client: Arc::clone(client), file: Some(file) }
+    }
+
+    pub(super) fn keep(&mut self) {
+        self.file = None;
+    }
+
+    /// Discards the file now, and waits briefly for the master.
+    pub(super) async fn discard(&mut self) {
+        if let Some(done) = self.start_discarding() {
+            let _ = self.client.deadline_after(ABORT_TIMEOUT).timeout(done).await;
+        }
+    }
+
+    fn start_discarding(&mut self) -> Option<oneshot::Receiver<()>> {
+        let (client, file, (running, done)) = (Arc::clone(&self.client), self.file.take()?, oneshot::channel());
+        let abort = async move {
+            drop(client.execute(Operation::Abort { file }, client.deadline_after(ABORT_TIMEOUT)).await);
+            drop(running);
+        };
+        self.client.config.runtime.spawn(Box::pin(abort)).ok().map(|()| done)
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        self.start_discarding();
+    }
+}
+
+/// Has the master create a file.
+pub(super) async fn create(
+    client: &Arc<ClientInner>,
+    operation: Operation,
+    is_retried: fn(Status) -> bool,
+) -> Result<Outcome, Error> {
+    let serial = client.reserve_serials(1);
+    let mut unanswered = UnansweredCreate { client, serial, operation: Some(operation.clone()) };
+    let outcome = Box::pin(client.execute_retrying(serial, operation, client.deadline(), is_retried)).await;
+    unanswered.operation = None;
+    outcome
+}
+
+/// The master creates a file even if the call is cancelled. Dropping this repeats the request, to learn which file to discard.
+struct UnansweredCreate<'a> {
+    client: &'a Arc<ClientInner>,
+    serial: Serial,
+    operation: Option<Operation>,
+}
+
+impl Drop for UnansweredCreate<'_> {
+    fn drop(&mut self) {
+        let (client, serial, Some(create)) = (Arc::clone(self.client), self.serial, self.operation.take()) else {
+            return;
+        };
+        let discard = async move {
+            if let Ok(Outcome::Created(created)) =
+                client.execute_retrying(serial, create, client.deadline(), |_| false).await
+            {
+                drop(Draft::new(&client, created.file));
+            }
+        };
+        drop(self.client.config.runtime.spawn(Box::pin(discard)));
+    }
+}

@@ -1,0 +1,186 @@
+//! Client of the publisher, which writes a finished file into its under-store. It runs on the worker of block 0. The
+//! client tells it which blocks are sealed, in order, or which file to copy, and finally to publish.
+//!
+//! Only a few blocks may be staged at the same time. The writer waits when there are more, so it is never further ahead
+//! of the store than that. All requests can be repeated: a publisher that has already staged a block, or copied or
+//! published the file, confirms it again.
+
+use crate::cluster::retry::Retry;
+use crate::config::STAGES_OUTSTANDING_MAX;
+use crate::error::Error;
+use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};
+use citius_rpc::{Channel, Checkout, Deadline, Fault, STOP_CHECK_INTERVAL, Usage, race};
+use citius_wire::{Failure, FileKey, Handle, Owner, Publish, Stage, StageCopy, Status};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// How often to check whether a silent worker is still in the ring.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The channel to the publisher, and the blocks that it has not staged yet.
+#[derive(Default)]
+pub(super) struct Publisher {
+    channel: Option<(Checkout, Handle)>,
+    /// Sealed blocks that are not staged yet, in order. Those without a request id must be sent, again or for the first
+    /// time.
+    staging: VecDeque<StagingBlock>,
+}
+
+struct StagingBlock {
+    index: u32,
+    length: u32,
+    id: Option<u64>,
+}
+
+/// The attempts of one request to the publisher.
+struct Attempts<'a> {
+    target: Target<'a>,
+    owner: Owner,
+    retry: Retry<'a>,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(target: Target<'a>) -> Result<Self, Error> {
+        let owner = target.routes.owner(target.created.place, 0).ok_or_else(no_worker_for_file)?;
+        Ok(Self { target, owner, retry: Retry::new(target.client.transfer_deadline(), target.client) })
+    }
+
+    fn deadline(&self) -> Deadline {
+        self.retry.deadline()
+    }
+
+    /// Runs beside a copy, which may take any time. Fails once `should_continue` returns false or the worker has left the ring.
+    async fn watch_copy<T>(&self, should_continue: &impl Fn() -> bool) -> Result<T, Fault> {
+        let runtime = self.target.client.config.runtime;
+        let mut checked_at = runtime.now();
+        loop {
+            runtime.sleep(STOP_CHECK_INTERVAL).await;
+            if !should_continue() {
+                return Err(Failure::new(Status::Aborted, "the copy was cancelled").into());
+            }
+            if runtime.elapsed(checked_at) > MEMBERSHIP_CHECK_INTERVAL {
+                if self.target.has_left(self.owner).await {
+                    return Err(Fault::TimedOut(MEMBERSHIP_CHECK_INTERVAL));
+                }
+                checked_at = runtime.now();
+            }
+        }
+    }
+}
+
+impl Publisher {
+    /// Reports a sealed block. Waits while too many blocks are being staged.
+    pub(super) async fn stage(&mut self, target: Target<'_>, index: u32, length: u32) -> Result<(), Error> {
+        self.staging.push_back(StagingBlock { index, length, id: None });
+        // With many open files, none keeps a connection for this.
+        let (is_crowded, mut attempts) = (target.is_crowded(), Attempts::new(target)?);
+        let unstaged_max = if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX };
+        while let Err(failed) = self.receive_staged(&attempts, unstaged_max).await.map(drop) {
+            self.before_retry(&mut attempts, failed).await?;
+        }
+        self.channel.take_if(|_| is_crowded);
+        Ok(())
+    }
+
+    /// Has the under-store copy the file that `capability` names, and waits until it has.
+    pub(super) async fn copy(
+        &mut self,
+        target: Target<'_>,
+        capability: &[u8],
+        should_continue: &impl Fn() -> bool,
+    ) -> Result<(), Error> {
+        let mut attempts = Attempts::new(target)?;
+        loop {
+            let failed = match self.receive_staged(&attempts, 0).await {
+                Ok((channel, handle)) => {
+                    let copy = StageCopy { handle: *handle, capability: capability.to_vec() };
+                    match race(channel.call(&copy), attempts.watch_copy(should_continue)).await {
+                        Ok(_) => return Ok(()),
+                        Err(fault) => (fault, channel.was_idle()),
+                    }
+                }
+                Err(failed) => failed,
+            };
+            self.before_retry(&mut attempts, failed).await?;
+        }
+    }
+
+    /// Publishes the file once all its blocks are staged. Returns the key of the published file.
+    pub(super) async fn publish(&mut self, target: Target<'_>, length: u64) -> Result<FileKey, Error> {
+        let (mut attempts, mut is_interrupted) = (Attempts::new(target)?, false);
+        loop {
+            let failed = match self.receive_staged(&attempts, 0).await {
+                Ok((channel, handle)) => {
+                    match attempts.deadline().limit(channel.call(&Publish { handle: *handle, length })).await {
+                        Ok(published) => return Ok(published.file),
+                        Err(fault) => {
+                            is_interrupted |= matches!(fault, Fault::Broken(_) | Fault::TimedOut(_));
+                            (fault, channel.was_idle())
+                        }
+                    }
+                }
+                Err(failed) => failed,
+            };
+            self.before_retry(&mut attempts, failed).await.map_err(|error| with_doubt(error, is_interrupted))?;
+        }
+    }
+
+    /// Waits until the next attempt, which takes a new connection.
+    async fn before_retry(&mut self, attempts: &mut Attempts<'_>, failed: FailedAttempt) -> Result<(), Error> {
+        self.channel.take().inspect(|(channel, _)| channel.retire());
+        self.staging.iter_mut().for_each(|staging| staging.id = None);
+        if attempts.deadline().remaining().is_none() && !matches!(failed.0, Fault::TimedOut(_)) {
+            // The store copied for longer than a call may take, and may still be copying.
+            attempts.retry.record_progress(attempts.deadline().renewed());
+        }
+        attempts.target.before_retry(&mut attempts.retry, attempts.owner, failed).await
+    }
+
+    /// Reports the blocks not yet reported, and waits until at most `unstaged_max` blocks are left to stage. Returns the channel.
+    async fn receive_staged(
+        &mut self,
+        attempts: &Attempts<'_>,
+        unstaged_max: usize,
+    ) -> Result<&mut (Checkout, Handle), FailedAttempt> {
+        let attached = match self.channel.take() {
+            Some(attached) => attached,
+            None => attempts.target.attach(attempts.owner, Usage::Exclusive, attempts.deadline()).await?,
+        };
+        let attached = self.channel.insert(attached);
+        let exchange = exchange_stages(&mut attached.0, attached.1, &mut self.staging, unstaged_max);
+        attempts.deadline().limit(exchange).await.map_err(|fault| (fault, attached.0.was_idle()))?;
+        Ok(attached)
+    }
+}
+
+/// The error of a publication. If an attempt got no reply, a worker that does not know the file any more may have published it.
+pub(super) fn with_doubt(error: Error, is_interrupted: bool) -> Error {
+    match error.status() {
+        Status::InvalidArgument | Status::NotFound if is_interrupted => Error::new(
+            Status::Unavailable,
+            "the worker was restarted while it published the file, which may be complete or absent: look, and write it \
+             again if it is absent",
+        ),
+        Status::Aborted if is_interrupted => error.with_remark("an attempt got no reply, so the file may be complete"),
+        _ => error,
+    }
+}
+
+async fn exchange_stages(
+    channel: &mut Channel,
+    handle: Handle,
+    staging: &mut VecDeque<StagingBlock>,
+    unstaged_max: usize,
+) -> Result<(), Fault> {
+    for block in staging.iter_mut().filter(|block| block.id.is_none()) {
+        block.id = Some(channel.queue(&Stage { handle, index: block.index, length: block.length }));
+    }
+    channel.flush().await?;
+    while staging.len() > unstaged_max {
+        let id = channel.receive(0).await?.request_id;
+        let at = staging.iter().position(|block| block.id == Some(id)).ok_or(Fault::UNKNOWN_REPLY)?;
+        channel.reply::<Stage>()?;
+        staging.remove(at);
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! Closes a small file with one round trip to each worker that gets it: the request has all of its content.
+//!
+//! Every attempt sends everything again, so the file survives a broken connection.
+
+use crate::cluster::retry::Retry;
+use crate::error::Error;
+use crate::stats::add;
+use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file, watch_memory};
+use crate::write::publisher::with_doubt;
+use crate::write::replication;
+use citius_rpc::{Deadline, Fault, Usage, race};
+use citius_wire::{FileKey, Owner, Put, WriteType};
+
+/// Puts a file where its write type requires it, and returns its key: a new one if it was published.
+pub(super) async fn put(target: Target<'_>, content: Vec<u8>) -> Result<FileKey, Error> {
+    let Target { client, routes, created } = target;
+    let owner = routes.owner(created.place, 0).ok_or_else(no_worker_for_file)?;
+    let holders = match created.write_type {
+        write_type if content.is_empty() && !write_type.is_persisted_at_close() => Vec::new(),
+        WriteType::AsyncThrough => replication::commits(routes.ring(), created.place, 1),
+        _ => vec![(owner, false)],
+    };
+    let incarnation = |holder: Owner| routes.ring().members[holder.member].incarnation;
+    let capability = created.capability.clone();
+    let mut request = Put { capability, incarnation: incarnation(owner), must_sync: false, content };
+    let mut key = created.file;
+    for (holder, must_sync) in holders {
+        (request.incarnation, request.must_sync) = (incarnation(holder), must_sync);
+        key = put_at(target, holder, &request).await?;
+        add(&client.stats.frame_write_bytes, request.content.len() as u64);
+    }
+    Ok(key)
+}
+
+async fn put_at(target: Target<'_>, holder: Owner, request: &Put) -> Result<FileKey, Error> {
+    let (mut retry, mut is_interrupted) = (Retry::new(target.client.transfer_deadline(), target.client), false);
+    loop {
+        let failed = match attempt(target, holder, request, retry.deadline()).await {
+            Ok(key) => return Ok(key),
+            Err(failed) => failed,
+        };
+        is_interrupted |= matches!(failed.0, Fault::Broken(_) | Fault::TimedOut(_));
+        let may_be_published = is_interrupted && target.created.write_type.is_persisted_at_close();
+        target.before_retry(&mut retry, holder, failed).await.map_err(|error| with_doubt(error, may_be_published))?;
+    }
+}
+
+async fn attempt(
+    Target { client, routes, .. }: Target<'_>,
+    holder: Owner,
+    request: &Put,
+    deadline: Deadline,
+) -> Result<FileKey, FailedAttempt> {
+    let checkout = routes.checkout(holder, &client.peers, Usage::SharedWrites, deadline).await;
+    let mut channel = checkout.map_err(|fault| (fault, false))?;
+    let first_shard = routes.peer(Owner { shard: 0, ..holder }, &client.peers);
+    let reply = race(channel.call(request), watch_memory(client, &first_shard, deadline)).await;
+    reply.map(|published| published.file).map_err(|fault| (fault, channel.was_idle()))
+}

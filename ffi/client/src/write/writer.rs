@@ -1,0 +1,473 @@
+//! A file being written, block by block. Closing the writer acknowledges the file.
+//!
+//! ```text
+//! write ──► block i ──full──► Seal at its owner ──► Stage at the publisher ──► …
+//! close ──► the last block ──► Publish at the publisher     (cache-through, through)
+//!                          ├─► Complete at the master       (must-cache)
+//!                          └─► Commit at the workers, then Complete (async-through; each block goes to two workers)
+//! ```
+//!
+//! A small file stays in the buffer until it is closed. Then one request does all that is asked of a worker (`put`).
+//!
+//! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it, the
+//! master discards the file, and no reader ever sees a part of it.
+
+use crate::client::{AsyncClient, ClientInner};
+use crate::cluster::retry::Retry;
+use crate::cluster::routes::Routes;
+use crate::config::{ABORT_TIMEOUT, WRITE_PIECE_BYTES};
+use crate::error::Error;
+use crate::namespace::parse_path;
+use crate::read::file::AsyncFile;
+use crate::read::version::Version;
+use crate::write::block_writer::{BlockWriter, Target};
+use crate::write::draft::{self, Draft};
+use crate::write::lease::Lease;
+use crate::write::publisher::Publisher;
+use crate::write::put::put;
+use crate::write::replication;
+use citius_rpc::{Deadline, yield_now};
+use citius_wire::units::is_block_bytes;
+use citius_wire::{Created, FileKey, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status, WriteType};
+use core::fmt;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Options for creating a file.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CreateOptions {
+    /// Whether to replace an existing file. Readers see the old file until the new one is closed, which replaces it
+    /// atomically. Default: false; creating the file then fails with `AlreadyExists`.
+    pub overwrite: bool,
+    /// Whether to create missing parent directories. Default: false.
+    pub parents: bool,
+    /// Where the data must be when [`AsyncWriter::close`] returns. Default: cached and in the under-store.
+    pub write_type: WriteType,
+    /// Block size in bytes, a multiple of 2 MiB; 0 for the default of 64 MiB.
+    ///
+    /// Files in an under-store always have blocks of the default size. A cache-through file of several blocks with
+    /// another size is therefore not cached when it is written, but when it is first read.
+    pub block_bytes: u32,
+}
+
+/// A file that was written and acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// The path of the file.
+    pub path: String,
+    /// Length in bytes.
+    pub length: u64,
+    /// The version that was created.
+    pub version: FileKey,
+    /// The write type, which says where the data was when the file was acknowledged.
+    pub write_type: WriteType,
+}
+
+/// Writes one file, from start to end.
+///
+/// No reader sees the file before [`AsyncWriter::close`] returns. Dropping the writer without closing it discards the file.
+/// So does cancelling any of its calls. A buffer around it is not needed.
+pub struct AsyncWriter {
+    client: Arc<ClientInner>,
+    path: NamespacePath,
+    created: Created,
+    routes: Arc<Routes>,
+    lease: Lease,
+    publisher: Publisher,
+    /// The copies of the block being written. Opened once the block has more data than fits the buffer.
+    copies: Vec<BlockWriter>,
+    index: u32,
+    /// Bytes written to this block so far, including those in the buffer.
+    block_filled: u32,
+    buffer: Vec<u8>,
+    length: u64,
+    failed: Option<Error>,
+    /// Set during each step, so that it stays set if one is cancelled. Nobody knows then which bytes were written.
+    is_interrupted: bool,
+    /// After `copies`: the worker must not receive data once the master has discarded the file.
+    draft: Draft,
+}
+
+impl AsyncClient {
+    /// Creates a file for writing. Waits until the master answers, for at most
+    /// [`Config::timeout`](crate::Config::timeout). An `async-through` file also waits while the backlog of its
+    /// mount is full, for at most [`Config::wait_timeout`](crate::Config::wait_timeout), and then fails with `Busy`.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the path exists and `overwrite` is false, `FileBusy` if another writer has the path,
+    /// `ReadOnly` if the mount is, or another status that the master returns.
+    pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
+        let path = parse_path(path)?;
+        let client = self.0.clone();
+        let operation = Operation::Create {
+            path: path.to_string(),
+            overwrite: options.overwrite,
+            parents: options.parents,
+            write_type: options.write_type,
+            block_bytes: options.block_bytes,
+        };
+        let mut backlog = Retry::new(client.wait_deadline(), &client);
+        let outcome = loop {
+            if options.write_type != WriteType::AsyncThrough {
+                break draft::create(&client, operation, Status::is_retryable).await;
+            }
+            // Each attempt has a new serial, because the master accepts only the recent ones of a client.
+            match draft::create(&client, operation.clone(), |it| it.is_retryable() && it != Status::Busy).await {
+                Err(full) if full.status() == Status::Busy && full.address().is_none() => {
+                    backlog.wait(full.with_path(&path)).await?
+                }
+                outcome => break outcome,
+            }
+        };
+        let created = match outcome.map_err(|error| error.with_path(&path))? {
+            Outcome::Created(created) if is_block_bytes(created.block_bytes) => *created,
+            _ => return Err(client.protocol_error("its reply does not hold a created file").with_path(&path)),
+        };
+        let mut draft = Draft::new(&client, created.file);
+        let prepared = client.routes_of_epoch(created.epoch, client.deadline()).await.and_then(|routes| {
+            let lease = Duration::from_millis(u64::from(created.lease_ms));
+            Ok((routes, client.leases.start(&client, created.file, lease)?))
+        });
+        let (routes, lease) = match prepared {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                draft.discard().await;
+                return Err(error.with_path(&path));
+            }
+        };
+        Ok(AsyncWriter {
+            client,
+            path,
+            created,
+            routes,
+            lease,
+            publisher: Publisher::default(),
+            copies: Vec::new(),
+            index: 0,
+            block_filled: 0,
+            buffer: Vec::new(),
+            length: 0,
+            failed: None,
+            is_interrupted: false,
+            draft,
+        })
+    }
+
+    /// Writes a whole file. A small one costs two round trips: the master creates it, and a worker stores and caches it.
+    /// Concurrent calls share log entries and syncs, so many at once are much faster than one after the other.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::create`], [`AsyncWriter::append`] and [`AsyncWriter::close`].
+    pub async fn write_file(&self, path: &str, content: &[u8], options: CreateOptions) -> Result<Written, Error> {
+        let mut writer = self.create(path, options).await?;
+        // Its failure is final, so `close` reports it, and discards the file.
+        drop(writer.append(content).await);
+        writer.close().await
+    }
+
+    /// Copies a file within its under-store. The data does not pass through this program, and the copy is not cached. In an object
+    /// store it has the properties of its source, such as content type, encryption key and storage class.
+    ///
+    /// Waits until the copy is complete, without a time limit while the worker is in the ring. Meanwhile
+    /// `should_continue` is called a few times per second; returning `false` cancels the copy.
+    ///
+    /// # Errors
+    /// `Unsupported` if the under-store cannot copy the file: the paths are in
+    /// different mounts, the file is unpersisted, or the under-store has no copy operation. Nothing was
+    /// written then; read and write the file instead. `Aborted` if the copy was cancelled. Otherwise as
+    /// [`AsyncFile::read_at`], [`AsyncClient::create`] and [`AsyncWriter::close`].
+    pub async fn copy_in_store(
+        &self,
+        from: &AsyncFile,
+        to: &str,
+        options: CreateOptions,
+        should_continue: impl Fn() -> bool,
+    ) -> Result<Written, Error> {
+        let (to, refused) = (parse_path(to)?, Mutex::new(None));
+        let copy = |source| self.copy_version(source, &to, options, &refused, &should_continue);
+        from.0.with_version(self.0.transfer_deadline(), copy, |_| false).await
+    }
+
+    /// `refused` is the version that the under-store has last found changed.
+    async fn copy_version(
+        &self,
+        source: &Version,
+        to: &NamespacePath,
+        options: CreateOptions,
+        refused: &Mutex<Option<FileKey>>,
+        should_continue: &impl Fn() -> bool,
+    ) -> Result<Written, Error> {
+        let info = &source.info;
+        let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
+        let is_refused =
+            *refused.lock() == Some(source.key()) || self.0.mounts_without_copy.lock().contains(&info.mount);
+        let is_in_mount = match to.parent().filter(|_| is_stored && !is_refused) {
+            // If the directory does not exist, creating the file reports it.
+            Some(dir) => self.stat(dir.as_str()).await.is_ok_and(|dir| dir.mount == info.mount),
+            None => false,
+        };
+        if !is_in_mount {
+            return Err(Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it"));
+        }
+        let mut writer = self.create(to.as_str(), options).await?;
+        Box::pin(writer.copy(source, should_continue)).await;
+        let copied = writer.close().await;
+        match copied.as_ref().map_err(Error::status) {
+            Err(Status::Unsupported) => drop(self.0.mounts_without_copy.lock().insert(info.mount)),
+            // If the store repeats this for the version that the master sees, another attempt is useless.
+            Err(Status::VersionChanged) => *refused.lock() = Some(source.key()),
+            _ => {}
+        }
+        copied
+    }
+}
+
+impl AsyncWriter {
+    /// The path being written.
+    pub fn path(&self) -> &NamespacePath {
+        &self.path
+    }
+
+    /// The number of bytes written so far.
+    pub fn position(&self) -> u64 {
+        self.length
+    }
+
+    /// Appends all of `bytes` to the file.
+    ///
+    /// Waits while the worker has no room for the data, or while the under-store is behind by several blocks, for at
+    /// most [`Config::transfer_timeout`](crate::Config::transfer_timeout).
+    ///
+    /// # Errors
+    /// The first failure of this writer. All later calls return the same error.
+    pub async fn append(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+        while !bytes.is_empty() {
+            self.check_failure()?;
+            let room = (self.created.block_bytes - self.block_filled) as usize;
+            let (part, rest) = bytes.split_at(bytes.len().min(room));
+            self.is_interrupted = true;
+            let result = self.fill_block(part).await;
+            self.record_failure(result).await?;
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
+    ///
+    /// Waits until then, for at most [`Config::transfer_timeout`](crate::Config::transfer_timeout) while nothing
+    /// completes.
+    ///
+    /// # Errors
+    /// The first failure of this writer. The file is then not acknowledged. It is discarded, unless it was already
+    /// complete when the failure occurred.
+    pub async fn close(mut self) -> Result<Written, Error> {
+        let written = self.complete().await;
+        self.discard().await;
+        written
+    }
+
+    /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the background.
+    pub async fn abort(mut self) {
+        self.discard().await;
+    }
+
+    /// As [`AsyncWriter::close`], but leaves it to the caller to discard the file after a failure.
+    pub(crate) async fn complete(&mut self) -> Result<Written, Error> {
+        self.check_failure()?;
+        self.is_interrupted = true;
+        let result = Box::pin(self.finish()).await;
+        let version = self.record_failure(result).await?;
+        self.draft.keep();
+        Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
+    }
+
+    /// Makes all later calls fail, as a cancelled one does.
+    pub(crate) fn mark_interrupted(&mut self) {
+        self.is_interrupted = true;
+    }
+
+    /// Discards the file, unless it is complete.
+    pub(crate) async fn discard(&mut self) {
+        self.copies.clear();
+        self.draft.discard().await;
+    }
+
+    /// Has the under-store copy `source`. Nothing else can be written to the file; closing it reports a failure.
+    async fn copy(&mut self, source: &Version, should_continue: &impl Fn() -> bool) {
+        debug_assert_eq!(self.length, 0);
+        let Self { client, routes, created, lease, publisher, .. } = self;
+        let (target, access) = (Target { client, routes, created }, source.access());
+        let should_continue = || should_continue() && lease.lost().is_none();
+        let mut copied = publisher.copy(target, &access.capability, &should_continue).await;
+        if copied.as_ref().is_err_and(|error| error.status() == Status::CapabilityExpired) {
+            copied = match source.renew(client, &access, client.deadline()).await {
+                Ok(()) => publisher.copy(target, &source.access().capability, &should_continue).await,
+                failed => failed,
+            };
+        }
+        let copied = copied.map_err(|error| lease.lost().cloned().unwrap_or(error));
+        drop(self.record_failure(copied).await);
+        self.length = source.info.length;
+    }
+
+    /// Writes bytes that fit into the current block, and ends the block when it is full.
+    async fn fill_block(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+        // The worker may have no room before other writers' blocks have reached their under-store.
+        let deadline = self.client.transfer_deadline();
+        self.block_filled += bytes.len() as u32;
+        self.length += bytes.len() as u64;
+        while !bytes.is_empty() {
+            if self.is_mapped() {
+                debug_assert!(self.buffer.is_empty());
+                self.send(bytes, true, deadline).await?;
+                break;
+            }
+            if self.buffer.is_empty() && bytes.len() >= WRITE_PIECE_BYTES {
+                let (piece, rest) = bytes.split_at(WRITE_PIECE_BYTES);
+                self.send(piece, true, deadline).await?;
+                bytes = rest;
+                // The worker may keep taking bytes for long.
+                yield_now().await;
+                continue;
+            }
+            let (part, rest) = bytes.split_at(bytes.len().min(WRITE_PIECE_BYTES - self.buffer.len()));
+            self.buffer.extend_from_slice(part);
+            bytes = rest;
+            if self.buffer.len() == WRITE_PIECE_BYTES {
+                self.flush_buffer(true, deadline).await?;
+            }
+        }
+        if self.block_filled == self.created.block_bytes {
+            Box::pin(self.end_block()).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the block is open, and takes bytes in pieces of any size.
+    fn is_mapped(&self) -> bool {
+        !self.copies.is_empty() && self.copies.iter().all(BlockWriter::is_mapped)
+    }
+
+    /// Sends bytes to all copies of the block, opened if needed. `use_map` tells whether the block is worth mapping.
+    async fn send(&mut self, bytes: &[u8], use_map: bool, deadline: Deadline) -> Result<(), Error> {
+        let Self { client, routes, created, copies, index, block_filled, .. } = self;
+        if !copies.is_empty() {
+            for copy in copies {
+                copy.append(client, bytes, deadline).await?;
+            }
+            return Ok(());
+        }
+        // A mapped block takes all of its memory at once and cannot be spilled, so the file must have proved to be large.
+        let is_large = *index > 0 || *block_filled >= created.block_bytes / 2;
+        let use_map = use_map && is_large && client.config.map;
+        for holder in replication::holders(routes, created, *index)? {
+            // A worker grants memory with the first bytes, and must have done so before the next one is asked.
+            if let Some(previous) = copies.last_mut() {
+                previous.flush(client, deadline).await?;
+            }
+            let target = Target { client, routes, created };
+            let mut copy = Box::pin(BlockWriter::open(target, holder, *index, use_map, deadline)).await?;
+            copy.append(client, bytes, deadline).await?;
+            copies.push(copy);
+        }
+        Ok(())
+    }
+
+    async fn flush_buffer(&mut self, use_map: bool, deadline: Deadline) -> Result<(), Error> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let buffer = core::mem::take(&mut self.buffer);
+        let result = self.send(&buffer, use_map, deadline).await;
+        self.buffer = buffer;
+        self.buffer.clear();
+        result
+    }
+
+    /// Seals the current block and has it staged. The next write starts a new block.
+    async fn end_block(&mut self) -> Result<(), Error> {
+        // The last writes of a block may have to wait for their turn, like all others.
+        let deadline = self.client.transfer_deadline();
+        self.flush_buffer(false, deadline).await?;
+        if self.copies.is_empty() {
+            return Err(Error::new(Status::Internal, "tried to seal a block without data"));
+        }
+        for copy in self.copies.drain(..) {
+            let length = copy.seal(&self.client).await?;
+            debug_assert_eq!(length, self.block_filled);
+        }
+        if self.created.write_type.is_persisted_at_close() {
+            let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
+            self.publisher.stage(target, self.index, self.block_filled).await?;
+        }
+        self.block_filled = 0;
+        self.index = self.index.checked_add(1).ok_or_else(|| {
+            Error::new(Status::InvalidArgument, "the file has too many blocks: use a larger block size")
+        })?;
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> Result<FileKey, Error> {
+        let is_small = self.buffer.len() as u64 == self.length && self.buffer.len() <= PUT_BYTES_MAX;
+        if self.block_filled > 0 && !is_small {
+            self.end_block().await?;
+        }
+        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
+        let key = match self.created.write_type {
+            _ if is_small => put(target, core::mem::take(&mut self.buffer)).await?,
+            WriteType::MustCache => self.created.file,
+            WriteType::AsyncThrough => replication::commit(target, self.index).await.map(|()| self.created.file)?,
+            _ => self.publisher.publish(target, self.length).await?,
+        };
+        if self.created.write_type.is_persisted_at_close() {
+            return Ok(key);
+        }
+        let complete = Operation::Complete { file: self.created.file, length: self.length };
+        match self.client.execute(complete, self.client.deadline()).await? {
+            Outcome::Done => Ok(self.created.file),
+            _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
+        }
+    }
+
+    /// The error that ended this writer, if any.
+    pub(crate) fn check_failure(&mut self) -> Result<(), Error> {
+        if self.failed.is_none() {
+            let cancelled = || Error::new(Status::Aborted, "an earlier write was interrupted: write the file again");
+            let failure = self.lease.lost().cloned().or_else(|| self.is_interrupted.then(cancelled));
+            self.failed = failure.map(|error| error.with_path(&self.path));
+        }
+        self.failed.clone().map_or(Ok(()), Err)
+    }
+
+    /// Ends a step. Its failure is final.
+    async fn record_failure<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+        let mut error = match result {
+            Ok(result) => {
+                self.is_interrupted = false;
+                return Ok(result);
+            }
+            Err(error) => error,
+        };
+        // An aborted write may first show as a missing directory or ring.
+        if error.status() == Status::NotFound
+            && let Some(abort) = abort_reason(&self.client, self.created.file).await
+        {
+            error = Error::new(Status::Aborted, format!("{abort} ({error})"));
+        }
+        Err(self.failed.get_or_insert(error.with_path(&self.path)).clone())
+    }
+}
+
+/// Asks the master whether it has aborted a write.
+async fn abort_reason(client: &ClientInner, file: FileKey) -> Option<Error> {
+    let renewed = client.execute(Operation::Renew { file }, client.deadline_after(ABORT_TIMEOUT)).await;
+    renewed.err().filter(|error| error.status() == Status::Aborted)
+}
+
+impl fmt::Debug for AsyncWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Writer({}, {} bytes so far)", self.path, self.length)
+    }
+}

@@ -1,0 +1,50 @@
+package org.citius.hadoop;
+
+import java.io.IOException;
+import org.apache.hadoop.fs.FSDataOutputStream;
+import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.StreamCapabilities;
+import org.apache.hadoop.fs.statistics.IOStatistics;
+import org.apache.hadoop.fs.statistics.StreamStatisticNames;
+import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
+
+/** Adds the interfaces of Hadoop to a {@link CitiusOutputStream}, which Flink also uses, without Hadoop. */
+final class HadoopOutputStream extends FSDataOutputStream {
+    private final CitiusOutputStream file;
+
+    HadoopOutputStream(CitiusOutputStream file, FileSystem.Statistics statistics) {
+        super(file, statistics);
+        this.file = file;
+    }
+
+    @Override
+    public boolean hasCapability(String capability) {
+        return capability.equalsIgnoreCase(StreamCapabilities.ABORTABLE_STREAM)
+                || capability.equalsIgnoreCase(StreamCapabilities.IOSTATISTICS);
+    }
+
+    @Override
+    public IOStatistics getIOStatistics() {
+        return IOStatisticsBinding.dynamicIOStatistics()
+                .withLongFunctionCounter(StreamStatisticNames.STREAM_WRITE_BYTES, name -> getPos())
+                .build();
+    }
+
+    /** Discards the file. A later close does nothing. */
+    @Override
+    public AbortableResult abort() {
+        boolean wasOpen = file.discard();
+        return new AbortableResult() {
+            @Override
+            public boolean alreadyClosed() {
+                return !wasOpen;
+            }
+
+            /** None: a master that is not told removes the remains when the lease ends. */
+            @Override
+            public IOException anyCleanupException() {
+                return null;
+            }
+        };
+    }
+}

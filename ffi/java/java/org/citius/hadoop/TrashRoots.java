@@ -1,0 +1,77 @@
+package org.citius.hadoop;
+
+import java.io.FileNotFoundException;
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.List;
+import org.apache.hadoop.fs.FileStatus;
+import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Path;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Where Hadoop's trash is. A file gets there by a rename, which cannot leave its mount. So the usual trash in the home
+ * directory serves only its own mount, and every other mount has {@code MOUNT/.Trash/USER}, as an encryption zone of HDFS has.
+ */
+final class TrashRoots {
+    private static final Logger LOG = LoggerFactory.getLogger(TrashRoots.class);
+
+    private final FileSystem fs;
+    private final Path homeTrash;
+    private final String user;
+    private final List<Record.Mount> mounts = new ArrayList<>();
+
+    TrashRoots(FileSystem fs, Path homeTrash, Record mounts) {
+        this.fs = fs;
+        this.homeTrash = homeTrash;
+        this.user = homeTrash.getParent().getName();
+        while (mounts.hasNext()) {
+            this.mounts.add(mounts.nextMount());
+        }
+    }
+
+    /** The user's trash for a path within Citius. */
+    Path of(String name) {
+        String mount = mountOf(name);
+        return mount.equals(mountOf(homeTrash.toUri().getPath())) ? homeTrash : new Path(trashOfAllUsers(mount), user);
+    }
+
+    /** The roots that exist outside the home directories. A mount that fails is left out, so that the others are emptied. */
+    List<FileStatus> inMounts(boolean allUsers) {
+        List<FileStatus> roots = new ArrayList<>();
+        for (Record.Mount mount : mounts) {
+            if (mount.isReadOnly) {
+                continue;
+            }
+            Path trash = trashOfAllUsers(mount.path);
+            try {
+                for (FileStatus root : fs.listStatus(trash)) {
+                    if (root.isDirectory() && (allUsers || root.getPath().getName().equals(user))) {
+                        roots.add(root);
+                    }
+                }
+            } catch (FileNotFoundException error) {
+                LOG.debug("There is no trash at {}", trash);
+            } catch (IOException error) {
+                LOG.warn("Cannot list the trash at {}; leaving it out", trash, error);
+            }
+        }
+        return roots;
+    }
+
+    private Path trashOfAllUsers(String mount) {
+        return fs.makeQualified(new Path(mount, FileSystem.TRASH_PREFIX));
+    }
+
+    /** The innermost mount point at or above a path. */
+    private String mountOf(String name) {
+        String innermost = "/";
+        for (Record.Mount mount : mounts) {
+            if (mount.path.length() > innermost.length() && (name + "/").startsWith(mount.path + "/")) {
+                innermost = mount.path;
+            }
+        }
+        return innermost;
+    }
+}

@@ -1,0 +1,127 @@
+package org.citius.contract;
+
+import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.contract.AbstractContractCopyFromLocalTest;
+import org.apache.hadoop.fs.contract.AbstractContractCreateTest;
+import org.apache.hadoop.fs.contract.AbstractContractDeleteTest;
+import org.apache.hadoop.fs.contract.AbstractContractEtagTest;
+import org.apache.hadoop.fs.contract.AbstractContractGetFileStatusTest;
+import org.apache.hadoop.fs.contract.AbstractContractMkdirTest;
+import org.apache.hadoop.fs.contract.AbstractContractOpenTest;
+import org.apache.hadoop.fs.contract.AbstractContractRenameTest;
+import org.apache.hadoop.fs.contract.AbstractContractRootDirectoryTest;
+import org.apache.hadoop.fs.contract.AbstractContractSeekTest;
+import org.apache.hadoop.fs.contract.AbstractContractSetTimesTest;
+import org.apache.hadoop.fs.contract.AbstractContractStreamIOStatisticsTest;
+import org.apache.hadoop.fs.contract.AbstractContractUnbufferTest;
+import org.apache.hadoop.fs.contract.AbstractFSContract;
+import org.junit.jupiter.api.Test;
+
+/**
+ * Hadoop's contract tests, as far as they apply. They are written for JUnit 4 in the oldest Hadoop, and for JUnit 5 in the
+ * newest. The other tests of this package use JUnit 4, which runs with both.
+ *
+ * <p>Left out, because Citius lacks what they test: Append, Concat, LeaseRecovery, MultipartUploader, PathHandle, SafeMode.
+ */
+public final class ContractTests {
+    private ContractTests() {}
+
+    public static class CopyFromLocal extends AbstractContractCopyFromLocalTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class Create extends AbstractContractCreateTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+
+        /** The oldest Hadoop lets only an object store hide an open file. Claiming that for all tests would leave others out. */
+        @Override
+        @Test
+        public void testSyncable() throws Throwable {
+            getContract().getConf().setBoolean(getContract().getConfKey(IS_BLOBSTORE), true);
+            super.testSyncable();
+        }
+    }
+
+    public static class Delete extends AbstractContractDeleteTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class Etag extends AbstractContractEtagTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class GetFileStatus extends AbstractContractGetFileStatusTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class Mkdir extends AbstractContractMkdirTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class Open extends AbstractContractOpenTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class Rename extends AbstractContractRenameTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class RootDirectory extends AbstractContractRootDirectoryTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract.AtRoot(conf);
+        }
+    }
+
+    public static class Seek extends AbstractContractSeekTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class SetTimes extends AbstractContractSetTimesTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class StreamIOStatistics extends AbstractContractStreamIOStatisticsTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+
+    public static class Unbuffer extends AbstractContractUnbufferTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+package org.citius.spark;
+
+import static org.citius.spark.SparkTests.assertRows;
+
+import java.io.IOException;
+import java.util.List;
+import org.apache.spark.sql.SparkSession;
+import org.citius.stores.Mount;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** Spark on a mounted bucket, with a table that S3A has written. */
+final class BucketTests {
+    private static SparkSession spark;
+
+    private final Mount lake = new Mount("/lake");
+    private final String direct = lake.direct + "/table";
+    private final String mounted = System.getenv("CITIUS_URI") + "/lake/table";
+
+    @BeforeAll
+    static void start() {
+        spark = SparkSession.builder().master("local[2]").getOrCreate();
+        Mount.withS3a(spark.sparkContext().hadoopConfiguration());
+    }
+
+    @AfterAll
+    static void stop() {
+        spark.stop();
+    }
+
+    @AfterEach
+    void unmount() throws IOException {
+        lake.close();
+    }
+
+    private void writeWithS3a() {
+        spark.sql("SELECT * FROM VALUES (1, 11, 30), (2, 12, 1) AS t(value, month, day)").coalesce(1).write()
+                .partitionBy("month", "day").mode("append").parquet(direct);
+    }
+
+    /** The markers of the S3 console, of EMR and the old S3N, and of s3fs. */
+    @ParameterizedTest
+    @ValueSource(strings = {"/", "_$folder$", ""})
+    void tableWithDirectoryMarkersIsReadAsByS3a(String suffix) throws IOException {
+        writeWithS3a();
+        lake.putMarker("table" + suffix);
+        lake.putMarker("table/month=12" + suffix);
+        // S3A also lists a marker without a suffix as a file, which Spark tolerates only at the top of a table.
+        if (!suffix.isEmpty()) {
+            lake.putMarker("table/month=12/day=1" + suffix);
+        }
+        lake.add();
+        for (String table : List.of(direct, mounted)) {
+            assertRows("[1,11,30][2,12,1]", spark.read().parquet(table));
+        }
+    }
+
+    /** The month used to vanish with the old partition, and the new one was then deleted with the staging directory. */
+    @Test
+    void dynamicOverwriteReplacesTheOnlyPartitionOfAMonth() throws IOException {
+        writeWithS3a();
+        lake.add();
+        spark.sql("SELECT 9 AS value, 12 AS month, 1 AS day").write().partitionBy("month", "day").mode("overwrite")
+                .option("partitionOverwriteMode", "dynamic").parquet(mounted);
+        for (String table : List.of(direct, mounted)) {
+            assertRows("[1,11,30][9,12,1]", spark.read().parquet(table));
+        }
+    }
+}

@@ -1,0 +1,108 @@
+package org.citius.stores;
+
+import java.io.IOException;
+import java.net.HttpURLConnection;
+import java.net.URI;
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.UUID;
+import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.RawLocalFileSystem;
+
+/** A new directory in the store of the suite, a folder or a bucket. Other programs can fill it before it is mounted. */
+public final class Mount implements AutoCloseable {
+    private static final String STORE = System.getenv("STORE");
+    private static final String S3_ENDPOINT = System.getenv("S3_ENDPOINT");
+
+    /** The mount point. */
+    public final Path path;
+    /** The directory without Citius: through S3A, or in the local file system. */
+    public final Path direct;
+
+    private final String uri = STORE + "/" + UUID.randomUUID();
+    private boolean isAdded;
+
+    public Mount(String mountPoint) {
+        path = new Path("citius://" + mountPoint);
+        direct = new Path(uri.replace("s3://", "s3a://"));
+    }
+
+    public static Configuration withS3a(Configuration conf) {
+        conf.set("fs.s3a.endpoint", S3_ENDPOINT);
+        conf.set("fs.s3a.endpoint.region", "us-east-1");
+        conf.set("fs.s3a.path.style.access", "true");
+        conf.set("fs.s3a.access.key", "key");
+        conf.set("fs.s3a.secret.key", "secret");
+        conf.set("fs.s3a.fast.upload.buffer", "array");
+        // The default of the newest S3A needs further parts of the SDK.
+        conf.set("fs.s3a.input.stream.type", "classic");
+        return conf;
+    }
+
+    /** The file system of {@link #direct}. */
+    public FileSystem store() throws IOException {
+        if (uri.startsWith("s3:")) {
+            return direct.getFileSystem(withS3a(new Configuration()));
+        }
+        FileSystem local = new RawLocalFileSystem();
+        local.initialize(direct.toUri(), new Configuration());
+        return local;
+    }
+
+    /** Writes files without Citius. Each one contains its name. */
+    public void write(String... names) throws IOException {
+        for (String name : names) {
+            try (var out = store().create(new Path(direct, name))) {
+                out.write(name.getBytes(StandardCharsets.UTF_8));
+            }
+        }
+    }
+
+    /** Puts an empty object into the bucket, with a key that S3A would not write. */
+    public void putMarker(String key) throws IOException {
+        URI url = URI.create(uri.replace("s3:/", S3_ENDPOINT) + "/" + key);
+        HttpURLConnection request = (HttpURLConnection) url.toURL().openConnection();
+        request.setRequestMethod("PUT");
+        request.setRequestProperty("Content-Type", "application/x-directory");
+        request.setDoOutput(true);
+        request.getOutputStream().close();
+        request.getInputStream().close();
+    }
+
+    /** Mounts the directory, unless it is mounted. */
+    public void add() throws IOException {
+        if (isAdded) {
+            return;
+        }
+        List<String> arguments = new ArrayList<>(List.of("add", path.toUri().getPath(), uri));
+        if (uri.startsWith("s3:")) {
+            arguments.addAll(List.of(System.getenv("S3_OPTIONS").split(" ")));
+        } else {
+            store().mkdirs(direct);
+        }
+        run(arguments);
+        isAdded = true;
+    }
+
+    /** Removes the mount. It can be added again. */
+    @Override
+    public void close() throws IOException {
+        if (isAdded) {
+            run(List.of("rm", path.toUri().getPath()));
+            isAdded = false;
+        }
+    }
+
+    private static void run(List<String> arguments) throws IOException {
+        ProcessBuilder command = new ProcessBuilder("citius", "mount").redirectErrorStream(true);
+        command.command().addAll(arguments);
+        Process process = command.start();
+        String printed = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+        if (process.onExit().join().exitValue() != 0) {
+            throw new IOException(printed);
+        }
+    }
+}

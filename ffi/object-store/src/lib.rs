@@ -1,0 +1,33 @@
+//! Citius as an [`ObjectStore`](object_store::ObjectStore), for DataFusion and other users of the crate `object_store`.
+//! `docs/object-store.md` is the guide.
+//!
+//! ```no_run
+//! use citius_client::{AsyncClient, Config, Location};
+//! use citius_object_store::CitiusStore;
+//! use object_store::{ObjectStoreExt as _, path::Path};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = AsyncClient::connect(Location::default().or_environment().endpoint()?, Config::default()).await?;
+//! let store = CitiusStore::new(client).with_root(Path::from("data"));
+//! store.put(&Path::from("greetings/en"), "hello".into()).await?;
+//! assert_eq!(store.get_range(&Path::from("greetings/en"), 1..3).await?, "el");
+//! # Ok(()) }
+//! ```
+//!
+//! | file | contents |
+//! |---|---|
+//! | `store` | [`CitiusStore`]: locations, and the methods of the trait |
+//! | `read` | gets: mapped memory or copies, as a stream or as ranges |
+//! | `write` | puts, copies, renames and deletes; waiting for another writer of the path |
+//! | `upload` | multipart uploads |
+//! | `list` | listings, and the metadata of an object |
+//! | `error` | the errors of `object_store` for those of Citius |
+
+mod error;
+mod list;
+mod read;
+mod store;
+mod upload;
+mod write;
+
+pub use store::CitiusStore;

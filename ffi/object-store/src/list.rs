@@ -1,0 +1,154 @@
+//! Listings. A prefix is a directory; one that is missing or is a file has no objects.
+//!
+//! A recursive listing goes depth first through several directories at a time. It returns the objects of one directory in
+//! the order of their names, and the directories in no fixed order.
+
+use crate::error::{is_absent, of_source};
+use crate::store::CitiusStore;
+use crate::upload::TEMPORARY_PREFIX;
+use chrono::DateTime;
+use citius_client::{AsyncListing, EntryKind, FileInfo, FileKey};
+use futures::future::try_join_all;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use object_store::path::{DELIMITER_CHAR, Path};
+use object_store::{Extensions, ListResult, ObjectMeta, Result};
+
+/// Directories that a recursive listing reads at the same time.
+const DIRECTORIES_IN_FLIGHT_MAX: usize = 16;
+/// Entries that it takes from a directory before it descends. With the depth of the tree, this bounds its memory.
+const BATCH_ENTRIES_MAX: usize = 1000;
+
+/// A directory whose entries were not all read yet.
+struct Directory {
+    location: Path,
+    /// `None` before the first read.
+    listing: Option<AsyncListing>,
+}
+
+/// The state of a recursive listing.
+struct TreeListing {
+    store: CitiusStore,
+    /// Only locations after this one are returned.
+    offset: Path,
+    stack: Vec<Directory>,
+}
+
+impl CitiusStore {
+    /// The objects below `prefix` that come after `offset`, in batches.
+    pub(crate) fn list_tree(&self, prefix: Path, offset: Path) -> BoxStream<'static, Result<Vec<ObjectMeta>>> {
+        let tree =
+            TreeListing { store: self.clone(), offset, stack: vec![Directory { location: prefix, listing: None }] };
+        stream::try_unfold(tree, TreeListing::next_batch).boxed()
+    }
+
+    pub(crate) async fn list_directory(&self, prefix: Path) -> Result<ListResult> {
+        let directory = Directory { location: prefix, listing: None };
+        Ok(directory.read(self, &Path::ROOT, usize::MAX).await?.0)
+    }
+}
+
+impl TreeListing {
+    async fn next_batch(mut self) -> Result<Option<(Vec<ObjectMeta>, Self)>> {
+        if self.stack.is_empty() {
+            return Ok(None);
+        }
+        let mut reads = Vec::new();
+        for directory in self.stack.drain(self.stack.len().saturating_sub(DIRECTORIES_IN_FLIGHT_MAX)..) {
+            reads.push(directory.read(&self.store, &self.offset, BATCH_ENTRIES_MAX));
+        }
+        let mut objects = Vec::new();
+        for (entries, rest) in try_join_all(reads).await? {
+            objects.extend(entries.objects);
+            self.stack.extend(rest);
+            let children = entries.common_prefixes.into_iter().rev();
+            self.stack.extend(children.map(|location| Directory { location, listing: None }));
+        }
+        Ok(Some((objects, self)))
+    }
+}
+
+impl Directory {
+    /// Reads up to `entries_max` entries, and keeps those that are or may contain objects after `offset`. Returns the
+    /// directory too, unless it has ended.
+    async fn read(self, store: &CitiusStore, offset: &Path, entries_max: usize) -> Result<(ListResult, Option<Self>)> {
+        let Self { location, listing } = self;
+        let start = || store.client.list_from(&store.path(&location), last_skipped_name(&location, offset), None);
+        let mut listing = listing.map_or_else(start, Ok).map_err(|error| of_source(error, &location))?;
+        let mut entries =
+            ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Extensions::new() };
+        for _ in 0..entries_max {
+            let info = match listing.next().await {
+                Some(Ok(info)) => info,
+                Some(Err(error)) if !is_absent(&error) => return Err(of_source(error, &location)),
+                _ => return Ok((entries, None)),
+            };
+            // `Path::join` would encode the name again.
+            let child = Path::parse(format!("{location}/{}", info.path))?;
+            match info.kind {
+                EntryKind::Directory if may_contain_later(&child, offset) => entries.common_prefixes.push(child),
+                EntryKind::File if child > *offset && !info.path.starts_with(TEMPORARY_PREFIX) => {
+                    entries.objects.push(object_meta(child, &info));
+                }
+                _ => {}
+            }
+        }
+        Ok((entries, Some(Self { location, listing: Some(listing) })))
+    }
+}
+
+pub(crate) fn object_meta(location: Path, info: &FileInfo) -> ObjectMeta {
+    let modified = i64::try_from(info.modified_ms).ok().and_then(DateTime::from_timestamp_millis);
+    ObjectMeta {
+        location,
+        last_modified: modified.unwrap_or(DateTime::<chrono::Utc>::MAX_UTC),
+        size: info.length,
+        // Some under-stores list no versions.
+        e_tag: (info.version != FileKey([0; 16])).then(|| info.version.to_string()),
+        version: None,
+    }
+}
+
+/// Whether a location below `directory` can come after `offset`.
+fn may_contain_later(directory: &Path, offset: &Path) -> bool {
+    let (prefix, offset): (_, &str) = (format!("{directory}/"), offset.as_ref());
+    prefix.as_str() > offset || offset.starts_with(&prefix)
+}
+
+/// A name up to which the entries of `directory` have nothing after `offset`, so that the master can skip them.
+///
+/// The name in `offset` itself will not do: the directory `a` comes before the name `a.b`, but its object `a/x` comes after it.
+fn last_skipped_name<'a>(directory: &Path, offset: &'a Path) -> &'a str {
+    let offset: &str = offset.as_ref();
+    let rest = if directory.is_root() { Some(offset) } else { offset.strip_prefix(&format!("{directory}/")) };
+    let mut stem = rest.and_then(|rest| rest.split(|it| it <= DELIMITER_CHAR).next()).unwrap_or_default().chars();
+    stem.next_back();
+    stem.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Compares both shortcuts with the plain order of locations, for names with characters before and after the delimiter.
+    #[test]
+    fn an_offset_skips_no_later_object() {
+        let names = ["a", "a b", "a.b", "a.", "a0", "ab", "ab.c", "abc", "b", "-", "é", "éé"];
+        let parse = |text: String| Path::parse(text).unwrap();
+        let offsets = names.iter().flat_map(|name| [format!("d/{name}"), format!("d/{name}/m"), (*name).to_owned()]);
+        for offset in offsets.map(parse) {
+            let skipped = last_skipped_name(&Path::from("d"), &offset);
+            for name in names {
+                let (entry, below) = (parse(format!("d/{name}")), parse(format!("d/{name}/z")));
+                assert!(name > skipped || (entry <= offset && below <= offset), "{name} after {offset}");
+                assert_eq!(may_contain_later(&entry, &offset), below > offset, "{name} after {offset}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_master_skips_the_old_entries_of_a_log() {
+        assert_eq!(last_skipped_name(&Path::from("t/log"), &Path::from("t/log/000123.json")), "00012");
+        assert_eq!(last_skipped_name(&Path::ROOT, &Path::from("year/x")), "yea");
+        assert_eq!(last_skipped_name(&Path::from("t/lo"), &Path::from("t/log/000123.json")), "");
+    }
+}

@@ -1,0 +1,148 @@
+//! A multipart upload: one file being written, to which the parts are appended in the order of `put_part`.
+//!
+//! The future of a part first drives the earlier parts, and ends only when its own bytes are written. So parts can be polled
+//! in any order or dropped, and the upload holds no bytes but those of unfinished parts: a caller that limits them limits
+//! the memory.
+//!
+//! If the path has another writer, the upload cannot wait for it as a put does, because one task may feed both. It then
+//! writes a temporary file beside the path, which listings hide, and renames it at the end.
+
+use crate::error::{failure, of_target};
+use crate::store::CitiusStore;
+use crate::write::{append, put_result};
+use async_trait::async_trait;
+use citius_client::{AsyncWriter, Error, Status};
+use citius_rpc::race;
+use core::fmt;
+use core::sync::atomic::{AtomicU64, Ordering};
+use futures::FutureExt as _;
+use futures::future::{self, BoxFuture, OptionFuture, Shared};
+use object_store::path::Path;
+use object_store::{MultipartUpload, PutPayload, PutResult, Result, UploadPart};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The beginning of the names of temporary files.
+pub(crate) const TEMPORARY_PREFIX: &str = ".citius-upload-";
+
+/// With the id of the client, this makes the name of a temporary file unique.
+static TEMPORARY_NEXT: AtomicU64 = AtomicU64::new(0);
+
+/// Appends one part. Any task can continue it, and none can cancel it.
+type Append = Shared<BoxFuture<'static, Result<(), Error>>>;
+
+/// The writer, until the upload is completed or aborted.
+type SharedWriter = Arc<futures::lock::Mutex<Option<AsyncWriter>>>;
+
+/// The parts that are not written yet, oldest first. Only the first may have started. If it fails, it stays, and so fails
+/// all later ones.
+#[derive(Default)]
+struct PartQueue(Mutex<VecDeque<Append>>);
+
+/// Dropping an upload and the futures of its parts discards the file.
+pub(crate) struct Upload {
+    store: CitiusStore,
+    location: Path,
+    /// The path that is written, if it is not that of `location`.
+    temporary: Option<String>,
+    /// `None` once `complete` or `abort` was called.
+    writer: Option<SharedWriter>,
+    parts: Arc<PartQueue>,
+}
+
+impl Upload {
+    pub(crate) async fn start(store: &CitiusStore, location: &Path) -> Result<Self, Error> {
+        let (client, options) = (&store.client, store.create_options(true));
+        let (writer, temporary) = match client.create(&store.path(location), options).await {
+            Err(error) if error.status() == Status::FileBusy => {
+                let number = TEMPORARY_NEXT.fetch_add(1, Ordering::Relaxed);
+                let name = format!("{TEMPORARY_PREFIX}{}-{number}", client.id());
+                let path = store.path(&location.parent().unwrap_or_default().join(name));
+                (client.create(&path, options).await?, Some(path))
+            }
+            created => (created?, None),
+        };
+        let writer = Some(Arc::new(futures::lock::Mutex::new(Some(writer))));
+        Ok(Self { store: store.clone(), location: location.clone(), temporary, writer, parts: Arc::default() })
+    }
+
+    async fn publish(&mut self) -> Result<PutResult, Error> {
+        let writer = self.writer.take().ok_or_else(ended)?;
+        let last = self.parts.0.lock().back().cloned();
+        if let Some(last) = last {
+            self.parts.write_through(&last).await?;
+        }
+        let writer = writer.lock().await.take().ok_or_else(ended)?;
+        let written = writer.close().await?;
+        let Some(temporary) = &self.temporary else { return Ok(put_result(Some(written.version))) };
+        if let Err(error) = self.store.rename_file(temporary, &self.store.path(&self.location), true).await {
+            drop(self.store.client.delete(temporary, false).await);
+            return Err(error);
+        }
+        // A rename may change the version, and a stat could already see that of the next writer.
+        Ok(put_result(None))
+    }
+}
+
+#[async_trait]
+impl MultipartUpload for Upload {
+    fn put_part(&mut self, payload: PutPayload) -> UploadPart {
+        let Some(writer) = self.writer.clone() else {
+            return future::ready(Err(of_target(ended(), &self.location))).boxed();
+        };
+        let part = async move {
+            let mut writer = writer.lock().await;
+            append(writer.as_mut().ok_or_else(ended)?, &payload).await
+        };
+        let part = part.boxed().shared();
+        self.parts.0.lock().push_back(part.clone());
+        let (parts, location) = (Arc::clone(&self.parts), self.location.clone());
+        async move { parts.write_through(&part).await.map_err(|error| of_target(error, &location)) }.boxed()
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        self.publish().await.map_err(|error| of_target(error, &self.location))
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        let first = self.parts.0.lock().drain(..).next();
+        let Some(writer) = self.writer.take() else { return Ok(()) };
+        // A part that has started holds the lock, and its own future may never be polled again.
+        let drive_first = async {
+            OptionFuture::from(first).await;
+            future::pending().await
+        };
+        let writer = race(async { writer.lock().await.take() }, drive_first).await;
+        if let Some(writer) = writer {
+            writer.abort().await;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Upload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Upload({} to {})", self.location, self.store)
+    }
+}
+
+impl PartQueue {
+    /// Writes the parts up to and including `last`.
+    async fn write_through(&self, last: &Append) -> Result<(), Error> {
+        loop {
+            // In this order: a part leaves the queue only after it has a result, or by an abort.
+            let first = self.0.lock().front().cloned();
+            if let Some(result) = last.peek() {
+                return result.clone();
+            }
+            let first = first.ok_or_else(ended)?;
+            first.clone().await?;
+            self.0.lock().pop_front_if(|front| front.ptr_eq(&first));
+        }
+    }
+}
+
+fn ended() -> Error {
+    failure(Status::Aborted, "the upload was already completed or aborted: start a new one")
+}

@@ -1,0 +1,151 @@
+//! Puts, copies, renames and deletes.
+//!
+//! A path of Citius has one writer at a time, while users of an object store expect concurrent writes to take turns. So a
+//! change waits for the other writer. An exclusive one waits too: it must not report an object that may never exist.
+
+use crate::error::{failure, of_source, of_target};
+use crate::read::chunks;
+use crate::store::CitiusStore;
+use citius_client::{AsyncFile, AsyncWriter, CreateOptions, Error, FileKey, Status};
+use citius_rpc::{Backoff, Deadline};
+use core::time::Duration;
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{Extensions, PutPayload, PutResult, Result};
+
+/// The pauses while another writer has the path.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
+
+impl CitiusStore {
+    pub(crate) async fn write_object(
+        &self,
+        location: &Path,
+        payload: &PutPayload,
+        overwrite: bool,
+    ) -> Result<PutResult, Error> {
+        let mut writer = self.create(&self.path(location), overwrite).await?;
+        append(&mut writer, payload).await?;
+        let written = writer.close().await.map_err(|error| exclusive_conflict(error, overwrite))?;
+        Ok(put_result(Some(written.version)))
+    }
+
+    pub(crate) async fn copy_object(&self, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
+        let source = self.client.open(&self.path(from)).await.map_err(|error| of_source(error, from))?;
+        if from == to {
+            return onto_itself(to, overwrite);
+        }
+        self.copy_file(source, to, overwrite).await.map_err(|error| of_target(exclusive_conflict(error, overwrite), to))
+    }
+
+    pub(crate) async fn rename_object(&self, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
+        // Citius would also rename a directory, with all its objects.
+        self.stat_file(from).await.map_err(|error| of_source(error, from))?;
+        if from == to {
+            return onto_itself(to, overwrite);
+        }
+        let (from_path, to_path) = (self.path(from), self.path(to));
+        let mut renamed = self.rename_file(&from_path, &to_path, overwrite).await;
+        if renamed.as_ref().is_err_and(|error| error.status() == Status::NotFound) {
+            self.make_parent(to).await.map_err(|error| of_target(error, to))?;
+            renamed = self.rename_file(&from_path, &to_path, overwrite).await;
+        }
+        match renamed {
+            Err(error) if error.status() == Status::CrossMount => {
+                self.copy_object(from, to, overwrite).await?;
+                self.delete_object(from).await.map_err(|error| of_source(error, from))
+            }
+            Err(error) if error.status() == Status::NotFound => Err(of_source(error, from)),
+            renamed => renamed.map_err(|error| of_target(error, to)),
+        }
+    }
+
+    pub(crate) async fn delete_object(&self, location: &Path) -> Result<(), Error> {
+        // Citius would also delete an empty directory, or abort the first write of the object.
+        self.stat_file(location).await?;
+        let path = self.path(location);
+        self.in_turn(|| self.client.delete(&path, false)).await
+    }
+
+    pub(crate) fn create_options(&self, overwrite: bool) -> CreateOptions {
+        CreateOptions { overwrite, parents: true, write_type: self.write_type, ..CreateOptions::default() }
+    }
+
+    pub(crate) async fn rename_file(&self, from: &str, to: &str, overwrite: bool) -> Result<(), Error> {
+        self.in_turn(|| self.client.rename(from, to, overwrite)).await
+    }
+
+    async fn create(&self, path: &str, overwrite: bool) -> Result<AsyncWriter, Error> {
+        self.in_turn(|| self.client.create(path, self.create_options(overwrite))).await
+    }
+
+    /// Has the under-store copy the file, or else reads and writes it.
+    async fn copy_file(&self, source: AsyncFile, to: &Path, overwrite: bool) -> Result<(), Error> {
+        let (path, options) = (self.path(to), self.create_options(overwrite));
+        // The under-store copies only into a directory that exists.
+        self.make_parent(to).await?;
+        match self.in_turn(|| self.client.copy_in_store(&source, &path, options, || true)).await {
+            Err(error) if error.status() == Status::Unsupported => {}
+            copied => return copied.map(drop),
+        }
+        let mut writer = self.create(&path, overwrite).await?;
+        let length = source.len();
+        let mut chunks = chunks(source, 0..length);
+        while let Some(chunk) = chunks.try_next().await? {
+            writer.append(&chunk).await?;
+        }
+        writer.close().await.map(drop)
+    }
+
+    async fn make_parent(&self, location: &Path) -> Result<(), Error> {
+        match self.client.mkdir(&self.path(&location.parent().unwrap_or_default()), true).await {
+            // A file is in the way. The change itself reports that, and not as if its target existed.
+            Err(error) if error.status() == Status::AlreadyExists => Ok(()),
+            made => made,
+        }
+    }
+
+    /// Repeats a change while another writer has its path, for at most the time limit of a call.
+    async fn in_turn<T, Change: Future<Output = Result<T, Error>>>(
+        &self,
+        change: impl Fn() -> Change,
+    ) -> Result<T, Error> {
+        let config = self.client.config();
+        let (deadline, mut backoff) = (Deadline::on(config.runtime, config.timeout), BACKOFF);
+        loop {
+            let busy = match change().await {
+                Err(error) if error.status() == Status::FileBusy => error,
+                result => return result,
+            };
+            if !backoff.pause(deadline).await {
+                return Err(busy);
+            }
+        }
+    }
+}
+
+pub(crate) async fn append(writer: &mut AsyncWriter, payload: &PutPayload) -> Result<(), Error> {
+    for bytes in payload {
+        writer.append(bytes).await?;
+    }
+    Ok(())
+}
+
+pub(crate) fn put_result(version: Option<FileKey>) -> PutResult {
+    PutResult { e_tag: version.map(|version| version.to_string()), version: None, extensions: Extensions::new() }
+}
+
+/// An exclusive write conflicts only if another program has created the object in the under-store meanwhile.
+fn exclusive_conflict(error: Error, overwrite: bool) -> Error {
+    if error.status() == Status::Conflict && !overwrite {
+        return failure(Status::AlreadyExists, error.to_string());
+    }
+    error
+}
+
+/// The result of copying or renaming an existing object to its own location.
+fn onto_itself(location: &Path, overwrite: bool) -> Result<()> {
+    if overwrite {
+        return Ok(());
+    }
+    Err(of_target(failure(Status::AlreadyExists, "source and target are the same: choose another target"), location))
+}

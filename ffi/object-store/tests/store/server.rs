@@ -1,0 +1,110 @@
+//! Runs `citius local` for a test.
+
+use bytes::Bytes;
+use citius_client::{AsyncClient, Config, Endpoint};
+use citius_object_store::CitiusStore;
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{ObjectStore as _, ObjectStoreExt as _};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+pub(crate) const MIB: u64 = 1 << 20;
+/// Far more than the start needs on any machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A cluster in one process with 256 MiB, and folders mounted at `/data` and `/other`. It is killed at the end of the test.
+pub(crate) struct Server {
+    child: Child,
+    dir: TempDir,
+}
+
+/// `CITIUS_TEST_BIN`, or the binary that cargo has built together with these tests.
+fn binary() -> PathBuf {
+    let built = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("citius");
+    let path = std::env::var_os("CITIUS_TEST_BIN").map_or_else(built, PathBuf::from);
+    assert!(path.is_file(), "{} does not exist: run `cargo build -p citius --bin citius` first", path.display());
+    path
+}
+
+impl Server {
+    pub(crate) fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(binary());
+        for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG"] {
+            command.env_remove(name);
+        }
+        command.args(["local", "--keep-memory=0", "--memory=256MiB", "--shards=1"]);
+        command.args(["--listen", "--data-listen", "--http-listen"].map(|option| format!("{option}=127.0.0.1:0")));
+        for name in ["data", "other"] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            command.arg(format!("--mount=/{name}={}", dir.path().join(name).display()));
+        }
+        command.arg("--home").arg(dir.path().join("home"));
+        let log = std::fs::File::create(dir.path().join("log")).unwrap();
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        let (mut server, deadline) = (Self { child, dir }, Instant::now() + START_TIMEOUT);
+        while !server.dir.path().join("home/endpoint").exists() {
+            let exited = server.child.try_wait().unwrap();
+            assert!(exited.is_none() && Instant::now() < deadline, "citius is not ready: {exited:?}");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        server
+    }
+
+    /// A store with the root `/data`, on a new client.
+    pub(crate) async fn store(&self) -> CitiusStore {
+        self.store_with(Config::default()).await
+    }
+
+    pub(crate) async fn store_with(&self, config: Config) -> CitiusStore {
+        let endpoint = Endpoint::from_home(&self.dir.path().join("home")).unwrap();
+        CitiusStore::new(AsyncClient::connect(endpoint, config).await.unwrap()).with_root(Path::from("data"))
+    }
+
+    /// The file of the mounted folder that is `/data/NAME` in Citius.
+    pub(crate) fn stored(&self, name: &str) -> PathBuf {
+        self.dir.path().join("data").join(name)
+    }
+
+    /// Writes a file as another program would: `bytes`, and zeros up to `length`. Waits until Citius may cache it, which
+    /// it does not within 20 ms of a change.
+    pub(crate) fn put_cold(&self, name: &str, bytes: &[u8], length: u64) -> Path {
+        std::fs::write(self.stored(name), bytes).unwrap();
+        std::fs::File::options().write(true).open(self.stored(name)).unwrap().set_len(length).unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+        Path::from(name)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!(
+                "--- log of citius\n{}",
+                std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+            );
+        }
+    }
+}
+
+/// Bytes that differ from those at any other offset nearby.
+pub(crate) fn pattern(length: u64) -> Bytes {
+    let period: Vec<u8> = (0..65_521_u32).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    Bytes::from(period.repeat(length as usize / period.len() + 1)).slice(..length as usize)
+}
+
+pub(crate) async fn content(store: &CitiusStore, location: &str) -> Bytes {
+    store.get(&Path::from(location)).await.unwrap().bytes().await.unwrap()
+}
+
+/// The locations of all objects, sorted.
+pub(crate) async fn locations(store: &CitiusStore) -> Vec<String> {
+    let mut all: Vec<_> = store.list(None).map_ok(|meta| meta.location.to_string()).try_collect().await.unwrap();
+    all.sort();
+    all
+}

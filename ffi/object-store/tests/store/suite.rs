@@ -1,0 +1,54 @@
+//! The integration suite of `object_store`. `docs/object-store.md` names the functions that do not apply.
+
+use crate::server::Server;
+use citius_client::{Config, Local, WriteType};
+use citius_object_store::CitiusStore;
+use object_store::path::Path;
+use object_store::{Error, integration};
+
+/// Runs the functions, each below a root of its own, since some expect an empty store. Returns their number.
+async fn run_suite(store: CitiusStore) -> usize {
+    let mut count = 0;
+    macro_rules! run {
+        ($function:ident $(, $argument:expr)?) => {{
+            eprintln!("{}", stringify!($function));
+            let store = store.clone().with_root(Path::from_iter(["data", stringify!($function)]));
+            count += 1;
+            Box::pin(integration::$function(&store $(, $argument)?)).await
+        }};
+    }
+    let (supports_update, last_writer_wins) = (false, true);
+    run!(put_get_delete_list);
+    run!(put_get_attributes);
+    run!(get_opts);
+    run!(put_opts, supports_update);
+    run!(stream_get);
+    run!(list_uses_directories_correctly);
+    run!(list_with_delimiter);
+    run!(list_with_offset_exclusivity);
+    let missing = run!(get_nonexistent_object, None);
+    assert!(matches!(missing, Err(Error::NotFound { .. })), "{missing:?}");
+    run!(rename_and_copy);
+    run!(copy_if_not_exists);
+    run!(copy_rename_nonexistent_object);
+    run!(multipart_race_condition, last_writer_wins);
+    run!(multipart_out_of_order);
+    count
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn passes_beside_the_worker() {
+    let server = Server::start();
+    let store = server.store().await;
+    assert_eq!(run_suite(store.clone()).await, 14);
+    assert!(store.client().stats().maps > 0);
+}
+
+#[tokio::test]
+async fn passes_over_tcp_with_files_in_memory() {
+    let server = Server::start();
+    let store = server.store_with(Config { local: Local::Never, ..Config::default() }).await;
+    assert_eq!(run_suite(store.clone().with_write_type(WriteType::MustCache)).await, 14);
+    assert_eq!(store.client().stats().maps, 0);
+    assert!(!server.stored("get_opts/test").exists());
+}

@@ -1,0 +1,114 @@
+"""Tells a deliberate close from the cleanup of a program that has failed or has forgotten its file.
+
+Wrappers such as `io.TextIOWrapper`, `fsspec.open` and the writers of pandas and pyarrow call `close()` in both cases, without
+passing on the reason. So it is read from the interpreter: the exception that is being handled, and the calling frames.
+"""
+
+import dis
+import enum
+import inspect
+import itertools
+import sys
+from types import FrameType
+
+from citius.callers import callers
+
+# In `async with`, the wait for `__aexit__` is at most this many instructions after its call.
+AWAIT_INSTRUCTIONS_MAX = 3
+# Instructions that the next one does not follow.
+ENDS_OF_FLOW = {"RERAISE", "RAISE_VARARGS", "JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT"}
+# Functions of `sys` and `os` that end the program.
+EXITS = {"exit", "_exit", "abort"}
+# The methods by which fsspec's `simplecache` and `filecache` upload the files that are closed.
+UPLOADS = {"commit", "commit_many"}
+
+
+class Reason(enum.Enum):
+    """Why a file is closed."""
+
+    DELIBERATE = enum.auto()
+    # A `with` block ends by an exception.
+    FAILED_BLOCK = enum.auto()
+    # A `finally` block runs for an exception, or an `except` block that raises one or exits.
+    FAILED_PROGRAM = enum.auto()
+    # The file or its wrapper is collected.
+    COLLECTED = enum.auto()
+
+
+class Opening:
+    """What the program was doing when it opened a file. It may write whole files while it cleans up, such as a last checkpoint."""
+
+    def __init__(self):
+        self._is_in_finalizer = _is_in_finalizer()
+        self._errors = []
+        error = sys.exception()
+        while error is not None and not self._knows(error):
+            self._errors.append(error)
+            error = error.__context__
+
+    def reason_of_close(self) -> Reason:
+        """Why the calling code closes the file."""
+        if not self._is_in_finalizer and _is_in_finalizer():
+            return Reason.COLLECTED
+        error = sys.exception()
+        return Reason.DELIBERATE if error is None or self._knows(error) else _reason_during(error)
+
+    def _knows(self, error: BaseException) -> bool:
+        return any(error is known for known in self._errors)
+
+
+def reason_of_upload() -> Reason:
+    """Why the calling code uploads files. The caches of fsspec write a local file, and upload it at any close."""
+    if not any(frame.f_code.co_name in UPLOADS for frame in callers("fsspec.implementations.cached")):
+        return Reason.DELIBERATE
+    # The opening is not known, but the end of a `with` block is told whether the block has failed.
+    for frame in itertools.takewhile(_is_of_file_system, callers()):
+        if frame.f_code.co_name == "__exit__":
+            names, rest, _, values = inspect.getargvalues(frame)
+            kind = values[rest][0] if rest else values[names[1]]
+            return Reason.DELIBERATE if kind is None else Reason.FAILED_BLOCK
+    if _is_in_finalizer():
+        return Reason.COLLECTED
+    error = sys.exception()
+    return Reason.DELIBERATE if error is None else _reason_during(error)
+
+
+def _is_of_file_system(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__", "").partition(".")[0] in ("citius", "fsspec")
+
+
+def _is_in_finalizer() -> bool:
+    return any(frame.f_code.co_name == "__del__" for frame in callers())
+
+
+def _reason_during(error: BaseException) -> Reason:
+    # A traceback begins at the frame that handles its exception.
+    return Reason.DELIBERATE if error.__traceback__ is None else _reason_in_handler(error.__traceback__.tb_frame)
+
+
+def _reason_in_handler(frame: FrameType) -> Reason:
+    """A close is deliberate if the program can go on after its handler, as with `except EOFError: file.close()`.
+
+    Only the bytecode shows that: such a handler reaches POP_EXCEPT, and `finally` does not.
+    """
+    code = list(dis.get_instructions(frame.f_code))
+    indexes = {instruction.offset: index for index, instruction in enumerate(code)}
+    current = max((index for offset, index in indexes.items() if offset <= frame.f_lasti), default=0)
+    if any(each.opname == "WITH_EXCEPT_START" for each in code[max(0, current - AWAIT_INSTRUCTIONS_MAX) : current + 1]):
+        return Reason.FAILED_BLOCK
+    pending, seen = [current], set()
+    while pending:
+        index = pending.pop()
+        if index in seen or index == len(code):
+            continue
+        seen.add(index)
+        instruction = code[index]
+        if instruction.opname == "POP_EXCEPT":
+            return Reason.DELIBERATE
+        if instruction.opcode in dis.hasname and instruction.argval in EXITS:
+            continue
+        if instruction.opcode in dis.hasjrel:
+            pending.append(indexes[instruction.argval])
+        if instruction.opname not in ENDS_OF_FLOW:
+            pending.append(index + 1)
+    return Reason.FAILED_PROGRAM

@@ -1,0 +1,42 @@
+//! Paths as arguments.
+
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedStr;
+use pyo3::types::PyString;
+use std::ops::Deref;
+
+/// A `str`, or the text of an `os.PathLike`. Unlike a `PathBuf` it is UTF-8 in every locale, and not copied.
+pub(crate) struct PathText(PyBackedStr);
+
+impl FromPyObject<'_, '_> for PathText {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if object.is_instance_of::<PyString>() {
+            return Ok(Self(object.extract()?));
+        }
+        let py = object.py();
+        let text = py.import(intern!(py, "os"))?.call_method1(intern!(py, "fspath"), (object,))?;
+        Ok(Self(text.extract()?))
+    }
+}
+
+impl Deref for PathText {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+impl AsRef<str> for PathText {
+    fn as_ref(&self) -> &str {
+        self
+    }
+}
+
+/// Copies paths.
+pub(crate) fn strings(paths: &[PathText]) -> Vec<String> {
+    paths.iter().map(|path| path.to_string()).collect()
+}

@@ -1,0 +1,181 @@
+"""Only a deliberate close publishes a file, whatever wraps it."""
+
+import asyncio
+import contextlib
+import gc
+import gzip
+import io
+import subprocess
+import sys
+
+import fsspec
+import pandas
+import pyarrow.parquet
+import pytest
+
+# Each opens a path for writing, and has what to write.
+OPENERS = {
+    "raw": (lambda fs, path: fs.client.open(path, "wb"), b"new"),
+    "buffered": (lambda fs, path: io.BufferedWriter(fs.client.open(path, "wb")), b"new"),
+    "text": (lambda fs, path: fs.open(path, "w"), "new"),
+    "compressed": (lambda fs, path: fs.open(path, "wb", compression="gzip"), b"new"),
+    "compressed text": (lambda fs, path: fs.open(path, "w", compression="gzip"), "new"),
+}
+BLOCKS = {
+    **OPENERS,
+    "fsspec.open": (lambda fs, path: fsspec.open(f"citius://{path}", "wb"), b"new"),
+    "fsspec.open of compressed text": (lambda fs, path: fsspec.open(f"citius://{path}", "w", compression="gzip"), "new"),
+}
+
+pytestmark = pytest.mark.filterwarnings("error")
+
+
+@pytest.fixture
+def fs(server):
+    return fsspec.filesystem("citius")
+
+
+@pytest.fixture
+def path(fs, folder):
+    fs.pipe_file(f"{folder}/x", b"old")
+    return f"{folder}/x"
+
+
+def content(fs, path):
+    data = fs.cat_file(path)
+    return gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data
+
+
+@pytest.mark.parametrize("opener, data", BLOCKS.values(), ids=BLOCKS)
+def test_block_publishes_unless_it_fails(fs, path, opener, data):
+    with pytest.raises(KeyboardInterrupt), opener(fs, path) as file:
+        file.write(data)
+        raise KeyboardInterrupt
+    assert content(fs, path) == b"old"
+    with opener(fs, path) as file:
+        file.write(data)
+    assert content(fs, path) == b"new"
+
+
+@pytest.mark.parametrize("is_in_cycle", [False, True])
+@pytest.mark.parametrize("opener, data", OPENERS.values(), ids=OPENERS)
+def test_collected_file_is_discarded_with_a_warning(fs, path, opener, data, is_in_cycle):
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        file = opener(fs, path)
+        file.write(data)
+        file.cycle = file if is_in_cycle else None
+        del file
+        gc.collect()
+    assert content(fs, path) == b"old"
+    fs.pipe_file(path, b"the path is free")
+
+
+def test_close_in_a_handler_publishes_unless_the_program_fails(fs, path):
+    with pytest.warns(RuntimeWarning, match="commit"), pytest.raises(ZeroDivisionError):
+        file = fs.open(path, "w")
+        try:
+            file.write(f"{1 / 0}")
+        finally:
+            file.close()
+    with pytest.warns(RuntimeWarning, match="commit"), pytest.raises(ZeroDivisionError):
+        file = fs.open(path, "w")
+        try:
+            file.write(f"{1 / 0}")
+        except ArithmeticError:
+            file.close()
+            raise
+    with pytest.warns(RuntimeWarning, match="commit"), pytest.raises(SystemExit):
+        file = fs.open(path, "w")
+        try:
+            file.write(f"{1 / 0}")
+        except ArithmeticError:
+            file.close()
+            sys.exit(1)
+    assert content(fs, path) == b"old"
+    file, lines = fs.open(path, "w"), iter("new")
+    try:
+        while True:
+            file.write(next(lines))
+    except StopIteration:
+        file.close()
+    assert content(fs, path) == b"new"
+
+
+@pytest.mark.parametrize("cache", ["simplecache", "filecache"])
+def test_cache_uploads_only_after_a_deliberate_close(fs, path, cache):
+    url = f"{cache}::citius://{path}"
+    with pytest.raises(ZeroDivisionError), fsspec.open(url, "w") as file:
+        file.write(f"{1 / 0}")
+    with pytest.raises(ZeroDivisionError), fsspec.open_files([url], "wb") as (file,):
+        file.write(b"%d" % (1 / 0))
+    with pytest.warns(RuntimeWarning, match="discarded"), pytest.raises(ZeroDivisionError):
+        file = fsspec.open(url, "wb").open()
+        try:
+            file.write(b"%d" % (1 / 0))
+        finally:
+            file.close()
+    assert content(fs, path) == b"old"
+    with pytest.raises(KeyboardInterrupt):
+        try:
+            raise KeyboardInterrupt
+        finally:
+            with fsspec.open(url, "wb") as file:
+                file.write(b"checkpoint")
+    assert content(fs, path) == b"checkpoint"
+
+
+def test_failing_program_can_still_publish(fs, folder):
+    class Checkpoint:
+        def __del__(self):
+            fs.write_text(f"{folder}/finalizer", "whole")
+
+    log = fs.open(f"{folder}/log", "wb")
+    with pytest.raises(KeyboardInterrupt):
+        try:
+            raise KeyboardInterrupt
+        finally:
+            fs.write_text(f"{folder}/checkpoint", "whole")
+            log.write(b"whole")
+            log.commit()
+    Checkpoint()
+    assert list(fs.cat(f"{folder}/*").values()) == 3 * [b"whole"]
+
+
+def test_failed_asynchronous_block_discards(fs, path):
+    async def write():
+        async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(fs.open(path, "w")).write("new")
+            raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(write())
+    assert content(fs, path) == b"old"
+
+
+def test_transaction_leaves_out_a_failed_block(fs, path):
+    with fs.transaction, contextlib.suppress(ZeroDivisionError), fs.open(path, "w") as file:
+        file.write("new")
+        raise ZeroDivisionError
+    assert content(fs, path) == b"old"
+
+
+def test_failures_of_pandas_and_pyarrow_leave_the_old_file(fs, path):
+    class Unprintable:
+        def __str__(self):
+            raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        pandas.DataFrame({"a": ["first", Unprintable()]}).to_csv(f"citius://{path}", chunksize=1)
+    table = pyarrow.table({"a": [1]})
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        pyarrow.parquet.ParquetWriter(path, table.schema, filesystem=fs).write_table(table)
+    assert content(fs, path) == b"old"
+
+
+@pytest.mark.parametrize("end", ["pass", "raise KeyboardInterrupt", "os.fork() and os.wait()"])
+def test_end_of_the_interpreter_discards(fs, path, end):
+    code = f"import citius, io, os; file = io.TextIOWrapper(citius.connect().open({path!r}, 'wb')); file.write('new'); {end}"
+    ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)
+    assert ended.stderr.count("was discarded") == 1, ended.stderr
+    assert content(fs, path) == b"old"
+    fs.pipe_file(path, b"the path is free")
