@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `master` | the master process: configuration, start, shutdown |
+//! | `host` | a master without threads, sockets and files, for the simulator |
 //! | `member` | follows the log, creates a service for each term that it leads, connects masters, and hands over when it is cut off |
 //! | `disaster` | makes a home from a backup, or from the log of one surviving master |
 //! | `folders` | whether a copy between two paths of this machine would write into its source |
@@ -23,6 +24,8 @@ mod disaster;
 mod error;
 mod folders;
 mod home;
+#[doc(hidden)]
+pub mod host;
 mod http;
 mod master;
 mod member;

@@ -209,16 +209,7 @@ impl Master {
             tokio::join!(running.run(term), running.hand_over_when_cut_off(), running.retire_former_masters());
         });
         let unauthenticated_max = part_of_open_files(UNAUTHENTICATED_DIVISOR, UNAUTHENTICATED_RANGE);
-        let shared = rpc::Shared {
-            member: Arc::clone(&member),
-            token: config.token.clone(),
-            counters: Arc::clone(&member.rpc),
-            connections_max: config.rpc_connections_max,
-            unauthenticated_max,
-            idle_timeout: Duration::from_millis(config.rpc_idle_ms),
-            background: runtime.clone(),
-            stop: stopped.clone(),
-        };
+        let shared = rpc_shared(&config, &member, unauthenticated_max, stopped.clone());
         let rpc = RpcServer::start(rpc_listener, rpc_threads(config.rpc_threads), shared)
             .map_err(Error::listen("the metadata RPC", rpc_address))?;
         let http_state = AppState {
@@ -288,7 +279,7 @@ impl Master {
     }
 }
 
-fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
     let mut stopped = stop.subscribe();
     tokio::spawn(async move {
         tokio::select! {
@@ -299,7 +290,25 @@ fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()
     });
 }
 
-fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
+pub(crate) fn rpc_shared(
+    config: &MasterConfig,
+    member: &Arc<Member>,
+    unauthenticated_max: usize,
+    stop: watch::Receiver<bool>,
+) -> rpc::Shared {
+    rpc::Shared {
+        member: Arc::clone(member),
+        token: config.token.clone(),
+        counters: Arc::clone(&member.rpc),
+        connections_max: config.rpc_connections_max,
+        unauthenticated_max,
+        idle_timeout: Duration::from_millis(config.rpc_idle_ms),
+        background: Handle::current(),
+        stop,
+    }
+}
+
+pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
     ServiceConfig {
         home_root,
         lease_ms: config.lease_ms,
@@ -427,7 +436,7 @@ fn home_root(config: &MasterConfig) -> Result<String, Error> {
 }
 
 /// The mount for `/`, in case this is the first start.
-fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountSpec, Error> {
+pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountSpec, Error> {
     let in_home = || RootSpec { uri: HOME_ROOT.to_owned(), options: Vec::new(), sync_interval_ms: None };
     let spec = config.root.clone().unwrap_or_else(in_home);
     let uri = citius_understore::with_lowercase_scheme(&spec.uri).into_owned();
@@ -439,7 +448,7 @@ fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountSpec, Error>
 }
 
 /// Creates the cluster at the first start. Later, checks that the configured root is the one it was created with.
-async fn bootstrap(service: &Service, config: &MasterConfig, root: MountSpec) -> Result<(), Error> {
+pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: MountSpec) -> Result<(), Error> {
     let home_root = &service.config.home_root;
     let logged = service.state(|state| state.mount_of(&NamespacePath::root()).map(|mount| mount.uri.clone()));
     let has = logged.map(|uri| resolve_home_root(&uri, home_root).to_owned());

@@ -9,6 +9,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `worker` | starts and stops a worker |
+//! | `host` | the agent without shards, sockets and files, for the simulator |
 //! | `executor` | runs the tasks of a shard; the only module that uses glommio |
 //! | `uring` | the io_uring of a shard |
 //! | `cache` | what is cached where, and who waits for memory (pure) |
@@ -27,6 +28,8 @@ pub mod cache;
 mod error;
 mod executor;
 mod fault;
+#[doc(hidden)]
+pub mod host;
 mod inbox;
 pub mod index;
 mod journal;

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::executor::{SHARD_ADVICE, ShardThread};
 use crate::journal::Journal;
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
-use crate::shard::{self, ShardConfig, ShardInbox, ShardMessage, SharedCache};
+use crate::shard::{self, Inboxes, ShardConfig, ShardInbox, ShardMessage, SharedCache};
 use crate::tier::disk::TierConfig;
 use crate::tier::mem::{BackingChoice, Grant, Limits};
 use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
@@ -181,7 +181,8 @@ impl Worker {
         let hugepages_kept = takeover.as_ref().map_or(0, Takeover::hugepages);
         let grant = Grant::take_with_kept(config.backing, config.memory_bytes, hugepages_kept)
             .map_err(|error| Error::Memory(error.to_string()))?;
-        let Shards { threads, inboxes: shards, mut memory, cache } = start_shards(&config, &grant, &runtime).await?;
+        let Shards { threads, inboxes: shards, mut memory, cache } =
+            start_shards(&config, &grant, &journal, &runtime).await?;
         let member = Member {
             worker: WorkerId(config.worker),
             incarnation: Incarnation(config.incarnation),
@@ -199,16 +200,19 @@ impl Worker {
             member,
             master: config.master,
             cluster: config.cluster,
-            journal,
+            journal: Box::new(journal),
             token: config.token.clone(),
-            shards: shards.clone(),
+            shards: Box::new(Inboxes(shards.clone())),
             backing: memory.backing.to_owned(),
             memory_bytes: memory.bytes,
             cache: Arc::clone(&cache),
             under_stores: config.under_stores,
             runtime,
+            network: &citius_rpc::Tokio,
         });
-        node.broadcast(|| ShardMessage::Node(Arc::clone(&node)));
+        for shard in &shards {
+            shard.send_unbounded(ShardMessage::Node(Arc::clone(&node)));
+        }
         let heartbeat = match node.join().await {
             Ok(heartbeat) => heartbeat,
             Err(error) => {
@@ -268,7 +272,7 @@ impl Worker {
 
     /// The counters of all shards, summed.
     pub async fn counters(&self) -> Counters {
-        self.node.counters().await
+        self.node.shards.counters().await
     }
 
     /// The use of its devices, pins and quotas.
@@ -358,7 +362,12 @@ struct Shards {
 }
 
 /// Opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
-async fn start_shards(config: &WorkerConfig, grant: &Grant, runtime: &Handle) -> Result<Shards> {
+async fn start_shards(
+    config: &WorkerConfig,
+    grant: &Grant,
+    journal: &Arc<Journal>,
+    runtime: &Handle,
+) -> Result<Shards> {
     let bridge = Bridge::new(runtime, FETCHES_PER_SHARD * usize::from(config.shards));
     let bytes = u64::from(grant.pages) * PAGE_BYTES as u64;
     let memory = MemoryGrant {
@@ -367,10 +376,10 @@ async fn start_shards(config: &WorkerConfig, grant: &Grant, runtime: &Handle) ->
         backing: grant.backing.name(),
         notes: Vec::from_iter(grant.note.clone()),
     };
-    let cache = SharedCache::open(config, bytes, Limits::of_process().blocks_max(1) as u64)?;
+    let cache = SharedCache::open(&config.tiers, config.eviction, bytes, Limits::of_process().blocks_max(1) as u64)?;
     let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory, cache };
     for number in 0..config.shards {
-        if let Err(error) = start_shard(config, number, &bridge, grant, &mut shards) {
+        if let Err(error) = start_shard(config, number, &bridge, grant, journal, &mut shards) {
             stop_shards(&shards.inboxes, shards.threads).await;
             return Err(error);
         }
@@ -378,7 +387,14 @@ async fn start_shards(config: &WorkerConfig, grant: &Grant, runtime: &Handle) ->
     Ok(shards)
 }
 
-fn start_shard(config: &WorkerConfig, number: u16, bridge: &Bridge, grant: &Grant, shards: &mut Shards) -> Result<()> {
+fn start_shard(
+    config: &WorkerConfig,
+    number: u16,
+    bridge: &Bridge,
+    grant: &Grant,
+    journal: &Arc<Journal>,
+    shards: &mut Shards,
+) -> Result<()> {
     let (started, result) = sync_channel(1);
     let parts = ShardConfig {
         number,
@@ -387,6 +403,7 @@ fn start_shard(config: &WorkerConfig, number: u16, bridge: &Bridge, grant: &Gran
         grant: grant.clone(),
         cache: Arc::clone(&shards.cache),
         bridge: bridge.clone(),
+        journal: Arc::clone(journal),
     };
     let thread = shard::start(parts, started)?;
     let Ok(started) = result.recv() else {

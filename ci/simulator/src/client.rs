@@ -1,78 +1,153 @@
-//! A client: it looks for the leader, retries under the same serial, and records what it sees.
+//! A program that uses the real client, and records what it sees.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use citius_raft::host::timeout;
-use citius_state::Caller;
-use citius_wire::{ClientId, Serial};
+use citius_client::{AsyncClient, Config, CreateOptions, Endpoint, Error, FileInfo, Local, Status, WriteType};
+use futures::TryStreamExt;
 
-use crate::cluster::Cluster;
-use crate::executor::{chance, event, now_us, random_index, sleep_ms};
+use crate::Violation;
+use crate::cluster::{TOKEN, cluster};
+use crate::executor::{Process, chance, choose, event, fail, random_index, sleep_ms};
 use crate::linearizability::Call;
-use crate::master;
-use crate::model::{Operation, Outcome, PATHS};
-use crate::network::{self, CLIENTS, Link};
+use crate::model::{FileId, LOCK, Name, Operation, Outcome, PATHS, content_of};
+use crate::socket::SimulatedRuntime;
 
-/// The timeout of the first attempt, and its growth after each timeout. It is short, so that attempts overlap.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// See the module.
-pub(crate) struct Client {
-    cluster: Arc<Cluster>,
-    number: u8,
-    /// The host that answered last.
-    host: usize,
+/// The calls of all clients.
+#[derive(Default)]
+pub(crate) struct History {
     pub(crate) calls: Vec<Call>,
+    /// The write type of each file, from file 1 on.
+    pub(crate) write_types: Vec<WriteType>,
+    lock_winner: Option<FileId>,
+    /// The number of times that a call has begun or ended.
+    events: u64,
 }
 
-impl Client {
-    pub(crate) fn new(cluster: &Arc<Cluster>, number: u8) -> Client {
-        Client { cluster: cluster.clone(), number, host: 0, calls: Vec::new() }
-    }
+/// See the module.
+pub(crate) struct Client(pub(crate) AsyncClient);
 
-    /// Writes, deletes or renames a random file.
-    pub(crate) async fn change_something(&mut self) {
-        let (name, overwrite) = (random_index(PATHS.len()), chance(70));
-        if chance(55) {
-            let file = u64::from(self.number) * 1_000_000 + self.serial().0;
-            if self.call(Operation::Create { name, file, overwrite }).await == Outcome::Done {
-                self.call(Operation::Complete { file }).await;
+impl Client {
+    /// Tries until a master answers. `timeout` limits each later call.
+    pub(crate) async fn connect(timeout: Duration) -> Client {
+        let config = Config {
+            timeout,
+            transfer_timeout: timeout,
+            local: Local::Never,
+            runtime: &SimulatedRuntime,
+            ..Config::default()
+        };
+        loop {
+            let endpoint = Endpoint { master: cluster().master_addresses(), token: TOKEN.for_clients() };
+            match AsyncClient::connect(endpoint, config.clone()).await {
+                Ok(client) => return Client(client),
+                Err(_) => sleep_ms(100..300).await,
             }
-        } else if chance(30) {
-            self.call(Operation::Delete { name }).await;
-        } else {
-            let to = (name + 1 + random_index(PATHS.len() - 1)) % PATHS.len();
-            self.call(Operation::Rename { from: name, to, overwrite }).await;
         }
     }
 
-    /// Tries until a master gives a final answer.
-    pub(crate) async fn call(&mut self, operation: Operation) -> Outcome {
-        let (began_us, caller) = (now_us(), Caller { client: ClientId([self.number + 1; 16]), serial: self.serial() });
-        let mut attempt_timeout = ATTEMPT_TIMEOUT;
-        let outcome = loop {
-            let cluster = self.cluster.clone();
-            let attempt =
-                network::call(cluster.clone(), Link { from: CLIENTS, to: self.host }, move |log| async move {
-                    master::serve(&cluster, &log, caller, operation).await.ok_or_else(|| log.leader())
-                });
-            let mut leader = None;
-            match timeout(attempt_timeout, attempt).await {
-                Ok(Ok(Ok(outcome))) => break outcome,
-                Ok(Ok(Err(hint))) => leader = hint.and_then(|address| address.parse().ok()),
-                Ok(Err(_reset)) => {}
-                Err(_timed_out) => attempt_timeout += ATTEMPT_TIMEOUT,
-            }
-            self.host = leader.unwrap_or((self.host + 1) % self.cluster.host_count());
-            sleep_ms(10..250).await;
-        };
-        event("operation", format_args!("client {} at host {}: {operation:?} -> {outcome:?}", self.number, self.host));
-        self.calls.push(Call { operation, outcome, began_us, ended_us: now_us() });
-        outcome
+    /// Writes, deletes or renames a random file.
+    pub(crate) async fn change_something(&self) {
+        let (name, overwrite, began) = (random_index(LOCK), chance(70), next_event());
+        if chance(10) {
+            self.write(LOCK, false).await;
+        } else if chance(50) {
+            self.write(name, overwrite).await;
+        } else if chance(40) {
+            let result = self.0.delete(PATHS[name], false).await;
+            record(began, Operation::Delete { name }, result.as_ref().map(|()| Outcome::Done));
+        } else {
+            let to = (name + 1 + random_index(LOCK - 1)) % LOCK;
+            let result = self.0.rename(PATHS[name], PATHS[to], overwrite).await;
+            record(began, Operation::Rename { from: name, to, overwrite }, result.as_ref().map(|()| Outcome::Done));
+        }
     }
 
-    fn serial(&self) -> Serial {
-        Serial(self.calls.len() as u64 + 1)
+    /// Stats or reads a random file, or lists a directory.
+    pub(crate) async fn look_at_something(&self) {
+        let name = random_index(PATHS.len());
+        match random_index(4) {
+            0 => self.list(choose(&["/", "/dir"])).await,
+            1 => drop(self.read(name).await),
+            _ => drop(self.stat(name).await),
+        }
+    }
+
+    pub(crate) async fn write(&self, name: Name, overwrite: bool) {
+        let write_type = if cluster().has_broken_clocks { WriteType::MustCache } else { choose(&WriteType::ALL) };
+        let file = {
+            let write_types = &mut cluster().history.lock().write_types;
+            write_types.push(write_type);
+            write_types.len() as FileId
+        };
+        let (began, options) = (next_event(), CreateOptions { overwrite, write_type, ..CreateOptions::default() });
+        let created = self.0.create(PATHS[name], options).await;
+        record(began, Operation::Create { name, file, overwrite }, created.as_ref().map(|_| Outcome::Done));
+        let Ok(mut writer) = created else { return };
+        // Its failure is final, so `close` reports it.
+        drop(writer.append(&content_of(file)).await);
+        let (began, closed) = (next_event(), writer.close().await);
+        record(began, Operation::Close { name, file }, closed.as_ref().map(|_| Outcome::Done));
+        if closed.is_ok() {
+            event(write_type.name(), format_args!("file {file} is acknowledged"));
+            if name == LOCK
+                && let Some(first) = cluster().history.lock().lock_winner.replace(file)
+            {
+                fail(Violation::TwoWinners(format!("files {first} and {file} at {}", PATHS[LOCK])));
+            }
+        }
+    }
+
+    pub(crate) async fn stat(&self, name: Name) -> Result<FileInfo, Error> {
+        let (began, result) = (next_event(), self.0.stat(PATHS[name]).await);
+        record(began, Operation::Look { name }, result.as_ref().map(|info| Outcome::Found(info.length)));
+        result
+    }
+
+    pub(crate) async fn read(&self, name: Name) -> Result<(), Error> {
+        let (began, mut content) = (next_event(), vec![0; citius_wire::units::SECTOR_BYTES]);
+        let result = async { self.0.open(PATHS[name]).await?.read_at(&mut content, 0).await }.await;
+        record(began, Operation::Look { name }, result.as_ref().map(|length| Outcome::Found(*length as FileId)));
+        content.truncate(result?);
+        if content != content_of(content.len() as FileId) {
+            fail(Violation::DataLost(format!("{} reads as {content:?}", PATHS[name])));
+        }
+        Ok(())
+    }
+
+    /// A listing is no snapshot, so it counts as one call for each name.
+    async fn list(&self, directory: &str) {
+        let (began, listing) = (next_event(), self.0.list(directory).expect("the path is valid"));
+        let Ok(entries) = listing.into_stream().try_collect::<Vec<_>>().await else { return };
+        for (name, path) in PATHS.into_iter().enumerate() {
+            let (parent, last) = path.rsplit_once('/').expect("paths are absolute");
+            if parent == directory.trim_end_matches('/') {
+                let entry = entries.iter().find(|entry| entry.path == last);
+                let outcome = entry.map_or(Outcome::Refused(Status::NotFound), |entry| Outcome::Found(entry.length));
+                record(began, Operation::Look { name }, Ok(outcome));
+            }
+        }
+    }
+}
+
+fn next_event() -> u64 {
+    let mut history = cluster().history.lock();
+    history.events += 1;
+    history.events
+}
+
+fn record(began: u64, operation: Operation, result: Result<Outcome, &Error>) {
+    let outcome = result.unwrap_or_else(|error| match error.status() {
+        // A close that fails promises nothing.
+        _ if matches!(operation, Operation::Close { .. }) => Outcome::Unknown,
+        status @ (Status::NotFound | Status::AlreadyExists | Status::FileBusy) => Outcome::Refused(status),
+        _ => Outcome::Unknown,
+    });
+    let (kind, ended) = (if outcome == Outcome::Unknown { "operation failed" } else { "operation" }, next_event());
+    let (client, shown) = (Process::current().machine(), result.map_err(|error| (error.status(), error.message())));
+    event(kind, format_args!("{client}, {began} to {ended}: {operation:?} -> {shown:?}"));
+    // With broken clocks a deposed leader may answer from its old state, so only changes that have succeeded count.
+    let outcome = if cluster().has_broken_clocks && outcome != Outcome::Done { Outcome::Unknown } else { outcome };
+    if !matches!((operation, outcome), (Operation::Look { .. }, Outcome::Unknown)) {
+        cluster().history.lock().calls.push(Call { operation, outcome, began, ended });
     }
 }

@@ -1,40 +1,65 @@
-//! The simulated machines, and the masters that run on them.
+//! The simulated machines, and the processes that run on them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use citius_raft::Config;
+use citius_control::host::HostedMaster;
 use citius_raft::host::{FOUNDER_ID, Stores, timeout};
+use citius_wire::Token;
+use futures::FutureExt;
 use parking_lot::Mutex;
 
-use crate::executor::{Clocks, Process, chance, choose, event, fail, random, sleep_ms};
+use crate::blocks::Journal;
+use crate::client::History;
+use crate::executor::{Process, chance, choose, event, fail, sleep_ms};
 use crate::file_disk::FileDisk;
 use crate::log_disk::LogDisk;
-use crate::master::{AppliedCommand, CheckedState, Log};
-use crate::network::{self, CLIENTS, Link, Network, SimulatedTransport};
+use crate::master::{self, AppliedCommand, Log};
+use crate::network::{self, Machine, Network};
+use crate::socket::Connection;
+use crate::store::Store;
+use crate::worker::Worker;
 use crate::{Bug, Options, Scenario, Violation};
 
+pub(crate) const TOKEN: Token = Token([7; 32]);
 const MEMBERSHIP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
+static CLUSTER: OnceLock<Cluster> = OnceLock::new();
 
 /// Everything that the tasks of a history share.
 pub(crate) struct Cluster {
-    pub(crate) bug: Option<Bug>,
-    /// Whether monotonic clocks jump. That voids leases, so reads go through the log; writes must stay safe.
+    pub(crate) options: Options,
+    /// Whether monotonic clocks jump. That voids leases and fences; changes that only the log holds must stay safe.
     pub(crate) has_broken_clocks: bool,
+    pub(crate) snapshot_log_bytes: u64,
+    pub(crate) sync_interval_ms: i64,
+    pub(crate) store_retries_max: u32,
     pub(crate) network: Mutex<Network>,
+    pub(crate) store: Mutex<Store>,
     /// Every command that any master has applied, by index and slot.
     pub(crate) applied: Mutex<BTreeMap<(u64, u32), AppliedCommand>>,
+    pub(crate) history: Mutex<History>,
     pub(crate) hosts: Mutex<Vec<Host>>,
-    snapshot_log_bytes: u64,
+    pub(crate) workers: Mutex<Vec<WorkerHost>>,
+    processes: Mutex<BTreeMap<Machine, Process>>,
 }
 
-/// A machine. Its disks outlive its processes.
+/// The machine of a master. Its disks outlive its processes.
 pub(crate) struct Host {
     pub(crate) log_disk: LogDisk,
     file_disk: FileDisk,
-    pub(crate) process: Option<Process>,
     /// `None` until the process has opened its log.
-    log: Option<Log>,
+    pub(crate) log: Option<Log>,
+    /// `None` until it accepts connections.
+    pub(crate) master: Option<HostedMaster>,
+}
+
+/// The machine of a worker.
+#[derive(Default)]
+pub(crate) struct WorkerHost {
+    journal: Journal,
+    /// `None` until the process has registered.
+    pub(crate) worker: Option<Arc<Worker>>,
 }
 
 /// A change of the membership, for the master of a host.
@@ -44,106 +69,157 @@ pub(crate) enum MemberChange {
     Remove(usize),
 }
 
+/// The cluster of the one history that this program runs.
+pub(crate) fn cluster() -> &'static Cluster {
+    CLUSTER.get().expect("a history begins with its cluster")
+}
+
 impl Cluster {
-    pub(crate) fn new(options: Options) -> Arc<Cluster> {
-        Arc::new(Cluster {
-            bug: options.bug,
+    pub(crate) fn create(options: Options) {
+        let is_scale = options.scenario == Scenario::Scale;
+        let cluster = Cluster {
+            options,
             has_broken_clocks: options.scenario == Scenario::Random && chance(10),
+            snapshot_log_bytes: if is_scale { u64::MAX } else { choose(&[1000, 3000, u64::MAX]) },
+            sync_interval_ms: if is_scale { 30_000 } else { choose(&[0, 30_000, 30_000]) },
+            store_retries_max: choose(&[0, 2]),
             network: Mutex::default(),
+            store: Mutex::default(),
             applied: Mutex::default(),
+            history: Mutex::default(),
             hosts: Mutex::default(),
-            snapshot_log_bytes: choose(&[300, 1000, u64::MAX]),
-        })
+            workers: Mutex::default(),
+            processes: Mutex::default(),
+        };
+        assert!(CLUSTER.set(cluster).is_ok(), "a program runs only one history");
+    }
+
+    pub(crate) fn has_bug(&self, bug: Bug) -> bool {
+        self.options.bug == Some(bug)
     }
 
     pub(crate) fn host_count(&self) -> usize {
         self.hosts.lock().len()
     }
 
+    pub(crate) fn master_addresses(&self) -> String {
+        (0..self.host_count()).map(|host| Machine::Master(host).address()).collect::<Vec<_>>().join(",")
+    }
+
     /// Starts a master on a new host. The first one founds the cluster, and the others wait to be added.
-    pub(crate) fn add_host(self: &Arc<Self>) -> usize {
-        let log_disk = LogDisk::new(self.bug == Some(Bug::SkippedFsync));
-        let host = self.host_count();
-        self.hosts.lock().push(Host { log_disk, file_disk: FileDisk::default(), process: None, log: None });
-        self.start(host);
+    pub(crate) fn add_host(&self) -> usize {
+        let (log_disk, host) = (LogDisk::new(self.has_bug(Bug::SkippedFsync)), self.host_count());
+        self.hosts.lock().push(Host { log_disk, file_disk: FileDisk::default(), log: None, master: None });
+        self.start(Machine::Master(host));
         host
     }
 
-    /// Starts the master of `host`, unless it runs.
-    pub(crate) fn start(self: &Arc<Self>, host: usize) {
-        let Host { log_disk, file_disk, process: slot @ None, .. } = &mut self.hosts.lock()[host] else { return };
-        event("start", format_args!("host {host}"));
-        let stores = Stores::new(member_id(host), log_disk.clone(), Box::new(file_disk.clone()));
-        // Two rates differ by up to 13%, which is just within what the lease allows.
-        let process = Process::new(Clocks { rate_permille: random(940..1061), ..Clocks::default() });
-        slot.insert(process).spawn(Box::pin(self.clone().run_master(host, stores)));
+    pub(crate) fn add_worker(&self) {
+        let number = self.workers.lock().len();
+        self.workers.lock().push(WorkerHost::default());
+        self.start(Machine::Worker(number));
     }
 
-    async fn run_master(self: Arc<Self>, host: usize, stores: Stores) {
-        let config = Config {
-            address: host.to_string(),
-            transport: Some(Arc::new(SimulatedTransport { cluster: self.clone(), host })),
-            snapshot_log_bytes: self.snapshot_log_bytes,
-            snapshot_piece_bytes: 700,
-            ..Config::default()
-        };
-        let log = match Log::start(stores, config, CheckedState::new(self.clone(), host)).await {
-            Ok(log) => log,
-            Err(error) => return fail(Violation::Stopped(format!("host {host}: {error}"))),
-        };
-        let mut leadership = log.leadership();
-        leadership.mark_changed();
-        self.hosts.lock()[host].log = Some(log);
-        while leadership.changed().await.is_ok() {
-            let Some(term) = *leadership.borrow_and_update() else { continue };
-            event("leader", format_args!("host {host} in term {term}"));
-            self.check_no_lease_before(term);
+    /// The process of a machine, which is started unless it runs.
+    pub(crate) fn start(&self, machine: Machine) -> Process {
+        if let Some(process) = self.process(machine) {
+            return process;
+        }
+        event("start", format_args!("{machine}"));
+        let process = Process::new(machine);
+        self.processes.lock().insert(machine, process);
+        let stopped = move |why: String| fail(Violation::Stopped(format!("{machine}: {why}")));
+        match machine {
+            Machine::Master(host) => {
+                let Host { log_disk, file_disk, .. } = &self.hosts.lock()[host];
+                let stores = Stores::new(member_id(host), log_disk.clone(), Box::new(file_disk.clone()));
+                let run = master::run(host, stores);
+                process.spawn(Box::pin(run.map(move |ended| ended.unwrap_or_else(|error| stopped(error.to_string())))));
+            }
+            Machine::Worker(number) => {
+                let start = Worker::start(number, self.workers.lock()[number].journal.clone());
+                process.spawn(Box::pin(start.map(move |started| match started {
+                    Ok(worker) => cluster().workers.lock()[number].worker = Some(worker),
+                    Err(error) => stopped(error.to_string()),
+                })));
+            }
+            Machine::Client(_) | Machine::Operator => {}
+        }
+        process
+    }
+
+    /// Cuts the power of a machine.
+    pub(crate) fn crash(&self, machine: Machine) {
+        self.check_running();
+        let Some(process) = self.processes.lock().remove(&machine) else { return };
+        process.kill();
+        match machine {
+            Machine::Master(host) => {
+                event("crash", format_args!("{machine}"));
+                let Host { log_disk, file_disk, log, master } = &mut self.hosts.lock()[host];
+                process.enter(|| (*log, *master) = (None, None));
+                log_disk.crash();
+                file_disk.crash();
+            }
+            Machine::Worker(number) => {
+                event("worker crash", format_args!("{machine}"));
+                process.enter(|| self.workers.lock()[number].worker = None);
+            }
+            Machine::Client(_) | Machine::Operator => {}
         }
     }
 
-    fn check_no_lease_before(&self, term: u64) {
-        for (process, log) in (0..self.host_count()).filter_map(|host| self.master(host)) {
-            let is_earlier = log.leadership().borrow().is_some_and(|other| other < term);
-            if is_earlier && !self.has_broken_clocks && process.enter(|| log.read_lease().is_ok()) {
-                fail(Violation::TwoLeaders(format!("term {term} began during the lease of member {}", log.id())));
+    /// Stops a master or a worker as SIGTERM does, and then cuts the power.
+    pub(crate) async fn shut_down(&self, machine: Machine) {
+        let Some(process) = self.process(machine) else { return };
+        if let Machine::Master(host) = machine
+            && let Some((_, log)) = self.master(host)
+        {
+            event("shutdown", format_args!("{machine}"));
+            process.run(async move { log.shutdown().await }).await;
+        } else if let Some(worker) = self.worker(machine) {
+            event("worker drained", format_args!("{machine}"));
+            process.run(async move { Box::pin(worker.agent.drain(Box::pin(sleep_ms(500..2000)))).await }).await;
+        }
+        if process.is_alive() {
+            self.crash(machine);
+        }
+    }
+
+    /// Hands a connection to the server of a machine; `None` if none listens.
+    pub(crate) fn accept(&self, machine: Machine, connection: Connection) -> Option<()> {
+        let serve = match machine {
+            Machine::Master(host) => self.hosts.lock()[host].master.as_ref()?.serve(connection).map(drop).boxed(),
+            _ => self.worker(machine)?.serve(connection).boxed(),
+        };
+        self.process(machine).map(|process| process.spawn(serve))
+    }
+
+    /// No simulated fault justifies that a log stops.
+    pub(crate) fn check_running(&self) {
+        for (process, log) in self.masters() {
+            if let Some(why) = log.stopped_by() {
+                fail(Violation::Stopped(format!("{}: {why}", process.machine())));
             }
         }
     }
 
-    /// Cuts the power of `host`.
-    pub(crate) fn crash(&self, host: usize) {
-        self.check_running(host);
-        let Host { log_disk, file_disk, process, log } = &mut self.hosts.lock()[host];
-        let Some(process) = process.take() else { return };
-        event("crash", format_args!("host {host}"));
-        process.kill();
-        *log = None;
-        log_disk.crash();
-        file_disk.crash();
-    }
-
-    /// Stops the master of `host` as SIGTERM does, and then cuts the power.
-    pub(crate) async fn shut_down(&self, host: usize) {
-        let Some((process, log)) = self.master(host) else { return };
-        event("shutdown", format_args!("host {host}"));
-        log.shutdown().await;
-        if self.hosts.lock()[host].process == Some(process) {
-            self.crash(host);
-        }
-    }
-
-    /// No simulated fault justifies that a log stops.
-    pub(crate) fn check_running(&self, host: usize) {
-        if let Some((_, log)) = self.master(host)
-            && let Some(why) = log.stopped_by()
-        {
-            fail(Violation::Stopped(format!("host {host}: {why}")));
-        }
+    pub(crate) fn process(&self, machine: Machine) -> Option<Process> {
+        self.processes.lock().get(&machine).copied()
     }
 
     pub(crate) fn master(&self, host: usize) -> Option<(Process, Log)> {
-        let host = &self.hosts.lock()[host];
-        host.process.zip(host.log.clone())
+        self.process(Machine::Master(host)).zip(self.hosts.lock()[host].log.clone())
+    }
+
+    /// The masters whose logs run.
+    pub(crate) fn masters(&self) -> impl Iterator<Item = (Process, Log)> {
+        (0..self.host_count()).filter_map(|host| self.master(host))
+    }
+
+    fn worker(&self, machine: Machine) -> Option<Arc<Worker>> {
+        let Machine::Worker(number) = machine else { return None };
+        self.workers.lock()[number].worker.clone()
     }
 
     /// The host that serves the latest term.
@@ -153,12 +229,12 @@ impl Cluster {
     }
 
     /// Asks the leader once, as an operator would. Returns whether the change was confirmed.
-    pub(crate) async fn change_members(self: &Arc<Self>, change: MemberChange) -> bool {
+    pub(crate) async fn change_members(&self, change: MemberChange) -> bool {
         sleep_ms(0..50).await;
-        let Some(to) = self.leader() else { return false };
-        let call = network::call(self.clone(), Link { from: CLIENTS, to }, move |log| async move {
+        let Some(leader) = self.leader() else { return false };
+        let call = network::call(Machine::Operator, leader, move |log| async move {
             match change {
-                MemberChange::Add(host) => log.add_member(member_id(host), host.to_string()).await,
+                MemberChange::Add(host) => log.add_member(member_id(host), Machine::Master(host).address()).await,
                 MemberChange::Remove(host) => log.remove_member(member_id(host)).await,
             }
         });
@@ -168,4 +244,8 @@ impl Cluster {
 
 fn member_id(host: usize) -> u64 {
     FOUNDER_ID + host as u64
+}
+
+pub(crate) fn host_of(member_id: u64) -> usize {
+    (member_id - FOUNDER_ID) as usize
 }

@@ -1,119 +1,189 @@
-//! The faults of a random history. They overlap, and half of them hit the leader.
+//! The faults of a random history. They overlap, and half of those of masters hit the leader.
 
-use std::sync::Arc;
+use std::time::Duration;
 
+use citius_raft::host::timeout;
+use futures::channel::oneshot;
 use futures::future::join_all;
 
-use crate::cluster::{Cluster, MemberChange};
-use crate::executor::{Clocks, chance, choose, event, now_us, random, random_index, sleep_ms};
+use crate::Bug;
+use crate::cluster::{MemberChange, cluster};
+use crate::executor::{Clocks, Sleep, chance, choose, event, now_us, random, random_index, sleep_ms};
 use crate::log_disk::SYNC_MS;
-use crate::network::Link;
+use crate::network::{Link, Machine};
+use crate::scenario::CLIENTS;
 
 /// All faults begin within this time.
 const PERIOD_MS: u64 = 3000;
 const FAULTS_MAX: u64 = 8;
 const MEMBERSHIP_ATTEMPTS_MAX: usize = 40;
+/// How long a fault waits for a change of the under-store.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 const DAY_US: u64 = 24 * 3_600_000_000;
 
 /// Returns when every fault has begun and ended.
-pub(crate) async fn inject(cluster: &Arc<Cluster>) {
-    join_all((0..random(2..FAULTS_MAX + 1)).map(|_| inject_one(cluster))).await;
+pub(crate) async fn inject() {
+    join_all((0..random(2..FAULTS_MAX + 1)).map(|_| inject_one())).await;
 }
 
-async fn inject_one(cluster: &Arc<Cluster>) {
+async fn inject_one() {
     sleep_ms(0..PERIOD_MS).await;
+    if cluster().has_broken_clocks {
+        change_clocks(choose(&masters()), "monotonic clock jump", |clocks| {
+            clocks.monotonic_offset_us += random(0..DAY_US) as i64
+        });
+    }
+    match random(0..20) {
+        0..3 => interrupt_store_change().await,
+        3..5 => {
+            let percent = random(5..50);
+            event("unreliable store", format_args!("{percent}%"));
+            cluster().store.lock().fault_percent = percent;
+            duration().await;
+            cluster().store.lock().fault_percent = 0;
+        }
+        5 | 6 => interrupt(choose(&workers())).await,
+        // A drain persists files, which broken clocks make unsafe.
+        7 if !cluster().has_broken_clocks => shut_down(choose(&workers())).await,
+        8 => interrupt(Machine::Client(random_index(CLIENTS))).await,
+        _ => disturb_masters().await,
+    }
+}
+
+async fn disturb_masters() {
+    let cluster = cluster();
     let host = cluster.leader().filter(|_| chance(50)).unwrap_or_else(|| random_index(cluster.host_count()));
     // Faults do the most harm in the middle of a write, so half of them wait a little for one.
     let deadline_us = now_us() + choose(&[0, 500_000]);
     while now_us() < deadline_us && !cluster.hosts.lock()[host].log_disk.is_syncing() {
         sleep_ms(1..6).await;
     }
-    let hosts = 0..cluster.host_count();
-    // Some faults end within a lease, and some outlast a leader without a quorum.
-    let duration = sleep_ms(0..choose(&[100, 2000, 2000, 5000]));
-    if cluster.has_broken_clocks {
-        change_clocks(cluster, random_index(hosts.end), "monotonic clock jump", |clocks| {
-            clocks.monotonic_offset_us += random(0..DAY_US)
-        });
-    }
+    let master = Machine::Master(host);
     match random(0..14) {
-        0 | 1 => {
-            cluster.crash(host);
-            duration.await;
-            cluster.start(host);
-        }
+        0 | 1 => crash(master, duration()).await,
         2 => {
-            event("power failure", format_args!("all hosts"));
-            hosts.clone().for_each(|host| cluster.crash(host));
-            join_all(hosts.map(|host| async move {
-                sleep_ms(0..1500).await;
-                cluster.start(host);
-            }))
-            .await;
+            let machines = if chance(50) { masters() } else { [masters(), workers()].concat() };
+            event("power failure", format_args!("{machines:?}"));
+            join_all(machines.into_iter().map(|machine| crash(machine, sleep_ms(0..1500)))).await;
         }
-        3 => {
-            cluster.shut_down(host).await;
-            duration.await;
-            cluster.start(host);
-        }
-        4..=6 => {
-            let links = partition(host, hosts.end);
-            cluster.network.lock().cut.extend(&links);
-            duration.await;
-            cluster.network.lock().cut.retain(|link| !links.contains(link));
-            event("partition healed", format_args!("around host {host}"));
-        }
+        3 => shut_down(master).await,
+        4..=6 => partition(master).await,
         7 => {
             let percent = random(3..30);
             event("unreliable network", format_args!("{percent}%"));
             cluster.network.lock().fault_percent = percent;
-            duration.await;
+            duration().await;
             cluster.network.lock().fault_percent = 0;
         }
         8 | 9 => {
-            event("slow disk", format_args!("host {host}"));
+            event("slow disk", format_args!("{master}"));
             cluster.hosts.lock()[host].log_disk.set_sync_ms(50..1500);
-            duration.await;
+            duration().await;
             cluster.hosts.lock()[host].log_disk.set_sync_ms(SYNC_MS);
         }
-        10 => change_clocks(cluster, host, "pause", |clocks| clocks.paused_until_us = now_us() + random(0..2_500_000)),
-        11 => change_clocks(cluster, host, "wall clock jump", |clocks| {
+        10 => pause(master).await,
+        11 => change_clocks(master, "wall clock jump", |clocks| {
             clocks.wall_offset_us = random(0..2 * DAY_US) as i64 - DAY_US as i64
         }),
-        12 => change_members(cluster, MemberChange::Add(cluster.add_host()), "member added").await,
+        12 => change_members(MemberChange::Add(cluster.add_host()), "member added").await,
         // The removed master goes on running, and must disturb nobody.
-        _ => change_members(cluster, MemberChange::Remove(host), "member removed").await,
+        _ => change_members(MemberChange::Remove(host), "member removed").await,
     }
 }
 
-/// The links of a partition around `host`.
-fn partition(host: usize, host_count: usize) -> Vec<Link> {
-    let other = random_index(host_count);
-    let is_in_pair = |end| end == host || end == other;
-    let shapes = [
-        ("isolated", &(|link: &Link| link.from == host || link.to == host) as &dyn Fn(&Link) -> bool),
-        ("isolated with the other", &|link: &Link| is_in_pair(link.from) != is_in_pair(link.to)),
-        ("cut from the other", &|link: &Link| is_in_pair(link.from) && is_in_pair(link.to)),
-        ("unable to send", &|link: &Link| link.from == host),
-        ("unable to receive", &|link: &Link| link.to == host),
-    ];
-    let (shape, is_cut) = choose(&shapes);
-    event("partition", format_args!("host {host} is {shape} (the other is {other})"));
-    (0..host_count).flat_map(|from| (0..host_count).map(move |to| Link { from, to })).filter(is_cut).collect()
+/// Gives the next change of the under-store a fault, and often its sender too.
+async fn interrupt_store_change() {
+    let (watcher, sender) = oneshot::channel();
+    cluster().store.lock().watcher = Some(watcher);
+    match timeout(WATCH_TIMEOUT, sender).await {
+        Ok(Ok(sender)) if chance(70) => interrupt(sender).await,
+        _ => {}
+    }
 }
 
-fn change_clocks(cluster: &Cluster, host: usize, kind: &'static str, change: impl FnOnce(&mut Clocks)) {
-    if let Some(process) = cluster.hosts.lock()[host].process {
-        event(kind, format_args!("host {host}"));
+async fn interrupt(machine: Machine) {
+    match random(0..3) {
+        0 if !matches!(machine, Machine::Client(_)) => crash(machine, duration()).await,
+        1 => pause(machine).await,
+        _ => partition(machine).await,
+    }
+}
+
+async fn crash(machine: Machine, downtime: Sleep) {
+    cluster().crash(machine);
+    downtime.await;
+    cluster().start(machine);
+}
+
+async fn shut_down(machine: Machine) {
+    cluster().shut_down(machine).await;
+    duration().await;
+    cluster().start(machine);
+}
+
+async fn pause(machine: Machine) {
+    let duration_ms = random(0..3000);
+    change_clocks(machine, "pause", |clocks| {
+        clocks.paused_until_us = clocks.paused_until_us.max(now_us() + duration_ms * 1000);
+        if cluster().has_bug(Bug::StaleRead) && matches!(machine, Machine::Master(_)) {
+            clocks.monotonic_offset_us -= (duration_ms * clocks.rate_permille) as i64;
+        }
+    });
+    sleep_ms(duration_ms..duration_ms + 1).await;
+}
+
+/// Most partitions around a master spare workers and clients, so that a leader that was replaced still gets requests.
+async fn partition(machine: Machine) {
+    let mut machines = masters();
+    let other = choose(&machines);
+    if chance(25) {
+        machines.extend(workers().into_iter().chain((0..CLIENTS).map(Machine::Client)));
+    }
+    machines.push(machine);
+    let is_in_pair = |end| end == machine || end == other;
+    let links: Vec<_> = {
+        let shapes = [
+            ("isolated", &(|link: &Link| link.from == machine || link.to == machine) as &dyn Fn(&Link) -> bool),
+            ("isolated with the other", &|link: &Link| is_in_pair(link.from) != is_in_pair(link.to)),
+            ("cut from the other", &|link: &Link| is_in_pair(link.from) && is_in_pair(link.to)),
+            ("unable to send", &|link: &Link| link.from == machine),
+            ("unable to receive", &|link: &Link| link.to == machine),
+        ];
+        let (shape, is_cut) = choose(&shapes);
+        event("partition", format_args!("{machine} is {shape} (the other is {other}) among {machines:?}"));
+        machines.iter().flat_map(|&from| machines.iter().map(move |&to| Link { from, to })).filter(is_cut).collect()
+    };
+    cluster().network.lock().cut.extend(&links);
+    duration().await;
+    cluster().network.lock().cut.retain(|link| !links.contains(link));
+    event("partition healed", format_args!("around {machine}"));
+}
+
+fn change_clocks(machine: Machine, kind: &'static str, change: impl FnOnce(&mut Clocks)) {
+    if let Some(process) = cluster().process(machine) {
+        event(kind, format_args!("{machine}"));
         process.change_clocks(change);
     }
 }
 
-async fn change_members(cluster: &Arc<Cluster>, change: MemberChange, kind: &'static str) {
+async fn change_members(change: MemberChange, kind: &'static str) {
     event("membership change asked", format_args!("{change:?}"));
     for _ in 0..MEMBERSHIP_ATTEMPTS_MAX {
-        if cluster.change_members(change).await {
+        if cluster().change_members(change).await {
             return event(kind, format_args!("{change:?}"));
         }
     }
+}
+
+/// Some faults end within a lease, and some outlast a leader without a quorum.
+fn duration() -> Sleep {
+    sleep_ms(0..choose(&[100, 2000, 2000, 5000]))
+}
+
+fn masters() -> Vec<Machine> {
+    (0..cluster().host_count()).map(Machine::Master).collect()
+}
+
+fn workers() -> Vec<Machine> {
+    (0..cluster().workers.lock().len()).map(Machine::Worker).collect()
 }

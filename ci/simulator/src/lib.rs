@@ -1,15 +1,19 @@
-//! A deterministic simulator of the control plane. docs/simulator.md says what it covers and how to replay a seed.
+//! A deterministic simulator of a cluster. docs/simulator.md says what it covers and how to replay a seed.
 //!
 //! ```text
-//!  scenario ── faults ──▶ cluster: hosts that start, pause and crash
-//!      │                     │
-//!  client ── network ──▶ master ──▶ citius-raft ──▶ citius-state        (these two are the real ones)
-//!      │                             │        │
-//!  linearizability, model         network   log_disk, file_disk
+//!  scenario, scale ── faults ──▶ cluster: machines that start, pause and crash
 //!
-//!  executor: every task, every clock and every random number, on one thread
+//!  client: citius-client ── socket ──▶ master: citius-control ──▶ citius-raft ──▶ network, log_disk, file_disk
+//!    │          │                        ▲          │
+//!    │        socket                   socket       └──────────┐
+//!    │          └──────▶ worker: the agent of citius-engine ───┴──▶ citius-object-stores ──▶ store
+//!  linearizability, model       └──▶ blocks
+//!
+//!  executor, tokio_runtime, system: every task, every clock and every random number, on one thread
 //! ```
+//! The crates named citius-* are the real ones.
 
+mod blocks;
 mod client;
 mod cluster;
 mod executor;
@@ -21,7 +25,18 @@ mod master;
 mod model;
 mod network;
 mod report;
+mod scale;
 mod scenario;
+mod socket;
+mod store;
+mod system;
+mod tokio_runtime;
+mod worker;
+
+use std::path::Path;
+use std::process::Command;
+
+use clap::ValueEnum;
 
 pub use report::{Report, Violation};
 
@@ -34,13 +49,16 @@ pub struct Options {
     /// A bug to plant, to see that it is found
     #[arg(long, value_enum)]
     pub bug: Option<Bug>,
-    /// Print every fault, election and operation
+    /// The number of workers in the scenario `scale`
+    #[arg(long, default_value_t = 1000)]
+    pub workers: usize,
+    /// Print every fault, election, command, request to the under-store, operation and log line
     #[arg(long)]
     pub trace: bool,
 }
 
 /// The faults of a history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
     /// Faults of all kinds, on one to five masters
     #[default]
@@ -51,20 +69,46 @@ pub enum Scenario {
     LeaderShutdown,
     /// The fsyncs of three masters take seconds, and then the leader crashes
     SlowDisks,
+    /// No faults, many workers, and ten clients for each
+    Scale,
 }
 
 /// A planted bug. It lives in the parts that the simulator puts around the real ones, so no master contains it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Bug {
     /// The state does not recognize a retry
     DroppedDeduplication,
     /// The log confirms writes before they are on disk
     SkippedFsync,
-    /// The leader reads without checking its lease
+    /// The lease of a leader does not count the time of a pause
     StaleRead,
+    /// The retries of a delete go on when their master has lost its lease
+    DeposedLeaderDeletes,
+    /// An upload that was given up can still be completed
+    LateUpload,
+    /// The checks of an exclusive create miss a new object
+    TwoWinners,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.
+///
+/// A process can do this only once, because tokio mixes a global counter into its random numbers.
 pub fn simulate(seed: u64, options: Options) -> Report {
-    executor::run(seed, options.trace, scenario::run(options))
+    executor::run(seed, options, move || Box::pin(scenario::run(options)))
+}
+
+/// Simulates one history in a new process of `program`, which is the binary of this crate.
+pub fn simulate_in(program: &Path, seed: u64, options: Options) -> Report {
+    let Options { scenario, bug, workers, trace } = options;
+    let mut command = Command::new(program);
+    command
+        .args(["--json", &format!("--seed={seed}"), &format!("--workers={workers}")])
+        .args(trace.then_some("--trace"));
+    command.args(scenario.to_possible_value().map(|it| format!("--scenario={}", it.get_name())));
+    command.args(bug.and_then(|bug| bug.to_possible_value()).map(|it| format!("--bug={}", it.get_name())));
+    let output = command.output().expect("the simulator can be started");
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
+        let why = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+        Report { violation: Some(Violation::Stopped(why)), ..Report::default() }
+    })
 }

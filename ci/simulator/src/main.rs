@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use citius_simulator::{Options, simulate};
+use citius_simulator::{Options, simulate, simulate_in};
 use clap::Parser;
 
-/// Simulate histories of the Citius control plane, and check them
+/// Simulate histories of a Citius cluster, and check them
 #[derive(Parser)]
 struct Arguments {
     /// The seed of the first history
@@ -16,31 +16,43 @@ struct Arguments {
     /// The number of histories, with consecutive seeds
     #[arg(long, default_value_t = 1)]
     histories: usize,
+    /// Print the report of one history as JSON
+    #[arg(long, conflicts_with = "histories")]
+    json: bool,
     #[command(flatten)]
     options: Options,
 }
 
 fn main() -> ExitCode {
-    let Arguments { seed, histories, options } = Arguments::parse();
-    let (mut events, mut failovers_ms) = (BTreeMap::<_, u64>::new(), Vec::new());
+    let Arguments { seed, histories, json, options } = Arguments::parse();
+    if json {
+        let report = simulate(seed, options);
+        println!("{}", serde_json::to_string(&report).expect("a report has only text and numbers"));
+        return ExitCode::from(u8::from(report.violation.is_some()));
+    }
+    let program = std::env::current_exe().expect("the program knows its path");
+    let (mut events, mut measurements) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, Vec<u64>>::new());
     let (mut violations, mut simulated_ms, mut fingerprint) = (0, 0, 0);
     for seed in (seed..=u64::MAX).take(histories) {
-        let report = simulate(seed, options);
+        let report = if histories == 1 { simulate(seed, options) } else { simulate_in(&program, seed, options) };
         report.trace.iter().for_each(|line| println!("{line}"));
         if let Some(violation) = report.violation {
             println!("seed {seed}: {violation}");
             violations += 1;
         }
         report.events.into_iter().for_each(|(kind, count)| *events.entry(kind).or_default() += count);
-        failovers_ms.extend(report.failover_ms);
+        report.measurements.into_iter().for_each(|(name, value)| measurements.entry(name).or_default().push(value));
         simulated_ms += report.simulated_ms;
         fingerprint ^= report.fingerprint;
     }
     events.iter().for_each(|(kind, count)| println!("{count:>10} {kind}"));
-    failovers_ms.sort_unstable();
-    if let Some(longest) = failovers_ms.last() {
-        let [median, p99] = [50, 99].map(|percent| failovers_ms[(failovers_ms.len() - 1) * percent / 100]);
-        println!("failover: median {median} ms, 99th percentile {p99} ms, longest {longest} ms");
+    for (name, mut values) in measurements {
+        values.sort_unstable();
+        let [median, p99, max] = [50, 99, 100].map(|percent| values[(values.len() - 1) * percent / 100]);
+        match histories {
+            1 => println!("{name}: {max}"),
+            _ => println!("{name}: median {median}, 99th percentile {p99}, maximum {max}"),
+        }
     }
     let simulated_s = simulated_ms / 1000;
     println!(

@@ -1,63 +1,102 @@
-//! A small master: it turns operations into commands and queries of the real state, over an empty under-store.
+//! The process of a master: the real log, state and service, and the checks of each of their steps.
 
-use std::io;
 use std::sync::Arc;
 
-use citius_raft::{Machine, Position, Raft, SnapshotWriter};
-use citius_state::{
-    Action, Answer, Caller, Change, Command, Create, IntentId, MountOptions, MountSpec, Overlay, PriorVersions, Reply,
-    State,
-};
-use citius_wire::units::BLOCK_BYTES_MIN;
-use citius_wire::{
-    ClusterId, Failure, FileKey, Incarnation, MacKey, Member, MountId, NamespacePath, Place, Serial, Status, WorkerId,
-    WriteType,
-};
+use citius_control::host::{HostedMaster, Interceptor, StateMachine};
+use citius_control::{MasterConfig, RootSpec};
+use citius_raft::host::Stores;
+use citius_raft::{Config, Position, Raft};
+use citius_state::{Applied, Command, State};
+use citius_wire::{Failure, Serial};
 
-use crate::cluster::Cluster;
+use crate::cluster::{TOKEN, cluster};
 use crate::executor::{event, fail};
-use crate::model::{FileId, Listing, Operation, Outcome, PATHS};
-use crate::{Bug, Violation};
+use crate::network::{Machine, SimulatedTransport};
+use crate::{Bug, Scenario, Violation, store};
 
-const ROOT: MountId = MountId(1);
+/// These are shorter than the defaults, so that writers and workers expire within a history.
+const WRITER_LEASE_MS: u32 = 3000;
+const HEARTBEAT_MS: u32 = 500;
+const HEARTBEATS_MISSED_MAX: u32 = 4;
+/// The default of a master with enough file descriptors.
+const CONNECTIONS_MAX: usize = 16_384;
 
-pub(crate) type Log = Raft<CheckedState>;
-
-/// The real state. Each step is compared with the same step of all other masters.
-pub(crate) struct CheckedState {
-    pub(crate) state: State,
-    cluster: Arc<Cluster>,
-    host: usize,
-}
+pub(crate) type Log = Raft<StateMachine>;
 
 /// A step of the state.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AppliedCommand {
     at: Position,
     command: Command,
-    answer: Answer,
+    answer: Result<Applied, Failure>,
 }
 
-impl CheckedState {
-    pub(crate) fn new(cluster: Arc<Cluster>, host: usize) -> CheckedState {
-        CheckedState { state: State::new(), cluster, host }
+/// Runs until the log stops.
+pub(crate) async fn run(host: usize, stores: Stores) -> Result<(), citius_control::Error> {
+    let config = Config {
+        address: Machine::Master(host).address(),
+        transport: Some(Arc::new(SimulatedTransport { host })),
+        snapshot_log_bytes: cluster().snapshot_log_bytes,
+        snapshot_piece_bytes: 700,
+        ..Config::default()
+    };
+    let machine = StateMachine { state: State::new(), interceptor: Some(Box::new(StepChecker { host })) };
+    let log = Log::start(stores, config, machine).await?;
+    let mut leadership = log.leadership();
+    leadership.mark_changed();
+    cluster().hosts.lock()[host].log = Some(log.clone());
+    let master = HostedMaster::start(master_config(), log).await?;
+    cluster().hosts.lock()[host].master = Some(master);
+    while leadership.changed().await.is_ok() {
+        let Some(term) = *leadership.borrow_and_update() else { continue };
+        event("leader", format_args!("master-{host} in term {term}"));
+        // The planted stale read must be found by the results of clients.
+        if !cluster().has_broken_clocks && !cluster().has_bug(Bug::StaleRead) {
+            check_no_lease_before(term);
+        }
+    }
+    Ok(())
+}
+
+fn master_config() -> MasterConfig {
+    // No file can be made in this home. The master only warns that it cannot record its address.
+    let mut config = MasterConfig::new("/dev/null", TOKEN);
+    let sync_interval_ms = Some(cluster().sync_interval_ms);
+    config.root = Some(RootSpec { uri: store::URI.to_owned(), options: Vec::new(), sync_interval_ms });
+    config.under_stores = store::REGISTRY;
+    config.rpc_connections_max = CONNECTIONS_MAX;
+    if cluster().options.scenario == Scenario::Random {
+        config.lease_ms = WRITER_LEASE_MS;
+        config.heartbeat_ms = HEARTBEAT_MS;
+        config.heartbeats_missed_max = HEARTBEATS_MISSED_MAX;
+    }
+    config
+}
+
+fn check_no_lease_before(term: u64) {
+    for (process, log) in cluster().masters() {
+        let is_earlier = log.leadership().borrow().is_some_and(|other| other < term);
+        if is_earlier && process.enter(|| log.read_lease().is_ok()) {
+            fail(Violation::TwoLeaders(format!("term {term} began during the lease of member {}", log.id())));
+        }
     }
 }
 
-impl Machine for CheckedState {
-    type Reply = Answer;
+/// Compares each step of a master with the same step of all others.
+struct StepChecker {
+    host: usize,
+}
 
-    fn apply(&mut self, at: Position, command: &[u8]) -> io::Result<Answer> {
-        let mut command = Command::decode(command).map_err(|failure| io::Error::other(failure.message))?;
+impl Interceptor for StepChecker {
+    fn apply(&self, state: &mut State, at: Position, mut command: Command) -> Result<Applied, Failure> {
         if let Some(caller) = &mut command.caller
-            && self.cluster.bug == Some(Bug::DroppedDeduplication)
+            && cluster().has_bug(Bug::DroppedDeduplication)
         {
+            caller.client.0.reverse();
             caller.serial = Serial(at.index << 32 | u64::from(at.slot));
         }
-        let is_retry = command.caller.is_some_and(|caller| matches!(self.state.answer(caller), Ok(Some(_))));
-        let answer = self.state.apply(&command, at.time_ms).map(|applied| applied.reply);
-        let step = AppliedCommand { at, command, answer };
-        let mut applied = self.cluster.applied.lock();
+        let step = AppliedCommand { at, answer: state.apply(&command, at.time_ms), command };
+        let mut applied = cluster().applied.lock();
         if applied
             .range(..(at.index, at.slot))
             .next_back()
@@ -66,145 +105,26 @@ impl Machine for CheckedState {
             fail(Violation::Diverged(format!("the time of the log goes back at {at:?}")));
         }
         let first = applied.entry((at.index, at.slot)).or_insert_with(|| {
+            let reply = step.answer.as_ref().map(|applied| &applied.reply);
             event(
-                if is_retry { "retry deduplicated" } else { "command applied" },
-                format_args!("host {} at {at:?}", self.host),
+                "command applied",
+                format_args!("master-{} at {}: {:?} -> {reply:?}", self.host, at.index, step.command.change),
             );
-            self.state.validate();
+            // It takes time in proportion to the size of the state.
+            if cluster().options.scenario != Scenario::Scale {
+                state.validate();
+            }
             step.clone()
         });
         if *first != step {
-            fail(Violation::Diverged(format!("host {} applied {step:?} instead of {first:?}", self.host)));
+            fail(Violation::Diverged(format!("master-{} applied {step:?} instead of {first:?}", self.host)));
         }
-        Ok(step.answer)
+        step.answer
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
-        let frozen = self.state.freeze();
-        Box::new(move |out| frozen?.write_to(out))
+    fn on_restored(&self, state: &State) {
+        let kind = if cluster().master(self.host).is_some() { "snapshot installed" } else { "snapshot loaded" };
+        event(kind, format_args!("master-{}", self.host));
+        state.validate();
     }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        let kind = if self.cluster.master(self.host).is_some() { "snapshot installed" } else { "snapshot loaded" };
-        event(kind, format_args!("host {}", self.host));
-        self.state = State::restore(from)?;
-        self.state.validate();
-        Ok(())
-    }
-}
-
-/// Mounts the root and registers a worker.
-pub(crate) async fn initialize(log: Log) {
-    let root = MountSpec {
-        uri: "file:///data".to_owned(),
-        options: MountOptions::default(),
-        read_only: false,
-        sync_interval_ms: 0,
-    };
-    let member = Member {
-        worker: WorkerId(1),
-        incarnation: Incarnation(1),
-        data_address: "worker:1".to_owned(),
-        socket_path: String::new(),
-        host: "worker".to_owned(),
-        shards: 1,
-        weight: 1,
-    };
-    let changes = [
-        Change::Init { cluster: ClusterId([1; 16]), keys: vec![MacKey([2; 32])], root },
-        Change::Register { member, backing: String::new(), memory_bytes: 1 },
-    ];
-    let commands = changes.map(|change| Command { caller: None, change }.encode().into());
-    let answers = log.propose_batch(commands.into()).await.expect("the founder leads");
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
-}
-
-/// Executes one attempt of an operation. `None` asks the client to try again.
-pub(crate) async fn serve(cluster: &Cluster, log: &Log, caller: Caller, operation: Operation) -> Option<Outcome> {
-    let log = &log.for_term((*log.leadership().borrow())?);
-    let Some(change) = change_of(operation) else { return list(cluster, log).await.map(Outcome::Listed) };
-    let result = match propose(log, Some(caller), change).await? {
-        Ok(Reply::Intent(intent)) => finish_intent(log, intent).await?,
-        answer => answer.map(drop),
-    };
-    match result {
-        Ok(()) => Some(Outcome::Done),
-        Err(failure) if failure.status.is_retryable() => {
-            // The name may be claimed by an intent of an earlier leader.
-            drop(finish_intent(log, log.with_state(|checked| pending_intent(&checked.state))?).await);
-            None
-        }
-        Err(failure) => Some(Outcome::Refused(failure.status)),
-    }
-}
-
-async fn propose(log: &Log, caller: Option<Caller>, change: Change) -> Option<Answer> {
-    log.propose(Command { caller, change }.encode()).await.ok()
-}
-
-/// Logs the answer of the under-store, which has no file to rename.
-async fn finish_intent(log: &Log, intent: IntentId) -> Option<Result<(), Failure>> {
-    let is_missing = log.with_state(|checked| {
-        checked
-            .state
-            .intent(intent)
-            .map(|intent| matches!(intent.action, Action::Rename { .. }) && !intent.moves_overlay_file)
-    })?;
-    let result = if is_missing { Err(Failure::new(Status::NotFound, "no such file")) } else { Ok(()) };
-    propose(log, None, Change::IntentDone { intent, result: result.clone() }).await.map(|_| result)
-}
-
-fn pending_intent(state: &State) -> Option<IntentId> {
-    state.intents().next().map(|intent| intent.id)
-}
-
-async fn list(cluster: &Cluster, log: &Log) -> Option<Listing> {
-    if cluster.has_broken_clocks {
-        // A command that changes nothing proves without a clock that this master leads.
-        propose(log, None, Change::OrphanedUploadCleaned { file: key_of(0) }).await?.ok()?;
-    } else if cluster.bug != Some(Bug::StaleRead) {
-        log.read_lease().ok()?;
-    }
-    // A real master holds readers back with locks while names change.
-    log.with_state(|CheckedState { state, .. }| {
-        pending_intent(state).is_none().then(|| PATHS.map(|path| file_at(state, path)))
-    })
-}
-
-fn file_at(state: &State, path: &str) -> Option<FileId> {
-    let path = NamespacePath::parse(path).expect("the paths are valid");
-    match state.resolve(&path).expect("the root is mounted").overlay {
-        Overlay::File(file) => Some(u128::from_le_bytes(file.key.0) as FileId),
-        _ => None,
-    }
-}
-
-fn key_of(file: FileId) -> FileKey {
-    FileKey(u128::from(file).to_le_bytes())
-}
-
-/// `None` for a read.
-fn change_of(operation: Operation) -> Option<Change> {
-    let path = |name: usize| PATHS[name].to_owned();
-    let begin = |action| Change::IntentBegin { mount: ROOT, action, versions: PriorVersions::default() };
-    Some(match operation {
-        Operation::List => return None,
-        Operation::Create { name, file, overwrite } => Change::Create(Create {
-            path: path(name),
-            mount: ROOT,
-            place: Place::of_path(ROOT, PATHS[name]),
-            file: key_of(file),
-            write_type: WriteType::MustCache,
-            block_bytes: BLOCK_BYTES_MIN,
-            overwrite,
-            replaces: None,
-            // Longer than all jumps of the clocks together, because the model knows no time.
-            lease_ms: u32::MAX,
-        }),
-        Operation::Complete { file } => Change::Complete { file: key_of(file), length: 1 },
-        Operation::Delete { name } => begin(Action::Delete { path: path(name), recursive: false }),
-        Operation::Rename { from, to, overwrite } => {
-            begin(Action::Rename { from: path(from), to: path(to), overwrite })
-        }
-    })
 }

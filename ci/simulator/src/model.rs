@@ -1,68 +1,87 @@
 //! The specification: a namespace of a few files, which executes one operation at a time.
+//!
+//! It knows no time, so a writer may have lost its lease at any moment. A create may therefore take the path from another
+//! writer, whose close then cannot succeed.
 
 use citius_wire::Status;
 
 /// The paths that clients use, by name. They are few, so that operations collide.
-pub(crate) const PATHS: [&str; 3] = ["/a", "/b", "/dir/c"];
+pub(crate) const PATHS: [&str; 4] = ["/a", "/b", "/dir/c", "/dir/lock"];
+/// The last name is only ever created exclusively, so at most one writer may succeed.
+pub(crate) const LOCK: Name = PATHS.len() - 1;
 
 /// An index into [`PATHS`].
 pub(crate) type Name = usize;
-/// The identity of a file. Each create has its own.
+/// The identity of a file, which is also its length. Each create has its own.
 pub(crate) type FileId = u64;
-/// The complete file at each name.
-pub(crate) type Listing = [Option<FileId>; PATHS.len()];
 
-/// A request of a client.
+/// A call of a client. `Look` is a stat, a read, or one name of a listing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation {
     Create { name: Name, file: FileId, overwrite: bool },
-    Complete { file: FileId },
+    Close { name: Name, file: FileId },
     Delete { name: Name },
     Rename { from: Name, to: Name, overwrite: bool },
-    List,
+    Look { name: Name },
 }
 
-/// The final answer to an operation.
+/// The result of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
+    Found(FileId),
     Refused(Status),
-    Listed(Listing),
+    /// The call has failed, and may take effect at any later time or never.
+    Unknown,
 }
 
 /// The state of the specification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Model {
-    files: Listing,
-    being_written: Listing,
+    files: [Option<FileId>; PATHS.len()],
+    being_written: [Option<FileId>; PATHS.len()],
 }
 
 impl Model {
-    pub(crate) fn execute(&mut self, operation: Operation) -> Outcome {
-        match operation {
-            Operation::List => return Outcome::Listed(self.files),
-            Operation::Create { name, .. } if self.being_written[name].is_some() => {
-                return Outcome::Refused(Status::FileBusy);
+    /// Whether an operation can have this outcome, which changes nothing.
+    pub(crate) fn explains(&self, operation: Operation, outcome: Outcome) -> bool {
+        use Operation::{Create, Delete, Look, Rename};
+        match (operation, outcome) {
+            (Look { name }, Outcome::Found(file)) => self.files[name] == Some(file),
+            (Look { name } | Delete { name } | Rename { from: name, .. }, Outcome::Refused(Status::NotFound)) => {
+                self.files[name].is_none()
             }
-            Operation::Create { name, overwrite: false, .. } | Operation::Rename { to: name, overwrite: false, .. }
-                if self.files[name].is_some() =>
-            {
-                return Outcome::Refused(Status::AlreadyExists);
-            }
-            Operation::Create { name, file, .. } => self.being_written[name] = Some(file),
-            Operation::Complete { file } => match self.being_written.iter().position(|other| *other == Some(file)) {
-                Some(name) => self.files[name] = self.being_written[name].take(),
-                None => return Outcome::Refused(Status::Aborted),
-            },
-            Operation::Delete { name } => (self.files[name], self.being_written[name]) = (None, None),
-            Operation::Rename { from, to, .. } => {
-                (self.being_written[from], self.being_written[to]) = (None, None);
-                match self.files[from].take() {
-                    Some(file) => self.files[to] = Some(file),
-                    None => return Outcome::Refused(Status::NotFound),
-                }
-            }
+            (
+                Create { name, overwrite: false, .. } | Rename { to: name, overwrite: false, .. },
+                Outcome::Refused(Status::AlreadyExists),
+            ) => self.files[name].is_some(),
+            (Create { name, .. }, Outcome::Refused(Status::FileBusy)) => self.being_written[name].is_some(),
+            _ => false,
         }
-        Outcome::Done
     }
+
+    /// The state after a change, if that can succeed.
+    pub(crate) fn after(mut self, change: Operation) -> Option<Model> {
+        match change {
+            Operation::Create { name, file, overwrite } if overwrite || self.files[name].is_none() => {
+                self.being_written[name] = Some(file);
+            }
+            Operation::Close { name, file } if self.being_written[name] == Some(file) => {
+                self.files[name] = self.being_written[name].take();
+            }
+            Operation::Delete { name } => {
+                self.files[name].take().or(self.being_written[name].take())?;
+            }
+            Operation::Rename { from, to, overwrite } if overwrite || self.files[to].is_none() => {
+                self.files[to] = Some(self.files[from].take()?);
+                (self.being_written[from], self.being_written[to]) = (None, None);
+            }
+            _ => return None,
+        }
+        Some(self)
+    }
+}
+
+pub(crate) fn content_of(file: FileId) -> Vec<u8> {
+    vec![file as u8; file as usize]
 }

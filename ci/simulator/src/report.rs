@@ -3,25 +3,27 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// The events of a history, and its first violation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The violation that ended the history, if one did.
     pub violation: Option<Violation>,
     /// The number of events of each kind.
-    pub events: BTreeMap<&'static str, u64>,
+    pub events: BTreeMap<String, u64>,
     /// A line for each event, if a trace was asked for.
     pub trace: Vec<String>,
     /// A hash of which task ran when.
     pub fingerprint: u64,
     /// The simulated duration.
     pub simulated_ms: u64,
-    /// The time from the loss of the leader until another serves, in scenarios that are not random.
-    pub failover_ms: Option<u64>,
+    /// The figures of a scenario that is not random, by name.
+    pub measurements: BTreeMap<String, u64>,
 }
 
 /// A broken guarantee, with its details.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Violation {
     /// No order of the operations explains their results.
     NotLinearizable(String),
@@ -29,7 +31,15 @@ pub enum Violation {
     Diverged(String),
     /// A master began to lead while the lease of an earlier leader lasted.
     TwoLeaders(String),
-    /// A master panicked, failed, or could not start.
+    /// A master sent a change to the under-store without the lease of the leader.
+    Unfenced(String),
+    /// Two exclusive creates of one path were acknowledged.
+    TwoWinners(String),
+    /// A file has wrong bytes, or cannot be read after the faults have ended.
+    DataLost(String),
+    /// In the end the under-store does not hold exactly the persisted files of the namespace.
+    StoreDiffers(String),
+    /// A process panicked, failed, or could not start.
     Stopped(String),
     /// The cluster did not recover after the faults had ended.
     Stuck,
@@ -41,7 +51,11 @@ impl fmt::Display for Violation {
             Self::NotLinearizable(details) => write!(f, "the history is not linearizable: {details}"),
             Self::Diverged(details) => write!(f, "the masters diverged: {details}"),
             Self::TwoLeaders(details) => write!(f, "two masters served at once: {details}"),
-            Self::Stopped(details) => write!(f, "a master stopped: {details}"),
+            Self::Unfenced(details) => write!(f, "a master changed the under-store without a lease: {details}"),
+            Self::TwoWinners(details) => write!(f, "an exclusive create has two winners: {details}"),
+            Self::DataLost(details) => write!(f, "a file is lost: {details}"),
+            Self::StoreDiffers(details) => write!(f, "the under-store differs from the namespace: {details}"),
+            Self::Stopped(details) => write!(f, "a process stopped: {details}"),
             Self::Stuck => f.write_str("the cluster did not recover after the faults had ended"),
         }
     }

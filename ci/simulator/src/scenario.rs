@@ -1,108 +1,168 @@
 //! The course of a history: form a cluster, run clients under faults, let it recover, and check the result.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use futures::future::{join, join_all};
+use citius_wire::{Persistence, Status, WriteType};
+use futures::future::join_all;
 
 use crate::client::Client;
-use crate::cluster::{Cluster, MemberChange};
-use crate::executor::{choose, fail, now_us, report_failover, sleep_ms};
-use crate::linearizability::{self, Call};
-use crate::master::{self, Log};
-use crate::model::Operation;
-use crate::network::{self, CLIENTS, Link};
-use crate::{Options, Scenario, Violation, faults};
+use crate::cluster::{Cluster, MemberChange, cluster, host_of};
+use crate::executor::{chance, choose, event, fail, measure, now_us, sleep_ms};
+use crate::master::Log;
+use crate::model::{PATHS, content_of};
+use crate::network::Machine;
+use crate::{Options, Scenario, Violation, faults, linearizability, scale};
 
-const WRITERS: u8 = 3;
-/// One more client only reads, so it stays with a leader that can no longer commit.
-const READER: u8 = WRITERS;
-
-/// Frees the masters, which refer to their cluster, however the history ends.
-struct Teardown(Arc<Cluster>);
-
-impl Drop for Teardown {
-    fn drop(&mut self) {
-        (0..self.0.host_count()).for_each(|host| self.0.check_running(host));
-        self.0.hosts.lock().clear();
-    }
-}
+pub(crate) const CLIENTS: usize = 4;
+/// One client only reads, so it stays with a leader that can no longer commit.
+const READER: usize = 0;
+/// The timeouts of clients. One is shorter than many faults, so that calls fail and take effect later.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(options: Options) {
-    let Teardown(cluster) = &Teardown(Cluster::new(options));
-    let mut history = match options.scenario {
-        Scenario::Random => run_under_faults(cluster).await,
-        scenario => vec![lose_leader(cluster, scenario).await],
-    };
-    let mut last_reader = Client::new(cluster, history.len() as u8);
-    last_reader.call(Operation::List).await;
-    history.push(last_reader.calls);
-    if let Err(violation) = linearizability::check(&history) {
+    Cluster::create(options);
+    match options.scenario {
+        Scenario::Random => run_under_faults().await,
+        Scenario::Scale => return scale::run().await,
+        scenario => lose_leader(scenario).await,
+    }
+    wait_for(|| is_quiet().filter(|is_quiet| *is_quiet)).await;
+    Box::pin(check_files()).await;
+    if let Err(violation) = linearizability::check(&cluster().history.lock().calls) {
         fail(violation);
     }
-    check_equal_states(&wait_for(|| converged_members(cluster)).await);
+    check_equal_states(&wait_for(converged_members).await);
+    cluster().check_running();
 }
 
-async fn form(cluster: &Arc<Cluster>, size: usize) {
-    cluster.add_host();
-    let to = wait_for(|| cluster.leader()).await;
-    network::call(cluster.clone(), Link { from: CLIENTS, to }, master::initialize).await.expect("no fault has begun");
-    for _ in 1..size {
-        let host = cluster.add_host();
-        while !cluster.change_members(MemberChange::Add(host)).await {}
+pub(crate) struct Size {
+    pub(crate) masters: usize,
+    pub(crate) workers: usize,
+}
+
+/// Returns a client of the new cluster.
+pub(crate) async fn form(size: Size) -> Client {
+    let founder = cluster().add_host();
+    wait_for(|| cluster().hosts.lock()[founder].master.as_ref().map(|_| ())).await;
+    (0..size.workers).for_each(|_| cluster().add_worker());
+    wait_for(|| cluster().workers.lock().iter().all(|host| host.worker.is_some()).then_some(())).await;
+    let client = Client::connect(LONG_TIMEOUT).await;
+    client.0.mkdir("/dir", false).await.expect("no fault has begun");
+    for _ in 1..size.masters {
+        let host = cluster().add_host();
+        while !cluster().change_members(MemberChange::Add(host)).await {}
     }
+    client
 }
 
-async fn run_under_faults(cluster: &Arc<Cluster>) -> Vec<Vec<Call>> {
-    form(cluster, choose(&[1, 2, 3, 3, 3, 3, 3, 5])).await;
-    let has_faults = &AtomicBool::new(true);
-    let clients = (0..=READER).map(|number| async move {
-        let mut client = Client::new(cluster, number);
-        while has_faults.load(Ordering::Relaxed) {
-            if number == READER {
-                sleep_ms(0..500).await;
-                client.call(Operation::List).await;
-            } else {
-                sleep_ms(0..choose(&[20, 1500, 3000])).await;
-                client.change_something().await;
+async fn run_under_faults() {
+    static HAS_FAULTS: AtomicBool = AtomicBool::new(true);
+    form(Size { masters: choose(&[1, 2, 3, 3, 3, 3, 3, 5]), workers: choose(&[1, 2, 2, 3]) }).await;
+    let clients = join_all((0..CLIENTS).map(|number| {
+        cluster().start(Machine::Client(number)).run(async move {
+            let client = Client::connect(choose(&[SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT])).await;
+            while HAS_FAULTS.load(Ordering::Relaxed) {
+                if number == READER || chance(30) {
+                    Box::pin(client.look_at_something()).await;
+                    sleep_ms(0..300).await;
+                } else {
+                    Box::pin(client.change_something()).await;
+                    sleep_ms(0..choose(&[20, 1000, 2000])).await;
+                }
             }
-        }
-        client.calls
-    });
-    let faults = async {
-        faults::inject(cluster).await;
-        has_faults.store(false, Ordering::Relaxed);
-    };
-    join(join_all(clients), faults).await.0
+        })
+    }));
+    faults::inject().await;
+    event("faults ended", format_args!("the cluster must recover"));
+    HAS_FAULTS.store(false, Ordering::Relaxed);
+    clients.await;
 }
 
 /// Measures the time until another master has applied an entry of its own term, and so can serve.
-async fn lose_leader(cluster: &Arc<Cluster>, scenario: Scenario) -> Vec<Call> {
-    form(cluster, 3).await;
+async fn lose_leader(scenario: Scenario) {
+    let (cluster, client) = (cluster(), form(Size { masters: 3, workers: 1 }).await);
     if scenario == Scenario::SlowDisks {
         cluster.hosts.lock().iter().for_each(|host| host.log_disk.set_sync_ms(1000..2000));
     }
-    let mut client = Client::new(cluster, 0);
     sleep_ms(1000..1100).await;
-    client.change_something().await;
-    let (leader, lost_us) = (wait_for(|| cluster.leader()).await, now_us());
+    Box::pin(client.write(0, true)).await;
+    let (leader, lost_us) = (Machine::Master(wait_for(|| cluster.leader()).await), now_us());
     if scenario == Scenario::LeaderShutdown {
         cluster.shut_down(leader).await
     } else {
         cluster.crash(leader)
     }
     wait_for(|| cluster.leader()).await;
-    report_failover((now_us() - lost_us) / 1000);
-    client.change_something().await;
+    measure("failover in ms", (now_us() - lost_us) / 1000);
+    Box::pin(client.change_something()).await;
     cluster.start(leader);
-    client.calls
+}
+
+/// Whether all workers are back, and nothing is left to do in the under-store.
+fn is_quiet() -> Option<bool> {
+    let (workers, (_, leader)) = (cluster().workers.lock(), cluster().master(cluster().leader()?)?);
+    let is_settled = leader.with_state(|machine| {
+        let state = &machine.state;
+        // A drain that is cut short leaves lost files there.
+        let mut backlog = state.backlog().iter().filter_map(|(key, _)| state.file(key));
+        state.ring().members.len() == workers.len()
+            && backlog.all(|file| file.write_type == WriteType::MustCache && state.is_lost(file))
+            && state.intents().next().is_none()
+            && state.unsettled().next().is_none()
+    });
+    Some(
+        is_settled
+            && workers.iter().all(|host| host.worker.is_some())
+            && cluster().store.lock().requests_in_transit == 0,
+    )
+}
+
+/// Compares the namespace with the under-store. The calls are part of the history, so no acknowledged file may be missing.
+async fn check_files() {
+    let client = Client::connect(LONG_TIMEOUT).await;
+    // The call of a client that has given up may still be at work.
+    loop {
+        let applied = cluster().applied.lock().len();
+        let result = compare_files(&client).await;
+        if is_quiet() == Some(true) && applied == cluster().applied.lock().len() {
+            return result.unwrap_or_else(fail);
+        }
+        sleep_ms(100..200).await;
+    }
+}
+
+async fn compare_files(client: &Client) -> Result<(), Violation> {
+    let mut objects = cluster().store.lock().bucket.objects.clone();
+    for (name, path) in PATHS.into_iter().enumerate() {
+        let lost = |error| Violation::DataLost(format!("{path}: {error}"));
+        let info = match client.stat(name).await {
+            Err(error) if error.status() == Status::NotFound => continue,
+            info => info.map_err(lost)?,
+        };
+        let (file, stored) = (info.length, objects.remove(&path[1..]).map(|stored| stored.content));
+        // A `must-cache` file may be lost, and may hide an older object.
+        if info.persistence == Persistence::Persisted
+            || cluster().history.lock().write_types[file as usize - 1] != WriteType::MustCache
+        {
+            if stored != Some(content_of(file).into()) {
+                return Err(Violation::StoreDiffers(format!("{path} is file {file}, but the store has {stored:?}")));
+            }
+            client.read(name).await.map_err(lost)?;
+        }
+    }
+    match objects.keys().find(|key| !key.ends_with('/')) {
+        Some(key) => Err(Violation::StoreDiffers(format!("only the store has {key}"))),
+        None => Ok(()),
+    }
 }
 
 /// The members, if each has applied the whole log of the leader.
-fn converged_members(cluster: &Cluster) -> Option<Vec<Log>> {
-    let (_, leader) = cluster.master(cluster.leader()?)?;
+fn converged_members() -> Option<Vec<Log>> {
+    let (_, leader) = cluster().master(cluster().leader()?)?;
     let next_index = leader.metrics().next_index;
-    let members = leader.members().into_iter().map(|member| cluster.master(member.address.parse().ok()?));
+    let members = leader.members().into_iter().map(|member| cluster().master(host_of(member.id)));
     members
         .map(|member| member.map(|(_, log)| log).filter(|log| log.metrics().applied_next_index == next_index))
         .collect()
@@ -111,7 +171,7 @@ fn converged_members(cluster: &Cluster) -> Option<Vec<Log>> {
 fn check_equal_states(members: &[Log]) {
     let snapshot_of = |log: &Log| {
         let mut bytes = Vec::new();
-        log.with_state(|checked| checked.state.snapshot(&mut bytes)).expect("memory takes all bytes");
+        log.with_state(|machine| machine.state.snapshot(&mut bytes)).expect("memory takes all bytes");
         bytes
     };
     let expected = snapshot_of(&members[0]);

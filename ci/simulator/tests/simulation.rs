@@ -3,28 +3,43 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::process::Command;
 
-use citius_simulator::{Bug, Options, Report, Scenario, Violation, simulate};
+use citius_simulator::{Bug, Options, Report, Scenario, Violation, simulate_in};
 
 /// Events without which a run would prove little.
 const EXPECTED_EVENTS: &[&str] = &[
+    "async-through",
+    "block copied",
+    "cache-through",
+    "connection reset",
     "log truncated",
     "member added",
     "member removed",
     "message duplicated",
     "monotonic clock jump",
+    "must-cache",
+    "operation failed",
     "partition",
     "pause",
     "power failure",
-    "retry deduplicated",
     "shutdown",
     "slow disk",
     "snapshot installed",
     "snapshot loaded",
+    "store answer lost",
+    "store request late",
+    "store request lost",
+    "store request repeated",
+    "through",
     "unsynced writes lost",
     "wall clock jump",
+    "worker crash",
+    "worker drained",
 ];
+
+fn simulate(seed: u64, options: Options) -> Report {
+    simulate_in(env!("CARGO_BIN_EXE_citius-simulator").as_ref(), seed, options)
+}
 
 fn correct_histories(scenario: Scenario, seeds: Range<u64>) -> impl Iterator<Item = Report> {
     seeds.map(move |seed| {
@@ -40,7 +55,7 @@ fn check_random_histories(seeds: Range<u64>) {
     let seen: BTreeSet<_> =
         correct_histories(Scenario::Random, seeds).flat_map(|report| report.events.into_keys()).collect();
     for kind in EXPECTED_EVENTS {
-        assert!(seen.contains(kind), "no history had the event `{kind}`");
+        assert!(seen.contains(*kind), "no history had the event `{kind}`");
     }
 }
 
@@ -55,20 +70,15 @@ fn histories_500_to_999_are_correct() {
 }
 
 #[test]
-fn a_seed_gives_the_same_run_again_and_in_another_process() {
-    let run = |seed| simulate(seed, Options { trace: true, ..Options::default() });
-    let reports: Vec<_> = (0..20).map(run).collect();
-    for (seed, report) in reports.iter().enumerate().rev() {
-        assert_eq!(run(seed as u64), *report, "seed {seed}");
-    }
-    assert_ne!(reports[0].fingerprint, reports[1].fingerprint);
-
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_citius-simulator")).args(["--histories", "20", "--trace"]).output().unwrap();
-    let output = String::from_utf8(output.stdout).unwrap();
-    let trace: Vec<_> = reports.iter().flat_map(|report| report.trace.clone()).collect();
-    let fingerprint = reports.iter().fold(0, |all, report| all ^ report.fingerprint);
-    assert!(output.starts_with(&trace.join("\n")) && output.ends_with(&format!("{fingerprint:016x}\n")), "{output}");
+fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
+    let fingerprints = (0..20).map(|seed| {
+        let [first, second, untraced] =
+            [true, true, false].map(|trace| simulate(seed, Options { trace, ..Options::default() }));
+        assert_eq!(first, second, "seed {seed}");
+        assert_eq!(first.fingerprint, untraced.fingerprint, "seed {seed}");
+        first.fingerprint
+    });
+    assert_eq!(fingerprints.collect::<BTreeSet<_>>().len(), 20);
 }
 
 /// The bug must be found by the seeds of every test run, and for the right reason.
@@ -96,14 +106,40 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
+fn a_deposed_leader_that_deletes_is_found() {
+    assert_is_found(Bug::DeposedLeaderDeletes, |violation| matches!(violation, Violation::Unfenced(_)));
+}
+
+#[test]
+fn a_late_upload_is_found() {
+    assert_is_found(Bug::LateUpload, |violation| matches!(violation, Violation::StoreDiffers(_)));
+}
+
+#[test]
+fn two_winners_of_an_exclusive_create_are_found() {
+    assert_is_found(Bug::TwoWinners, |violation| matches!(violation, Violation::TwoWinners(_)));
+}
+
+/// A worker sends a heartbeat each second, and its time every five.
+#[test]
+fn idle_clients_send_no_requests() {
+    let report = simulate(0, Options { scenario: Scenario::Scale, workers: 10, ..Options::default() });
+    assert_eq!(report.violation, None);
+    let requests = report.measurements["3. clients are idle: requests per second"];
+    assert!((10..=14).contains(&requests), "{requests}");
+}
+
+#[test]
 fn a_crashed_leader_is_replaced_within_two_seconds() {
-    let slow = correct_histories(Scenario::LeaderCrash, 0..100).filter(|report| report.failover_ms.unwrap() > 2000);
+    let slow =
+        correct_histories(Scenario::LeaderCrash, 0..100).filter(|report| report.measurements["failover in ms"] > 2000);
     assert!(slow.count() <= 1);
 }
 
 #[test]
 fn a_leader_that_shuts_down_hands_over_before_its_lease_would_end() {
-    let slow = correct_histories(Scenario::LeaderShutdown, 0..20).filter(|report| report.failover_ms.unwrap() > 300);
+    let slow =
+        correct_histories(Scenario::LeaderShutdown, 0..20).filter(|report| report.measurements["failover in ms"] > 300);
     assert!(slow.count() <= 2);
 }
 

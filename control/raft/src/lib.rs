@@ -82,7 +82,7 @@ pub mod host {
     pub use crate::config::FOUNDER_ID;
     pub use crate::directory::{Directory, File};
     pub use crate::log::{Bounds, DoneCallback, EntryId, LogStats, LogStore, Record, StoredVote, index_after};
-    pub use crate::runtime::{Scheduler, Timeout, set_scheduler, sleep, timeout};
+    pub use crate::runtime::{Scheduler, Timeout, set_scheduler, sleep, timeout, unblock};
     pub use crate::stores::Stores;
 }
 

@@ -82,7 +82,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// Runs `work` where it delays no task. A panic becomes an error.
-pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (sender, receiver) = oneshot::channel();
     let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
     match scheduler() {

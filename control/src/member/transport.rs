@@ -19,7 +19,6 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::net::tcp::WriteHalf;
 use tokio::time::timeout;
 
 use crate::raft::{CallProgress, MESSAGE_BYTES_MAX, Raft, Transport};
@@ -92,8 +91,8 @@ impl Transport for TcpTransport {
 }
 
 /// Answers the calls of another master, until one fails.
-pub(crate) async fn serve(mut stream: TcpStream, raft: &Raft<StateMachine>) -> io::Result<()> {
-    let (input, mut output) = stream.split();
+pub(crate) async fn serve(stream: impl crate::rpc::Stream, raft: &Raft<StateMachine>) -> io::Result<()> {
+    let (input, mut output) = tokio::io::split(stream);
     let mut input = BufReader::new(input);
     loop {
         let request = receive(&mut input, Some(&mut output)).await?;
@@ -108,7 +107,10 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Res
 }
 
 /// Reads a message, and reports its progress to the sender if `reports` is given.
-async fn receive(stream: &mut (impl AsyncRead + Unpin), mut reports: Option<&mut WriteHalf<'_>>) -> io::Result<Bytes> {
+async fn receive(
+    stream: &mut (impl AsyncRead + Unpin),
+    mut reports: Option<&mut (dyn AsyncWrite + Unpin + Send)>,
+) -> io::Result<Bytes> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a message of another master is damaged");
     let head = timeout(IDLE_TIMEOUT, stream.read_u64_le()).await??;
     let (length, crc) = (head as u32 as usize, (head >> 32) as u32);

@@ -14,16 +14,18 @@
 
 use std::borrow::Borrow;
 use std::future::Future;
-use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
 use std::num::NonZeroUsize;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 
 use citius_wire::{Failure, MountId};
+use foldhash::SharedSeed;
+use foldhash::fast::SeedableRandomState;
 use futures::FutureExt;
 use futures::future::{Shared, WeakShared};
-use hashbrown::{DefaultHashBuilder, HashMap};
+use hashbrown::HashMap;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -40,7 +42,7 @@ type Fetch = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
 /// The cache of all mounts.
 pub(crate) struct MetadataCache {
     shards: Box<[Mutex<Shard>]>,
-    hasher: DefaultHashBuilder,
+    hasher: SeedableRandomState,
     figures: Figures,
 }
 
@@ -135,7 +137,7 @@ impl MetadataCache {
         };
         Self {
             shards: (0..SHARDS).map(|_| shard()).collect(),
-            hasher: DefaultHashBuilder::default(),
+            hasher: SeedableRandomState::with_seed(RandomState::new().hash_one(()), &HASH_SEED),
             figures: Figures::default(),
         }
     }
@@ -423,6 +425,10 @@ impl<'a> Borrow<dyn KeyParts + 'a> for Key {
         self
     }
 }
+
+/// Paths of one shard share its count of changes, so the hash decides which answers are kept. The default seed comes from
+/// addresses, which the simulator cannot replay.
+static HASH_SEED: LazyLock<SharedSeed> = LazyLock::new(|| SharedSeed::from_u64(RandomState::new().hash_one(())));
 
 /// Builds hashers for keys that hold their hash already.
 type PrehashedBuildHasher = BuildHasherDefault<PrehashedHasher>;

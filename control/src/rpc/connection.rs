@@ -18,12 +18,11 @@ use citius_wire::{
     Status, Target,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::deferred::{DeferredRequest, ReplyFrame};
-use super::server::{ConnectionSlot, HelloSlot, Shared};
+use super::server::{ConnectionSlot, HelloSlot, Shared, Stream};
 use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower,
@@ -37,8 +36,8 @@ const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
 const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
 
 /// Serves a connection until it ends. Closes it early if a newer connection takes its slot during the handshake.
-pub(super) async fn serve(
-    mut stream: TcpStream,
+pub(crate) async fn serve(
+    mut stream: impl Stream,
     shared: &Arc<Shared>,
     HelloSlot { slot, evicted }: HelloSlot,
 ) -> io::Result<()> {
@@ -76,13 +75,13 @@ pub(super) async fn serve(
 }
 
 async fn serve_as_leader(
-    mut stream: TcpStream,
+    mut stream: impl Stream,
     mut buffer: FrameBuffer,
     peer: Peer,
     shared: &Arc<Shared>,
     service: Arc<Service>,
 ) -> io::Result<()> {
-    service.writes.client_addresses.record(peer.client, stream.peer_addr()?.ip());
+    service.writes.client_addresses.record(peer.client, stream.peer_ip()?);
     let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);
     let mut dispatcher = Dispatcher::new(peer, shared, service, reply_sender);
     let mut idle_timer = IdleTimer::new(shared.idle_timeout);
@@ -144,7 +143,7 @@ enum Admitted {
 
 /// Runs the handshake; `None` if the connection must be closed.
 async fn handshake(
-    stream: &mut TcpStream,
+    stream: &mut impl Stream,
     buffer: &mut FrameBuffer,
     shared: &Shared,
     is_leader: bool,
@@ -184,7 +183,7 @@ async fn handshake(
 }
 
 async fn authenticate(
-    stream: &mut TcpStream,
+    stream: &mut impl Stream,
     buffer: &mut FrameBuffer,
     handshake: &mut ServerHandshake,
     member: &Member,
@@ -238,12 +237,12 @@ fn take_connection_slot(shared: &Shared) -> Result<ConnectionSlot, Failure> {
 
 /// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and the
 /// peer might lose the reply.
-async fn close(mut stream: TcpStream) -> io::Result<()> {
+async fn close(mut stream: impl Stream) -> io::Result<()> {
     drain_input(&mut stream).await;
     Ok(())
 }
 
-async fn drain_input(stream: &mut TcpStream) {
+async fn drain_input(stream: &mut impl Stream) {
     /// How long, and how much, the peer may go on sending.
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
     const DRAIN_BYTES_MAX: usize = 16 << 20;

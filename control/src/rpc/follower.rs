@@ -7,16 +7,15 @@ use citius_wire::{
     Status,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{HELLO_TIMEOUT, WRITE_TIMEOUT};
+use super::{HELLO_TIMEOUT, Stream, WRITE_TIMEOUT};
 use crate::member::Member;
 use crate::member::handover::FOLLOWER_PROBE_TIMEOUT;
 use crate::service::cluster::masters;
 
 pub(super) async fn serve(
-    mut stream: TcpStream,
+    mut stream: impl Stream,
     mut buffer: FrameBuffer,
     role: Role,
     member: &Member,

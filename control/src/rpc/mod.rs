@@ -18,7 +18,9 @@ mod follower;
 mod server;
 mod slow;
 
-pub(crate) use server::{RpcCounters, RpcServer, Shared};
+pub(crate) use connection::serve;
+pub use server::Stream;
+pub(crate) use server::{HelloSlot, RpcCounters, RpcServer, Shared};
 
 use std::time::Duration;
 

@@ -1,13 +1,14 @@
 //! The listener, and the threads that serve its connections.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use citius_wire::{HandshakeLimiter, HandshakeSlot, Token};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
@@ -16,6 +17,18 @@ use crate::member::Member;
 
 /// How long the acceptor waits after an error that only time resolves, such as too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// An accepted connection.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
+    /// The address of the other end.
+    fn peer_ip(&self) -> io::Result<IpAddr>;
+}
+
+impl Stream for tokio::net::TcpStream {
+    fn peer_ip(&self) -> io::Result<IpAddr> {
+        Ok(self.peer_addr()?.ip())
+    }
+}
 
 /// The counters of all connections.
 #[derive(Debug, Default)]
@@ -136,8 +149,7 @@ async fn accept(listener: TcpListener, runtimes: Vec<Handle>, shared: Arc<Shared
         };
         shared.counters.accepted.fetch_add(1, Relaxed);
         let Ok(stream) = stream.into_std() else { continue };
-        let (evict, evicted) = oneshot::channel();
-        let hello_slot = HelloSlot { slot: hello_slots.enter(evict), evicted };
+        let hello_slot = HelloSlot::take(&hello_slots);
         runtimes[next % runtimes.len()].spawn(serve(stream, peer, Arc::clone(&shared), hello_slot));
         next += 1;
     }
@@ -155,11 +167,18 @@ async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, hello_s
 }
 
 /// The slot of a connection in its handshake.
-pub(super) struct HelloSlot {
+pub(crate) struct HelloSlot {
     /// Held until the handshake has ended.
     pub(super) slot: HandshakeSlot<oneshot::Sender<()>>,
     /// Resolves when a newer connection takes the slot.
     pub(super) evicted: oneshot::Receiver<()>,
+}
+
+impl HelloSlot {
+    pub(crate) fn take(slots: &HandshakeLimiter<oneshot::Sender<()>>) -> Self {
+        let (evict, evicted) = oneshot::channel();
+        Self { slot: slots.enter(evict), evicted }
+    }
 }
 
 /// Counts one authenticated connection against the limit until it is dropped.

@@ -32,7 +32,7 @@ pub(crate) use mounts::table::{
     store_spec,
 };
 pub(crate) use namespace::listing::PageSink;
-pub(crate) use state_machine::StateMachine;
+pub use state_machine::{Interceptor, StateMachine};
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -13,8 +13,19 @@ const SECTIONS_QUEUED_MAX: usize = 64;
 
 /// The replicated state.
 #[derive(Default)]
-pub(crate) struct StateMachine {
-    pub(crate) state: State,
+pub struct StateMachine {
+    /// The result of all commands so far.
+    pub state: State,
+    /// Set only by the simulator.
+    pub interceptor: Option<Box<dyn Interceptor>>,
+}
+
+/// Sees each step of a state, to compare it with the same step of other masters.
+pub trait Interceptor: Send + Sync {
+    /// Applies a command to the state.
+    fn apply(&self, state: &mut State, at: Position, command: Command) -> Result<Applied, Failure>;
+    /// Is called after the state was restored from a snapshot.
+    fn on_restored(&self, state: &State);
 }
 
 impl Machine for StateMachine {
@@ -24,7 +35,10 @@ impl Machine for StateMachine {
     fn apply(&mut self, at: Position, command: &[u8]) -> io::Result<Self::Reply> {
         let command =
             Command::decode(command).map_err(|failure| io::Error::new(io::ErrorKind::Unsupported, failure.message))?;
-        Ok(self.state.apply(&command, at.time_ms))
+        Ok(match &self.interceptor {
+            None => self.state.apply(&command, at.time_ms),
+            Some(interceptor) => interceptor.apply(&mut self.state, at, command),
+        })
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -45,6 +59,9 @@ impl Machine for StateMachine {
         drop(queue);
         let names = loading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         self.state = nameless?.with_names(names)?;
+        if let Some(interceptor) = &self.interceptor {
+            interceptor.on_restored(&self.state);
+        }
         Ok(())
     }
 }

@@ -11,7 +11,6 @@
 use super::master::unexpected_outcome;
 use super::peers::{Peer, PeerRequest};
 use super::{Node, PEER_TIMEOUT};
-use crate::shard::ShardMessage;
 use bytes::Bytes;
 use citius_understore::{Folder, UnderStore};
 use citius_wire::{
@@ -226,7 +225,7 @@ impl Node {
         let next = self.view().reopened(mount);
         if next.store(mount).is_ok() {
             *self.view.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
-            self.broadcast(|| ShardMessage::ViewChanged);
+            self.shards.notify_view();
         }
     }
 

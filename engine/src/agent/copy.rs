@@ -12,7 +12,7 @@ use citius_wire::units::{block_count, block_length};
 use citius_wire::{
     BlockId, CopyJob, CopyOrders, CopyReport, Epoch, Failure, FileKey, Status, WorkersOperation, WorkersOutcome,
 };
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -80,10 +80,11 @@ impl Node {
                 return Err(Failure::new(Status::Aborted, "the ring has changed"));
             }
             let start = u64::from(index) * u64::from(source.block_bytes);
-            let read =
-                |at: Range<u32>| self.read_unpersisted(source, start + u64::from(at.start)..start + u64::from(at.end));
+            let read = |at: Range<u32>| {
+                self.read_unpersisted(source, start + u64::from(at.start)..start + u64::from(at.end)).boxed()
+            };
             let length = block_length(source.length, source.block_bytes, index);
-            self.journal.copy(BlockId { file: source.file, index }, length, read).await?;
+            self.journal.copy(BlockId { file: source.file, index }, length, &read).await?;
         }
         Ok(())
     }

@@ -8,7 +8,6 @@
 
 use super::Node;
 use super::master::unexpected_workers_outcome;
-use crate::shard::ShardMessage;
 use citius_wire::{
     Failure, HOLDINGS_PATHS_MAX, Holdings, Status, WorkerState, WorkerStatus, WorkersOperation, WorkersOutcome,
 };
@@ -103,7 +102,7 @@ impl Node {
 
     /// The `must-cache` files with blocks here, by the names under which they were written.
     async fn memory_only_files(&self) -> BTreeSet<String> {
-        self.query_shards(|reply| ShardMessage::MemoryOnly { reply }).await.into_iter().flatten().collect()
+        self.shards.memory_only_files().await.into_iter().collect()
     }
 
     async fn name_memory_only_files(&self) {

@@ -1,6 +1,6 @@
 //! The agent's client for the metadata RPC of the masters. It follows the leader.
 
-use citius_rpc::{Backoff, Deadline, Dialer, Fault, Masters, SharedCall, Tokio, Usage};
+use citius_rpc::{Backoff, Deadline, Dialer, Fault, Masters, Runtime, SharedCall, Tokio, Usage};
 use citius_wire::{
     Batch, ClientId, ClusterId, Failure, FileKey, KnownMasters, LeaderHint, Operation, Outcome, Request, Serial,
     Status, Token, WorkersOperation, WorkersOutcome,
@@ -29,8 +29,14 @@ pub(crate) struct MasterClient {
 
 impl MasterClient {
     /// Creates a client. It connects with the first request, and only to `cluster` if there is one.
-    pub(crate) fn new(address: String, cluster: Option<ClusterId>, token: Token, client: ClientId) -> Self {
-        let dialer = Arc::new(Dialer::new(&Tokio, token, client));
+    pub(crate) fn new(
+        network: &'static dyn Runtime,
+        address: String,
+        cluster: Option<ClusterId>,
+        token: Token,
+        client: ClientId,
+    ) -> Self {
+        let dialer = Arc::new(Dialer::new(network, token, client));
         let masters = Masters::new(Arc::clone(&dialer), KnownMasters::new(&address).of_cluster(cluster));
         Self {
             address,

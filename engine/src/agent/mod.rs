@@ -15,6 +15,7 @@ mod publication;
 mod publish;
 mod replicas;
 mod round_robin;
+mod storage;
 mod view;
 
 pub(crate) use access::run_access_checks;
@@ -23,18 +24,20 @@ pub(crate) use copy::run_copier;
 pub(crate) use persist::run_persister;
 pub(crate) use publication::CopySource;
 pub(crate) use publish::{Publisher, Step};
+pub use storage::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
 pub(crate) use view::View;
 
 use crate::cache::{Event, FilePath};
 use crate::error::{Error, Result};
-use crate::journal::Journal;
-use crate::shard::{ShardInbox, ShardMessage, SharedBlock, SharedCache, keeps_blocks};
+use crate::index::verify_sectors;
+use crate::shard::{SharedCache, keeps_blocks};
 use bytes::Bytes;
+use citius_rpc::Runtime;
 use citius_understore::{Registry, UnderStore};
 use citius_wire::{
-    BlockId, ClientId, ClusterId, Counters, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey,
-    Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Right, Ring, Status, Task, Token,
-    Work, WorkerId,
+    BlockId, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey, Member,
+    MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Right, Ring, Status, Task, Token, Work,
+    WorkerId,
 };
 use clock::MasterClock;
 use master::{MasterClient, unexpected_outcome};
@@ -49,15 +52,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Interval between attempts to register.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for telling the master that the worker leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for a shard's reply to the agent.
-const SHARD_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a read from another worker.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a read from the former owner of a block. After that the under-store is asked.
@@ -79,7 +80,7 @@ pub(crate) struct Node {
     pub(crate) publisher: Publisher,
     shared_syncs: SharedSyncs,
     pub(crate) cache: Arc<SharedCache>,
-    pub(crate) journal: Arc<Journal>,
+    pub(crate) journal: Box<dyn JournaledBlocks>,
     /// The folder for spilled blocks. It is created with the first.
     pub(crate) spill_dir: PathBuf,
     /// Notified when the master has files to persist.
@@ -91,7 +92,7 @@ pub(crate) struct Node {
     /// Notified when there may be a mount to check, or a fault to report.
     access_changed: Notify,
     pub(crate) epoch: Arc<AtomicU64>,
-    shards: Vec<Arc<ShardInbox>>,
+    pub(crate) shards: Box<dyn Shards>,
     member: Member,
     /// When this run of the worker started. For a while after that, former owners may still hold its blocks.
     joined: Instant,
@@ -117,15 +118,17 @@ pub(crate) struct NodeConfig {
     pub(crate) member: Member,
     pub(crate) master: String,
     pub(crate) cluster: Option<ClusterId>,
-    pub(crate) journal: Arc<Journal>,
+    pub(crate) journal: Box<dyn JournaledBlocks>,
     pub(crate) spill_dir: PathBuf,
     pub(crate) token: Token,
-    pub(crate) shards: Vec<Arc<ShardInbox>>,
+    pub(crate) shards: Box<dyn Shards>,
     pub(crate) backing: String,
     pub(crate) memory_bytes: u64,
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) under_stores: Registry,
     pub(crate) runtime: Handle,
+    /// Connects to masters and other workers.
+    pub(crate) network: &'static dyn Runtime,
 }
 
 impl Node {
@@ -136,7 +139,7 @@ impl Node {
             worker,
             incarnation,
             runtime: config.runtime,
-            master: MasterClient::new(config.master, config.cluster, config.token.clone(), client),
+            master: MasterClient::new(config.network, config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
             shared_syncs: SharedSyncs::default(),
             cache: config.cache,
@@ -155,7 +158,7 @@ impl Node {
             view: RwLock::new(Arc::new(View::new(config.under_stores))),
             view_update: Mutex::default(),
             rings: Mutex::new(HashMap::new()),
-            peers: Peers::new(config.token, worker),
+            peers: Peers::new(config.network, config.token, worker),
             task_done: AtomicU64::new(0),
             clock: MasterClock::default(),
             is_leaving: AtomicBool::new(false),
@@ -168,15 +171,6 @@ impl Node {
     /// The newest view.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Sends a message to every shard. Returns false if a shard did not get it, because its inbox is full.
-    pub(crate) fn broadcast(&self, message: impl Fn() -> ShardMessage) -> bool {
-        let sent = self.shards.iter().filter(|shard| shard.send(message()).is_ok()).count();
-        if sent < self.shards.len() {
-            tracing::warn!("the inbox of a shard is full");
-        }
-        sent == self.shards.len()
     }
 
     /// Registers with the master and installs the first view. Waits without a limit for a leader: the cluster may need the files in
@@ -285,7 +279,7 @@ impl Node {
             incarnation: self.incarnation,
             view_version: self.view().version,
             task_done: self.task_done.load(Ordering::Relaxed),
-            counters: self.counters().await,
+            counters: self.shards.counters().await,
             cache: self.cache.usage(),
             traffic: self.traffic(),
             dirty: self.dirty_files().await,
@@ -321,7 +315,7 @@ impl Node {
             Work::Drop { file } => {
                 self.publisher.forget(file);
                 self.journal.remove(file);
-                self.broadcast(|| ShardMessage::Drop { file })
+                self.shards.drop_file(file)
             }
         };
         if is_sent {
@@ -333,7 +327,7 @@ impl Node {
     /// Releases the copies of a file that is persisted now. Returns whether all shards were told.
     fn rekey(&self, from: FileKey, to: FileKey) -> bool {
         self.journal.remove(from);
-        self.broadcast(|| ShardMessage::Rekey { from, to })
+        self.shards.rekey(from, to)
     }
 
     /// Installs a view and notifies the shards. The old view stays in use until the new under-stores are open, because
@@ -347,47 +341,19 @@ impl Node {
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = next;
         self.epoch.store(epoch, Ordering::Relaxed);
         drop(view_update);
-        self.broadcast(|| ShardMessage::ViewChanged);
+        self.shards.notify_view();
         self.access_changed.notify_one();
     }
 
-    /// The counters of all shards, summed.
-    pub(crate) async fn counters(&self) -> Counters {
-        let mut sum = Counters::default();
-        for answer in self.query_shards(|reply| ShardMessage::Counters { reply }).await {
-            sum.add(&answer);
-        }
-        sum
-    }
-
     async fn dirty_files(&self) -> Vec<FileKey> {
-        let files =
-            self.query_shards(|reply| ShardMessage::Dirty { age: DIRTY_AGE_MIN, reply }).await.into_iter().flatten();
+        let files = self.shards.dirty_files(DIRTY_AGE_MIN).await;
         let mut round_robin = self.dirty_round_robin.lock().unwrap_or_else(PoisonError::into_inner);
-        round_robin.next_page(files.collect(), DIRTY_FILES_MAX)
+        round_robin.next_page(files, DIRTY_FILES_MAX)
     }
 
     fn journaled_files(&self) -> Vec<FileKey> {
         let mut round_robin = self.journal_round_robin.lock().unwrap_or_else(PoisonError::into_inner);
         round_robin.next_page(self.journal.files(), DIRTY_FILES_MAX)
-    }
-
-    /// Sends a question to every shard, and returns the replies that arrive in time.
-    async fn query_shards<Answer>(&self, question: impl Fn(oneshot::Sender<Answer>) -> ShardMessage) -> Vec<Answer> {
-        let mut waiting = Vec::with_capacity(self.shards.len());
-        for shard in &self.shards {
-            let (reply, answer) = oneshot::channel();
-            if shard.send(question(reply)).is_ok() {
-                waiting.push(answer);
-            }
-        }
-        let mut answers = Vec::with_capacity(waiting.len());
-        for answer in waiting {
-            if let Ok(Ok(answer)) = timeout(SHARD_REPLY_TIMEOUT, answer).await {
-                answers.push(answer);
-            }
-        }
-        answers
     }
 
     fn traffic(&self) -> Vec<MountTraffic> {
@@ -406,14 +372,14 @@ impl Node {
         let member = &ring.members[owner.member];
         if member.worker == self.worker {
             let block = BlockId { file: right.file, index };
-            let shared = self.share_block(owner.shard, block).await?;
-            if shared.as_ref().len() != length as usize {
+            let shared = self.shards.share_block(owner.shard, block).await?;
+            if shared.bytes.len() != length as usize {
                 return Err(Failure::new(
                     Status::InvalidArgument,
-                    format!("block {index} has {} bytes, but the request says {length}", shared.as_ref().len()),
+                    format!("block {index} has {} bytes, but the request says {length}", shared.bytes.len()),
                 ));
             }
-            shared.verify().map_err(|sector| {
+            verify_sectors(&shared.bytes, &shared.crcs).map_err(|sector| {
                 Failure::new(
                     Status::Corrupt,
                     format!(
@@ -423,7 +389,7 @@ impl Node {
                     ),
                 )
             })?;
-            return Ok(Bytes::from_owner(shared));
+            return Ok(shared.bytes);
         }
         let peer = Peer::of(&ring, owner);
         let start = u64::from(index) * u64::from(right.block_bytes);
@@ -449,10 +415,7 @@ impl Node {
         let member = &ring.members[owner.member];
         if member.worker == self.worker {
             let block = BlockId { file: right.file, index };
-            if let Some(shard) = self.shards.get(usize::from(owner.shard)) {
-                drop(shard.send(ShardMessage::Staged { block, keep: keeps_blocks(right) }));
-            }
-            return;
+            return self.shards.notify_staged(owner.shard, block, keeps_blocks(right));
         }
         let peer = Peer::of(&ring, owner);
         let Ok(key) = self.signing_key() else { return };
@@ -460,17 +423,6 @@ impl Node {
         if let Err(failure) = self.peers.notify_staged(&peer, &request, index).await {
             tracing::debug!(%failure, "cannot tell a worker that its block is staged");
         }
-    }
-
-    async fn share_block(&self, shard: u16, block: BlockId) -> Result<SharedBlock, Failure> {
-        let no_answer = || Failure::new(Status::Unavailable, format!("shard {shard} does not answer"));
-        let (reply, answer) = oneshot::channel();
-        self.shards
-            .get(usize::from(shard))
-            .ok_or_else(no_answer)?
-            .send(ShardMessage::ShareBlock { block, reply })
-            .map_err(|_| no_answer())?;
-        timeout(SHARD_REPLY_TIMEOUT, answer).await.map_err(|_| no_answer())?.map_err(|_| no_answer())?
     }
 
     /// Another worker that may hold the block at `offset`: its owner, or the one that owned it before this worker joined.

@@ -4,7 +4,7 @@
 //! capability that it shows to a peer itself, because workers have the master's keys.
 
 use bytes::Bytes;
-use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Tokio, Usage};
+use citius_rpc::{Address, Channel, Checkout, Deadline, Dialer, Fault, Runtime, Tokio, Usage};
 use citius_wire::{
     Attach, ClientId, Detach, Failure, Handle, MacKey, Member, Owner, Read, ReadMode, Right, Ring, Staged,
     TRANSFER_BYTES_MAX, Token, WorkerId,
@@ -62,10 +62,10 @@ pub(super) struct Peers {
 
 impl Peers {
     /// `token` is the cluster's, although the client token would be admitted: any client could answer that one as a worker.
-    pub(super) fn new(token: Token, worker: WorkerId) -> Self {
+    pub(super) fn new(network: &'static dyn Runtime, token: Token, worker: WorkerId) -> Self {
         let mut client = [0xff; 16];
         client[..8].copy_from_slice(&worker.0.to_le_bytes());
-        let dialer = Dialer::new(&Tokio, token, ClientId(client));
+        let dialer = Dialer::new(network, token, ClientId(client));
         Self {
             next_cleanup: Mutex::new(Deadline::on(&Tokio, CLEANUP_INTERVAL)),
             shards: citius_rpc::Peers::new(Arc::new(dialer)),

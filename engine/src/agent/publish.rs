@@ -22,7 +22,7 @@
 use crate::agent::Node;
 use crate::agent::master::is_transient;
 use crate::agent::publication::{CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
-use crate::shard::{ShardMessage, keeps_blocks};
+use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Settled, StagedRecord, VersionToken};
@@ -351,13 +351,11 @@ impl WrittenFile<'_> {
         let key = self.publication.log_done(&token, SETTLE_TIMEOUT).await?;
         // First, so that a repeated `Put` finds either the block or the key.
         self.node.publisher.record_published(file, key);
-        self.node.broadcast(|| {
-            if keeps_blocks(self.right) {
-                ShardMessage::Rekey { from: file, to: key }
-            } else {
-                ShardMessage::Drop { file }
-            }
-        });
+        if keeps_blocks(self.right) {
+            self.node.shards.rekey(file, key);
+        } else {
+            self.node.shards.drop_file(file);
+        }
         Ok(key)
     }
 

@@ -77,13 +77,13 @@ impl Node {
     /// Copies bytes out of a block, so that a slow under-store never holds memory that writers wait for.
     async fn read_memory(&self, right: &Right, block: BlockId, range: Range<u32>) -> Result<Bytes, Failure> {
         let shard = self.member.shard_of(right.place, block.index);
-        let shared = self.share_block(shard, block).await.map_err(|failure| {
+        let shared = self.shards.share_block(shard, block).await.map_err(|failure| {
             let status = if failure.status.is_retryable() { Status::Unavailable } else { Status::NotFound };
             Failure { status, ..failure }
         })?;
         let start = range.start as usize;
-        let bytes = shared.as_ref().get(start..range.end as usize).map(Bytes::copy_from_slice);
-        bytes.filter(|bytes| verify_sectors(bytes, &shared.crcs()[start / SECTOR_BYTES..]).is_ok()).ok_or_else(|| {
+        let bytes = shared.bytes.get(start..range.end as usize).map(Bytes::copy_from_slice);
+        bytes.filter(|bytes| verify_sectors(bytes, &shared.crcs[start / SECTOR_BYTES..]).is_ok()).ok_or_else(|| {
             Failure::new(Status::Corrupt, format!("block {} of {} is damaged in memory", block.index, right.path))
         })
     }

@@ -15,11 +15,13 @@ mod block_file;
 pub(crate) mod rescue;
 mod table;
 
+use crate::agent::{JournaledBlocks, ReadPiece};
 use crate::index::SectorCrcs;
 use crate::shard::SharedBlock;
 use bytes::Bytes;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, Failure, FileKey, JournalUsage, Status};
+use futures::future::BoxFuture;
 use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -66,26 +68,6 @@ impl Journal {
         }
         let (table, append_slots) = (Mutex::new(table), Semaphore::new(APPENDS_MAX));
         Ok(Arc::new(Self { dir, runtime, table, append_slots, table_changed: Notify::new() }))
-    }
-
-    /// The files that have blocks here.
-    pub(crate) fn files(&self) -> Vec<FileKey> {
-        self.lock().files()
-    }
-
-    /// Whether a block is on the disk.
-    pub(crate) fn has(&self, block: BlockId) -> bool {
-        self.lock().is_synced(block)
-    }
-
-    /// The acknowledged blocks that are not on the disk.
-    pub(crate) fn usage(&self) -> JournalUsage {
-        self.lock().usage()
-    }
-
-    /// Acknowledges no more blocks before they are on the disk.
-    pub(crate) fn close(&self) {
-        self.lock().close();
     }
 
     /// Starts to write a block, unless it is here already. Never blocks. `release` is called when the copy in memory is
@@ -168,7 +150,7 @@ impl Journal {
     ///
     /// # Errors
     /// The failure of `read` or of the disk. A file that was here before stays as it is.
-    pub(crate) async fn copy<Read>(
+    async fn copy_block<Read>(
         self: &Arc<Self>,
         block: BlockId,
         length: u32,
@@ -240,12 +222,7 @@ impl Journal {
     ///
     /// # Errors
     /// `NotFound`; `Corrupt`; `Unavailable` for other errors of the disk.
-    pub(crate) async fn read(
-        self: &Arc<Self>,
-        block: BlockId,
-        length: u32,
-        range: Range<u32>,
-    ) -> Result<Bytes, Failure> {
+    async fn read_block(self: &Arc<Self>, block: BlockId, length: u32, range: Range<u32>) -> Result<Bytes, Failure> {
         self.blocking(move |journal| {
             let path = journal.path(block);
             block_file::read(&path, block, length, range).map(Bytes::from).map_err(|error| {
@@ -258,15 +235,6 @@ impl Journal {
             })
         })
         .await
-    }
-
-    /// Removes the blocks of a file that was persisted or deleted. Never blocks.
-    pub(crate) fn remove(self: &Arc<Self>, key: FileKey) {
-        let synced = self.lock().remove(key);
-        if !synced.is_empty() {
-            self.unlink(key, synced);
-        }
-        self.table_changed.notify_waiters();
     }
 
     fn unlink(self: &Arc<Self>, file: FileKey, indexes: HashSet<u32>) {
@@ -299,6 +267,40 @@ impl Journal {
 
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl JournaledBlocks for Arc<Journal> {
+    fn files(&self) -> Vec<FileKey> {
+        self.lock().files()
+    }
+
+    fn has(&self, block: BlockId) -> bool {
+        self.lock().is_synced(block)
+    }
+
+    fn usage(&self) -> JournalUsage {
+        self.lock().usage()
+    }
+
+    fn close(&self) {
+        self.lock().close();
+    }
+
+    fn remove(&self, key: FileKey) {
+        let synced = self.lock().remove(key);
+        if !synced.is_empty() {
+            self.unlink(key, synced);
+        }
+        self.table_changed.notify_waiters();
+    }
+
+    fn read(&self, block: BlockId, length: u32, range: Range<u32>) -> BoxFuture<'_, Result<Bytes, Failure>> {
+        Box::pin(self.read_block(block, length, range))
+    }
+
+    fn copy<'a>(&'a self, block: BlockId, length: u32, read: &'a ReadPiece<'a>) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(self.copy_block(block, length, read))
     }
 }
 

@@ -26,7 +26,7 @@ impl Shard {
         }
         let (block, inbox) = (BlockId { file: file.right.file, index }, Arc::clone(&self.inbox));
         let release = move || inbox.send_unbounded(ShardMessage::Staged { block, keep: true });
-        self.node()?.journal.append(block, self.share_block(block)?, release)
+        self.journal.append(block, self.share_block(block)?, release)
     }
 
     /// Answers [`citius_wire::Commit`], for all shards of the worker.
@@ -36,7 +36,8 @@ impl Shard {
     pub(crate) async fn commit(&self, file: &AttachedFile, must_sync: bool) -> Result<(), Failure> {
         let key = file.for_writing()?.file;
         let _timer = Timer::start("journal-commit", || subject_of(&file.right));
-        self.on_agent(move |node| async move { node.journal.commit(key, must_sync).await }).await
+        let journal = Arc::clone(&self.journal);
+        self.on_agent(move |_| async move { journal.commit(key, must_sync).await }).await
     }
 
     /// Fetches a range of a block from the journal or from another worker, and returns it with its checksums.

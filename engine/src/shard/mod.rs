@@ -5,6 +5,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `message` | messages from other threads to a shard |
+//! | `inboxes` | turns the calls of the agent into such messages |
 //! | `handles` | capability handles: what a connection may do, and the byte range of a request (pure) |
 //! | `readahead` | how far ahead of a sequential reader to fetch (pure) |
 //! | `in_flight` | which readers wait for which fetch (pure) |
@@ -37,6 +38,7 @@ mod fetch;
 mod files;
 mod handles;
 mod in_flight;
+mod inboxes;
 mod kept;
 mod map;
 mod memory;
@@ -51,6 +53,7 @@ mod spill;
 mod write;
 
 pub(crate) use handles::{AttachedFile, BlockRange, Handles};
+pub(crate) use inboxes::Inboxes;
 pub(crate) use message::{ShardInbox, ShardMessage};
 pub(crate) use read::WarmRead;
 pub(crate) use shared_block::SharedBlock;
@@ -62,6 +65,7 @@ use crate::error::{Error, Result};
 use crate::executor::{Executor, catch_panic_sync, clear_eventfd, new_eventfd, spawn_shard};
 use crate::inbox::Inbox;
 use crate::index::BlockIndex;
+use crate::journal::Journal;
 use crate::net::connection;
 use crate::tier::mem::{Changes, Grant, Limits, Loans, PagePool, Slab};
 use crate::uring::{Uring, UringHandle};
@@ -99,6 +103,7 @@ pub(crate) struct ShardConfig {
     pub(crate) grant: Grant,
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) bridge: Bridge,
+    pub(crate) journal: Arc<Journal>,
 }
 
 /// Counters of a shard. Only its own thread writes them.
@@ -136,6 +141,7 @@ pub(crate) struct Shard {
     node: OnceCell<Arc<Node>>,
     view: RefCell<Arc<View>>,
     bridge: Bridge,
+    journal: Arc<Journal>,
     pool: PagePool,
     slab: Slab,
     loans: Loans,
@@ -192,6 +198,7 @@ impl Shard {
             node: OnceCell::new(),
             view: RefCell::default(),
             bridge: config.bridge.clone(),
+            journal: Arc::clone(&config.journal),
             slab: Slab::new(pool.clone()),
             pool,
             loans: Loans::default(),

@@ -4,12 +4,12 @@
 //! file of a device. Nothing blocks under it.
 
 use super::{ShardInbox, ShardMessage};
+use crate::cache::policy::Eviction;
 use crate::cache::{
     Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Purpose, Refusal, Ticket,
 };
 use crate::error::{Error, Result};
-use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store};
-use crate::worker::WorkerConfig;
+use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
 use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceUsage, FileKey, Recalled};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -95,9 +95,14 @@ impl SharedCache {
     ///
     /// # Errors
     /// If a folder is unsuitable. A broken disk is only taken out of use.
-    pub(crate) fn open(config: &WorkerConfig, memory_bytes: u64, memfds_max: u64) -> Result<Arc<Self>> {
+    pub(crate) fn open(
+        tiers: &[TierConfig],
+        eviction: Eviction,
+        memory_bytes: u64,
+        memfds_max: u64,
+    ) -> Result<Arc<Self>> {
         let (mut devices, mut disks) = (Vec::new(), Vec::new());
-        for (number, tier) in config.tiers.iter().enumerate() {
+        for (number, tier) in tiers.iter().enumerate() {
             for device in &tier.devices {
                 devices.push(DeviceLimits {
                     tier: number,
@@ -114,7 +119,7 @@ impl SharedCache {
                 });
             }
         }
-        let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction: config.eviction, devices });
+        let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction, devices });
         let this = Arc::new(Self {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
             disks,

@@ -118,7 +118,7 @@ pub(crate) async fn open(
     previous_traffic: Option<Traffic>,
 ) -> Result<Arc<dyn UnderStore>, Failure> {
     let opened = spec.clone();
-    let opening = tokio::task::spawn_blocking(move || under_stores.reopen(&opened, previous_traffic.as_ref()));
+    let opening = crate::raft::host::unblock(move || Ok(under_stores.reopen(&opened, previous_traffic.as_ref())));
     match tokio::time::timeout(CHECK_TIMEOUT, opening).await {
         Ok(Ok(opened)) => opened.map_err(|error| crate::service::failure::of_mount(&error)),
         Ok(Err(error)) => {

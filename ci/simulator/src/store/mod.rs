@@ -1,0 +1,134 @@
+//! The under-store: an object store whose requests can be late, lost or repeated.
+//!
+//! ```text
+//!  ObjectStore (real) ──▶ protocol ──▶ Traffic: timeouts, retries, fences (real) ──▶ send: faults ──▶ bucket
+//! ```
+
+mod bucket;
+mod protocol;
+
+use std::ops::Range;
+
+use citius_understore::{Backend, Registry, Result};
+use futures::channel::oneshot;
+
+use self::bucket::Bucket;
+use crate::Violation;
+use crate::cluster::cluster;
+use crate::executor::{Process, WORLD, chance, choose, event, fail, sleep_ms};
+use crate::network::Machine;
+
+pub(crate) const URI: &str = "simulated://bucket";
+pub(crate) const REGISTRY: Registry = Registry::new(&[&[Backend::new(&["simulated"], protocol::open)]]);
+
+/// The timeout of a request, and so its lifetime.
+const REQUEST_TIMEOUT_MS: u64 = 1500;
+const LATENCY_MS: Range<u64> = 0..8;
+/// Within the lifetime, also by the fastest clock.
+const LATE_MS: Range<u64> = 100..REQUEST_TIMEOUT_MS * 9 / 10;
+/// The completion of an upload must be harmless at any time.
+const LATE_COMPLETION_MS: Range<u64> = 100..3 * REQUEST_TIMEOUT_MS;
+
+/// The store and its present faults.
+#[derive(Default)]
+pub(crate) struct Store {
+    pub(crate) bucket: Bucket,
+    /// The share of requests with a fault.
+    pub(crate) fault_percent: u64,
+    /// Is told the sender of the next request that changes a file. That request has a fault.
+    pub(crate) watcher: Option<oneshot::Sender<Machine>>,
+    pub(crate) requests_in_transit: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Request {
+    Head,
+    Get,
+    List,
+    Put,
+    Delete,
+    Copy,
+    BeginUpload,
+    PutPart,
+    CompleteUpload,
+    AbortUpload,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Lost,
+    /// It is executed late, and perhaps never answered.
+    Late,
+    /// A proxy sends it twice, and passes the second answer on.
+    Repeated,
+    /// The connection breaks after it was executed.
+    AnswerLost,
+}
+
+/// The work of the server for a request about a key.
+trait Handler<T>: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static {}
+
+impl<T, F: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static> Handler<T> for F {}
+
+/// Makes one attempt, which may never end. Returns `None` if the connection breaks.
+async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Handler<T>) -> Option<Result<T>> {
+    let process = Process::current();
+    let sender = process.machine();
+    check_lease(sender, request, &key);
+    let fault = draw_fault(sender, request, &key);
+    if fault == Some(Fault::Lost) {
+        return std::future::pending().await;
+    }
+    let (answer, answered) = oneshot::channel();
+    cluster().store.lock().requests_in_transit += 1;
+    WORLD.spawn(Box::pin(async move {
+        let late_ms = if request == Request::CompleteUpload { LATE_COMPLETION_MS } else { LATE_MS };
+        sleep_ms(if fault == Some(Fault::Late) { late_ms } else { LATENCY_MS }).await;
+        let store = &mut *cluster().store.lock();
+        store.requests_in_transit -= 1;
+        // A master without peers relies on this: the requests of its predecessor have ended with their connections.
+        let is_abandoned = answer.is_canceled() && matches!(sender, Machine::Master(_));
+        if is_abandoned && cluster().masters().any(|(_, log)| log.members().len() == 1) {
+            return;
+        }
+        if fault == Some(Fault::Repeated) {
+            drop(handler(&mut store.bucket, &key));
+        }
+        let result = handler(&mut store.bucket, &key);
+        event("store request", format_args!("{sender}: {request:?} {key} -> {:?}", result.as_ref().map(|_| ())));
+        process.wake_with(|| drop(answer.send(result)));
+    }));
+    let result = answered.await.ok()?;
+    if fault == Some(Fault::Late) && chance(50) {
+        return std::future::pending().await;
+    }
+    sleep_ms(LATENCY_MS).await;
+    (fault != Some(Fault::AnswerLost)).then_some(result)
+}
+
+fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
+    let mut store = cluster().store.lock();
+    let watcher =
+        store.watcher.take_if(|_| matches!(request, Request::Delete | Request::Copy | Request::CompleteUpload));
+    let is_watched = watcher.is_some_and(|watcher| watcher.send(sender).is_ok());
+    (is_watched || chance(store.fault_percent)).then(|| {
+        let (fault, kind) = choose(&[
+            (Fault::Lost, "store request lost"),
+            (Fault::Late, "store request late"),
+            (Fault::Late, "store request late"),
+            (Fault::Repeated, "store request repeated"),
+            (Fault::AnswerLost, "store answer lost"),
+        ]);
+        event(kind, format_args!("{sender}: {request:?} {key}"));
+        fault
+    })
+}
+
+/// A master changes objects only with the lease of the leader.
+fn check_lease(sender: Machine, request: Request, key: &str) {
+    if let (Machine::Master(host), Request::Put | Request::Delete | Request::Copy) = (sender, request)
+        && cluster().master(host).is_none_or(|(_, log)| log.read_lease().is_err())
+    {
+        fail(Violation::Unfenced(format!("{sender} sent {request:?} {key}")));
+    }
+}

@@ -1,0 +1,208 @@
+//! The client of the object store. It takes the place of `engine/stores/object/src/s3`.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use citius_object_stores::object::{
+    Content, DirectoryMarker, Head, Keys, ListQuery, NewObject, Object, ObjectStore, Properties, Protocol, ReadRange,
+    Rules, UploadFencing, Uploads, UploadsStart,
+};
+use citius_understore::{
+    Call, Condition, ConditionalWrite, Error, Failure, Idempotency, MountSpec, Operation, Part, Result, Traffic,
+    TrafficError, TrafficSettings, UnderStore, Verdict,
+};
+use futures::{StreamExt, stream};
+
+use super::{Handler, REQUEST_TIMEOUT_MS, Request, URI, send};
+use crate::Bug;
+use crate::cluster::cluster;
+use crate::executor::true_wall_ms;
+
+const RULES: Rules = Rules {
+    key_bytes_max: 1024,
+    // Every file is an upload. The deadline of a single PUT is by `steady_now_ms`, which bypasses the C library.
+    small_bytes_max: 0,
+    part_bytes: 1 << 20,
+    part_bytes_max: 1 << 30,
+    file_bytes_max: None,
+    delete_keys_max: 1,
+    create: ConditionalWrite::Atomic,
+    replace: ConditionalWrite::Atomic,
+    complete: ConditionalWrite::Atomic,
+    upload_fencing: UploadFencing::Abort,
+    directory_marker: DirectoryMarker::WithSlash,
+    copies_parts: false,
+    expires_uploads: false,
+};
+
+pub(super) fn open(_: &MountSpec) -> Result<Arc<dyn UnderStore>> {
+    let traffic = Traffic::new(TrafficSettings {
+        request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
+        retries_max: cluster().store_retries_max,
+        ..TrafficSettings::default()
+    });
+    Ok(Arc::new(ObjectStore::new(URI.to_owned(), String::new(), traffic.clone(), Box::new(StoreClient(traffic)))))
+}
+
+#[derive(Clone)]
+struct StoreClient(Traffic);
+
+/// Why an attempt has no answer; `None` for a broken connection.
+struct Unanswered(Option<TrafficError>);
+
+impl From<TrafficError> for Unanswered {
+    fn from(error: TrafficError) -> Self {
+        Unanswered(Some(error))
+    }
+}
+
+impl fmt::Display for Unanswered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Some(error) => error.fmt(f),
+            None => f.write_str("the connection was reset"),
+        }
+    }
+}
+
+impl StoreClient {
+    async fn request<T: Send + 'static>(&self, request: Request, key: &str, handler: impl Handler<T>) -> Result<T> {
+        let operation = match request {
+            Request::Head => Operation::Stat,
+            Request::Get => Operation::Read,
+            Request::List => Operation::List,
+            Request::Delete | Request::Copy | Request::AbortUpload => Operation::Change,
+            Request::Put | Request::BeginUpload | Request::PutPart | Request::CompleteUpload => Operation::Write,
+        };
+        let attempt = || async { send(request, key.to_owned(), handler.clone()).await.ok_or(Unanswered(None)) };
+        let judge = |answer: &Result<_, _>| if answer.is_ok() { Verdict::Good } else { Verdict::bad(Failure::Broken) };
+        match self.0.run(&self.0.call(operation, Idempotency::Idempotent), attempt, judge).await {
+            Ok(answer) => {
+                self.0.set_server_time(true_wall_ms());
+                answer
+            }
+            Err(Unanswered(Some(TrafficError::TimedOut { limit }))) => {
+                Err(Error::TimedOut { path: key.to_owned(), seconds: limit.as_secs() })
+            }
+            Err(why) => Err(Error::Unreachable { endpoint: URI.to_owned(), reason: why.to_string(), advice: "wait" }),
+        }
+    }
+}
+
+#[async_trait]
+impl Protocol for StoreClient {
+    fn endpoint(&self) -> &str {
+        URI
+    }
+
+    fn rules(&self) -> Rules {
+        RULES
+    }
+
+    async fn check(&self, prefix: &str) -> Result<()> {
+        self.request(Request::List, prefix, |_, _| Ok(())).await
+    }
+
+    async fn head(&self, key: &str) -> Result<Head> {
+        let stored = self.request(Request::Head, key, |bucket, key| bucket.get(key, None)).await?;
+        Ok(Head { object: stored.object, file_id: stored.file_id })
+    }
+
+    async fn get(&self, _: &Call, key: &str, version: &str, ReadRange { range, .. }: ReadRange) -> Result<Content> {
+        let version = version.to_owned();
+        let stored = self.request(Request::Get, key, move |bucket, key| bucket.get(key, Some(&version))).await?;
+        let chunks = stream::iter([Ok(stored.content.slice(range.start as usize..range.end as usize))]).boxed();
+        Ok(Content { range, version: stored.object.version, digest: None, chunks })
+    }
+
+    async fn properties(&self, key: &str, version: &str) -> Result<Properties> {
+        let version = version.to_owned();
+        self.request(Request::Head, key, move |bucket, key| bucket.get(key, Some(&version))).await?;
+        Ok(Properties::default())
+    }
+
+    async fn keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
+        let (is_delimited, count_max, from) = (query.is_delimited, query.count_max, query.from.clone());
+        self.request(Request::List, query.prefix, move |bucket, prefix| {
+            Ok(bucket.keys(&ListQuery { prefix, is_delimited, count_max, from: &from }))
+        })
+        .await
+    }
+
+    async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String> {
+        let (file_id, condition) = (Some(new.file_id), condition.clone());
+        let put = self.request(Request::Put, key, move |bucket, key| {
+            bucket.put(key, content.concat().into(), file_id, &condition)
+        });
+        Ok(put.await?.version)
+    }
+
+    async fn put_marker(&self, key: &str) -> Result<()> {
+        self.request(Request::Put, key, |bucket, key| bucket.put(key, Bytes::new(), None, &Condition::Any))
+            .await
+            .map(drop)
+    }
+
+    async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
+        let (this, key, version) = (self.clone(), key.to_owned(), version.map(str::to_owned));
+        let delete = async move {
+            this.request(Request::Delete, &key, move |bucket, key| bucket.delete(key, version.as_deref())).await
+        };
+        if cluster().has_bug(Bug::DeposedLeaderDeletes) {
+            // A task of its own is outside the fence of its caller.
+            return tokio::spawn(delete).await.expect("the task ends only with its process");
+        }
+        delete.await
+    }
+
+    async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
+        let (from, version, condition) = (from.to_owned(), object.version.clone(), condition.clone());
+        self.request(Request::Copy, to, move |bucket, to| bucket.copy(&from, &version, to, &condition)).await
+    }
+
+    async fn begin_upload(&self, key: &str, _: &NewObject) -> Result<String> {
+        self.request(Request::BeginUpload, key, |bucket, key| Ok(bucket.begin_upload(key))).await
+    }
+
+    async fn put_part(&self, key: &str, id: &str, number: u32, content: Vec<Bytes>, _: &NewObject) -> Result<Part> {
+        let (id, content) = (id.to_owned(), content.concat());
+        let part = Part { number, len: content.len() as u64, tag: number.to_string() };
+        self.request(Request::PutPart, key, move |bucket, key| bucket.put_part(key, &id, number, content.clone()))
+            .await?;
+        Ok(part)
+    }
+
+    async fn complete_upload(
+        &self,
+        key: &str,
+        id: &str,
+        _: &[Part],
+        new: &NewObject,
+        condition: &Condition,
+    ) -> Result<String> {
+        let (id, file_id, condition) = (id.to_owned(), new.file_id, condition.clone());
+        let complete = self.request(Request::CompleteUpload, key, move |bucket, key| {
+            bucket.complete_upload(key, &id, file_id, &condition)
+        });
+        Ok(complete.await?.version)
+    }
+
+    async fn abort_upload(&self, key: &str, id: &str) -> Result<()> {
+        let id = id.to_owned();
+        self.request(Request::AbortUpload, key, move |bucket, _| {
+            bucket.abort_upload(&id);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn uploads(&self, prefix: &str, _: Option<&UploadsStart>) -> Result<Uploads> {
+        self.request(Request::List, prefix, |bucket, prefix| {
+            Ok(Uploads { uploads: bucket.uploads(prefix), next: None })
+        })
+        .await
+    }
+}

@@ -1,0 +1,56 @@
+//! The parts of a worker that hold blocks, as the agent uses them. The simulator has stand-ins for both.
+
+use bytes::Bytes;
+use citius_wire::{BlockId, Counters, Failure, FileKey, JournalUsage};
+use futures::future::BoxFuture;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A complete block in the memory of a shard. It stays there while `bytes` lives.
+pub struct SealedBlock {
+    /// Its content.
+    pub bytes: Bytes,
+    /// The checksums of its sectors, computed when the content arrived.
+    pub crcs: Vec<u32>,
+}
+
+/// Fetches a verified range of a block.
+pub type ReadPiece<'a> = dyn Fn(Range<u32>) -> BoxFuture<'a, Result<Bytes, Failure>> + Sync + 'a;
+
+/// All shards of a worker. No call blocks.
+pub trait Shards: Send + Sync {
+    /// Tells them that the agent has a newer view of the cluster.
+    fn notify_view(&self);
+    /// Tells one of them that the under-store has a block too, and whether to keep it cached.
+    fn notify_staged(&self, shard: u16, block: BlockId, keep: bool);
+    /// Gives the blocks of a persisted file their new key. Returns whether all shards were told.
+    fn rekey(&self, from: FileKey, to: FileKey) -> bool;
+    /// Drops the blocks of a file. Returns whether all shards were told.
+    fn drop_file(&self, file: FileKey) -> bool;
+    /// Shares a sealed block for reading.
+    fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>>;
+    /// Their counters, summed.
+    fn counters(&self) -> BoxFuture<'_, Counters>;
+    /// The files that have been dirty for longer than `age`.
+    fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>>;
+    /// The `must-cache` files with blocks here, by the names under which they were written.
+    fn memory_only_files(&self) -> BoxFuture<'_, Vec<String>>;
+}
+
+/// The journal of a worker, without the appends, which come from its shards.
+pub trait JournaledBlocks: Send + Sync {
+    /// The files that have blocks here.
+    fn files(&self) -> Vec<FileKey>;
+    /// Whether a block is on the disk.
+    fn has(&self, block: BlockId) -> bool;
+    /// The acknowledged blocks that are not on the disk.
+    fn usage(&self) -> JournalUsage;
+    /// Acknowledges no more blocks before they are on the disk.
+    fn close(&self);
+    /// Removes the blocks of a file that was persisted or deleted. Never blocks.
+    fn remove(&self, file: FileKey);
+    /// Reads verified bytes of a block of `length` bytes.
+    fn read(&self, block: BlockId, length: u32, range: Range<u32>) -> BoxFuture<'_, Result<Bytes, Failure>>;
+    /// Makes sure that a good copy of a block of `length` bytes is on the disk.
+    fn copy<'a>(&'a self, block: BlockId, length: u32, read: &'a ReadPiece<'a>) -> BoxFuture<'a, Result<(), Failure>>;
+}

@@ -1,0 +1,114 @@
+//! The agent of a worker whose caller provides the shards, the journal and the sockets. The simulator runs these.
+
+use crate::agent::{Node, NodeConfig, Step, report_wall_clock, run_access_checks, run_copier, run_persister};
+use crate::cache::policy::Eviction;
+use crate::shard::SharedCache;
+use bytes::Bytes;
+use citius_rpc::Runtime;
+use citius_understore::{Registry, UnderStore};
+use citius_wire::units::PAGE_BYTES;
+use citius_wire::{Epoch, Failure, FileKey, MacKey, Member, MountId, Right, Status, Token};
+use futures::future::BoxFuture;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+pub use crate::agent::{JournaledBlocks, ReadPiece, SealedBlock, Shards};
+
+/// The surroundings of an agent.
+pub struct AgentConfig {
+    /// The worker's entry in the ring.
+    pub member: Member,
+    /// The addresses of masters, with commas between them.
+    pub master: String,
+    /// The cluster's token.
+    pub token: Token,
+    /// The kinds of under-stores that can be mounted.
+    pub under_stores: Registry,
+    /// Connects to masters and other workers.
+    pub network: &'static dyn Runtime,
+    /// The blocks in memory.
+    pub shards: Box<dyn Shards>,
+    /// The blocks on disk.
+    pub journal: Box<dyn JournaledBlocks>,
+}
+
+/// A running agent, with the calls that a shard makes to it. Its tasks end with their runtime.
+pub struct HostedAgent(Arc<Node>);
+
+impl HostedAgent {
+    /// Registers the worker, and starts the tasks of its agent on the current tokio runtime.
+    ///
+    /// # Errors
+    /// If the master refuses the worker.
+    pub async fn start(config: AgentConfig) -> crate::Result<Self> {
+        let AgentConfig { member, master, token, under_stores, network, shards, journal } = config;
+        let memory_bytes = member.weight * PAGE_BYTES as u64;
+        let node = Node::new(NodeConfig {
+            cache: SharedCache::open(&[], Eviction::default(), memory_bytes, member.weight)?,
+            member,
+            master,
+            cluster: None,
+            journal,
+            spill_dir: PathBuf::new(),
+            token,
+            shards,
+            backing: String::new(),
+            memory_bytes,
+            under_stores,
+            runtime: Handle::current(),
+            network,
+        });
+        let (heartbeat, heartbeat_node) = (node.join().await?, Arc::clone(&node));
+        tokio::spawn(async move { heartbeat_node.run_heartbeats(heartbeat).await });
+        tokio::spawn(report_wall_clock(Arc::clone(&node)));
+        drop(run_access_checks(Arc::clone(&node)).await);
+        tokio::spawn(run_persister(Arc::clone(&node)));
+        tokio::spawn(run_copier(Arc::clone(&node)));
+        Ok(Self(node))
+    }
+
+    /// The epoch of its newest ring.
+    pub fn epoch(&self) -> Epoch {
+        self.0.view().ring.epoch
+    }
+
+    /// The keys that sign capabilities.
+    pub fn keys(&self) -> Vec<MacKey> {
+        self.0.view().keys.clone()
+    }
+
+    /// The under-store of a mount.
+    pub async fn store(&self, mount: MountId) -> Result<Arc<dyn UnderStore>, Failure> {
+        self.0.store(mount).await
+    }
+
+    /// Publishes a small file whose block is sealed, and returns its new key.
+    pub async fn publish(&self, right: &Arc<Right>, length: u64) -> Result<FileKey, Failure> {
+        let (done, answer) = oneshot::channel();
+        self.0.publisher.step(&self.0, right, Step::Publish { length, done });
+        answer.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
+    }
+
+    /// The new key of a file that was published here recently.
+    pub fn published_key(&self, file: FileKey) -> Option<FileKey> {
+        self.0.publisher.published_key(file)
+    }
+
+    /// Reads a file that is in no under-store, from any worker that has a copy.
+    pub async fn read_unpersisted(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
+        self.0.read_unpersisted(right, range).await
+    }
+
+    /// As [`HostedAgent::read_unpersisted`], but asks no other worker.
+    pub async fn read_own_copy(&self, right: &Right, range: Range<u64>) -> Result<Bytes, Failure> {
+        self.0.read_own_copy(right, range).await
+    }
+
+    /// As [`Worker::drain`](crate::Worker::drain).
+    pub async fn drain(&self, limit: BoxFuture<'_, ()>) {
+        self.0.drain(Some(limit)).await;
+    }
+}

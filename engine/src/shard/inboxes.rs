@@ -1,0 +1,96 @@
+//! Turns the calls of the agent into messages to the shards.
+
+use super::{ShardInbox, ShardMessage};
+use crate::agent::{SealedBlock, Shards};
+use bytes::Bytes;
+use citius_wire::{BlockId, Counters, Failure, FileKey, Status};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// Time limit for a shard's reply to the agent.
+const SHARD_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The inboxes of all shards, by number.
+pub(crate) struct Inboxes(pub(crate) Vec<Arc<ShardInbox>>);
+
+impl Shards for Inboxes {
+    fn notify_view(&self) {
+        self.broadcast(|| ShardMessage::ViewChanged);
+    }
+
+    fn notify_staged(&self, shard: u16, block: BlockId, keep: bool) {
+        if let Some(shard) = self.0.get(usize::from(shard)) {
+            drop(shard.send(ShardMessage::Staged { block, keep }));
+        }
+    }
+
+    fn rekey(&self, from: FileKey, to: FileKey) -> bool {
+        self.broadcast(|| ShardMessage::Rekey { from, to })
+    }
+
+    fn drop_file(&self, file: FileKey) -> bool {
+        self.broadcast(|| ShardMessage::Drop { file })
+    }
+
+    fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>> {
+        Box::pin(async move {
+            let no_answer = || Failure::new(Status::Unavailable, format!("shard {shard} does not answer"));
+            let (reply, answer) = oneshot::channel();
+            let inbox = self.0.get(usize::from(shard)).ok_or_else(no_answer)?;
+            inbox.send(ShardMessage::ShareBlock { block, reply }).map_err(|_| no_answer())?;
+            let shared =
+                timeout(SHARD_REPLY_TIMEOUT, answer).await.map_err(|_| no_answer())?.map_err(|_| no_answer())??;
+            Ok(SealedBlock { crcs: shared.crcs().to_vec(), bytes: Bytes::from_owner(shared) })
+        })
+    }
+
+    fn counters(&self) -> BoxFuture<'_, Counters> {
+        Box::pin(async {
+            let mut sum = Counters::default();
+            for answer in self.query(|reply| ShardMessage::Counters { reply }).await {
+                sum.add(&answer);
+            }
+            sum
+        })
+    }
+
+    fn dirty_files(&self, age: Duration) -> BoxFuture<'_, Vec<FileKey>> {
+        Box::pin(async move { self.query(|reply| ShardMessage::Dirty { age, reply }).await.concat() })
+    }
+
+    fn memory_only_files(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async { self.query(|reply| ShardMessage::MemoryOnly { reply }).await.into_iter().flatten().collect() })
+    }
+}
+
+impl Inboxes {
+    /// Sends a message to every shard. Returns false if a shard did not get it, because its inbox is full.
+    fn broadcast(&self, message: impl Fn() -> ShardMessage) -> bool {
+        let sent = self.0.iter().filter(|shard| shard.send(message()).is_ok()).count();
+        if sent < self.0.len() {
+            tracing::warn!("the inbox of a shard is full");
+        }
+        sent == self.0.len()
+    }
+
+    /// Sends a question to every shard, and returns the replies that arrive in time.
+    async fn query<Answer>(&self, question: impl Fn(oneshot::Sender<Answer>) -> ShardMessage) -> Vec<Answer> {
+        let mut waiting = Vec::with_capacity(self.0.len());
+        for shard in &self.0 {
+            let (reply, answer) = oneshot::channel();
+            if shard.send(question(reply)).is_ok() {
+                waiting.push(answer);
+            }
+        }
+        let mut answers = Vec::with_capacity(waiting.len());
+        for answer in waiting {
+            if let Ok(Ok(answer)) = timeout(SHARD_REPLY_TIMEOUT, answer).await {
+                answers.push(answer);
+            }
+        }
+        answers
+    }
+}
