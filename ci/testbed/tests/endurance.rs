@@ -23,6 +23,7 @@ use citius_testbed::{
     servers::{Azurite, CephGateway, CephStore, Emulator, Gluster, Hdfs, SeaweedFs, Server},
 };
 use citius_understore::{Condition, Error, FileId, MountSpec, Settled, StagedRecord, StorePath, UnderStore};
+use futures::StreamExt;
 use tokio::task::JoinSet;
 
 /// Size of the file that is read all the time, and of a write with several parts.
@@ -31,6 +32,8 @@ const LARGE_BYTES: usize = (9 << 20) + 4321;
 const SMALL_BYTES: usize = 70_001;
 /// Completed operations before and after a fault.
 const STEPS: u64 = 25;
+/// Files that are verified at the same time. Hundreds would overload a server that has a single process.
+const VERIFICATIONS_MAX: usize = 16;
 /// Time limit for one round, including the restart of the server.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
 const PAUSE_TIME: Duration = Duration::from_secs(3);
@@ -332,7 +335,8 @@ async fn survives_faults(name: &str, mut server: impl RestartableServer, spec: M
         round(&workload, &known, async || server.kill_and_restart().await).await.unwrap();
     }
     let written = std::mem::take(&mut *workload.written.lock().unwrap());
-    let verified = futures::future::join_all(written.into_iter().map(|written| workload.verify(written))).await;
+    let verifications = futures::stream::iter(written).map(|written| workload.verify(written));
+    let verified: Vec<_> = verifications.buffer_unordered(VERIFICATIONS_MAX).collect().await;
     let totals = store.traffic().totals();
     let seconds = start.elapsed().as_secs_f64();
     let retries_max = RETRIES_HELD + RETRIES_PER_REQUEST * totals.requests() as f64 + RETRIES_PER_SECOND * seconds;

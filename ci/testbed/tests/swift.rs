@@ -74,6 +74,17 @@ async fn token_is_reused_and_renewed() {
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
 }
 
+/// Regression: an overloaded proxy refused tokens that it had just issued, and reads failed for good with "wrong keys".
+#[tokio::test(flavor = "multi_thread")]
+async fn refusal_of_a_new_token_is_transient() {
+    let (storage, _requests) = scripted(vec![answer(401, &[], ""), answer(401, &[], ""), listing()]);
+    let (auth, _logins) = scripted(vec![login_to(&storage, "one", "86400"), login_to(&storage, "two", "86400")]);
+    let store = open(&MountSpec { uri: "swift://c".into(), ..v1(&auth) }).unwrap();
+    let error = store.check().await.unwrap_err();
+    assert!(error.is_transient() && error.to_string().contains("memcached"), "{error:?}");
+    store.check().await.unwrap();
+}
+
 /// Regression: while logins failed, each waiting request tried its own login after the previous one had failed. The
 /// last one got its error minutes later.
 #[tokio::test(flavor = "multi_thread")]

@@ -219,6 +219,13 @@ impl Client {
     pub(super) fn to_error(&self, shown: &str, failure: &Failure) -> Error {
         let (path, reason) = (shown.to_owned(), failure.text());
         match failure.status.as_u16() {
+            // The request was repeated after a successful login, so the keys are right. A proxy takes a token for invalid
+            // when its memcached does not answer in time (`MemcacheRing.get` in Swift 2.30).
+            401 if !self.login.is_token_given() => Error::Unreachable {
+                endpoint: self.web.endpoint.clone(),
+                reason: format!("it accepted the login, and then refused its token: {reason}"),
+                advice: "if this lasts, have its operator check the proxy's memcached and authentication settings",
+            },
             401 => {
                 let (endpoint, advice) = (self.web.endpoint.clone(), self.web.advice.wrong_keys);
                 Error::WrongKeys { endpoint, reason: format!("the token was refused: {reason}"), advice }

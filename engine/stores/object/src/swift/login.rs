@@ -157,6 +157,11 @@ impl Login {
         Ok(self.session().await?.storage_url.clone())
     }
 
+    /// Whether another program has logged in, so that a refused token cannot be replaced.
+    pub(super) fn is_token_given(&self) -> bool {
+        matches!(**self.sessions.source().login_method.lock(), LoginMethod::Given { .. })
+    }
+
     async fn session(&self) -> Result<Arc<Session>> {
         let is_due = self.checked_at.lock().elapsed() >= CHECK_INTERVAL;
         let has_new_method = is_due && self.reload_clouds(false).await;
