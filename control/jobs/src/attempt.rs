@@ -76,7 +76,7 @@ impl Attempt {
             on_wait: Some(log_waits(Arc::clone(&tally))),
             read_type: job.read_type,
             mapped_blocks_max: MAPPED_BLOCKS_MAX,
-            ..Config::default()
+            ..Config::without_leases()
         };
         let client = Client::connect(endpoint, config)?;
         let Some(JobOutcome::Claimed(task)) = client.job_operation(JobOperation::Claim(id, worker), LEADER_TIMEOUT)?

@@ -117,6 +117,7 @@ fn of_leader(metrics: &mut MetricsPage, service: &Service) {
         cache.joined,
     );
     metrics.gauge("citius_master_cache_entries", "Entries in the cache", cache.entries);
+    metrics.gauge("citius_master_metadata_leases", "Leases of clients on directories", service.lease_count() as u64);
 
     let (intents, publications, remains) = service.state(|state| {
         (state.intents().count() as u64, state.unsettled().count() as u64, state.orphaned_uploads().count() as u64)

@@ -168,6 +168,15 @@ impl MetadataCache {
         Some(read(&entry.found))
     }
 
+    /// How old the answer to a lookup that starts now can be.
+    pub(crate) fn age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
+        let (key, shard) = self.locate(mount, path);
+        let cached = shard.entries.peek(&key as &dyn KeyParts).map(|entry| entry.requested_ms);
+        let running = || shard.in_flight.get(&key as &dyn KeyParts).map(|fetch| fetch.stamp.at_ms);
+        let requested_ms = cached.filter(|at_ms| interval.is_fresh(*at_ms, now_ms)).or_else(running);
+        requested_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
+    }
+
     /// The last metadata of a path, however old. Used only for the hash of its version.
     pub(crate) fn last(&self, mount: MountId, path: &str) -> Option<Found> {
         let (key, shard) = self.locate(mount, path);

@@ -47,6 +47,14 @@ impl Found {
         }
     }
 
+    /// Whether this is another kind of entry, or another version. Times alone do not count.
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::File(file), Self::File(other)) => file.token != other.token,
+            _ => std::mem::discriminant(self) != std::mem::discriminant(other),
+        }
+    }
+
     /// The file, if this is one.
     pub(crate) fn file(&self) -> Option<&FoundFile> {
         match self {

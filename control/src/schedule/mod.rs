@@ -10,6 +10,7 @@
 //! | log the time; look for TTLs whose path has vanished | every second, as needed |
 //! | forget the files of a recovered state that were persisted since | every second, until the recovery is finished |
 //! | find the unpersisted files that need new copies | every second |
+//! | forget ended metadata leases | twice a minute |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -49,6 +50,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("recovery", Box::pin(run_recovery(Arc::clone(service)))),
         ("lineage", Box::pin(Arc::clone(service).run_lineage())),
         ("time", Box::pin(keep_time(Arc::clone(service)))),
+        ("metadata leases", Box::pin(Arc::clone(service).expire_metadata_leases())),
         ("ttls", Box::pin(Arc::clone(service).watch_ttls())),
         ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
         ("copies", Box::pin(run_copies(Arc::clone(service)))),

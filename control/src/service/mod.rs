@@ -124,7 +124,7 @@ impl Service {
             runtime,
             mounts: Arc::new(MountTable::new(config.under_stores, config.home_root.clone())),
             access: raft.with_state(|machine| StoreAccess::new(machine.state.ring())),
-            namespace: Namespace::new(config.cache_entries_max),
+            namespace: raft.with_state(|machine| Namespace::new(config.cache_entries_max, &machine.state)),
             writes: Writes::default(),
             cluster: Cluster::default(),
             jobs: Jobs::default(),
@@ -162,6 +162,7 @@ impl Service {
     }
 
     async fn append(&self, caller: Option<Caller>, change: Change) -> Result<Applied, Failure> {
+        let _recalled = self.recall_for_changes(std::iter::once(&change)).await;
         let command = Command { caller, change }.encode();
         self.raft.propose(command).await.map_err(|error| failure::of_log(&error))?
     }
@@ -169,6 +170,7 @@ impl Service {
     /// Logs changes in order, in as few entries as their size allows, and applies their effects. If the log fails, all
     /// changes without a reply fail with the same error.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Failure>> {
+        let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
         let mut replies = Vec::with_capacity(commands.len());
         let mut commands = encode_all(commands).peekable();
         while commands.peek().is_some() {

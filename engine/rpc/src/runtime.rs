@@ -33,6 +33,11 @@ pub trait Runtime: fmt::Debug + Sync {
     /// The time on a monotonic clock.
     fn now(&self) -> Instant;
 
+    /// The time on a clock that also runs while the machine is suspended, for leases. Compare it only with itself.
+    fn lease_time(&self) -> Instant {
+        self.now()
+    }
+
     /// Completes when [`Runtime::now`] has reached `at`.
     fn sleep_until(&self, at: Instant) -> BoxFuture<'static, ()>;
 

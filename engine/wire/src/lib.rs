@@ -19,6 +19,7 @@
 //! | `ring` | live workers, and the owner of each block by weighted rendezvous hashing |
 //! | `data` | messages between a client and a shard |
 //! | `meta` | messages between a client and a master |
+//! | `leases` | metadata leases, under which clients cache |
 //! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `access` | whether a worker can use the under-store of a mount |
@@ -49,6 +50,7 @@ mod hello;
 mod hex;
 mod ids;
 mod jobs;
+mod leases;
 mod lineage;
 mod masters;
 mod meta;
@@ -97,6 +99,7 @@ pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,
     TaskOffer, TaskSpec, Ttl, TtlAction, TtlInfo,
 };
+pub use leases::{LeaseGrant, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId};
 pub use lineage::{
     LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,
     LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,

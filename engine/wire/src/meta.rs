@@ -15,6 +15,7 @@ use crate::codec::Request;
 use crate::frame::Kind;
 use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
 use crate::jobs::{JobOperation, JobOutcome};
+use crate::leases::{LeaseGrant, RecallPoll, Recalls};
 use crate::lineage::{LineageInfo, LineageOperation};
 use crate::masters::{MastersOperation, MastersOutcome};
 use crate::ring::Ring;
@@ -295,6 +296,15 @@ pub enum Operation {
     CompareFolder(Box<FolderComparison>),
     /// Reports the under-stores that a worker cannot use. Returns [`Outcome::Done`].
     ReportAccess(Box<AccessReport>),
+    /// Asks for the lease under which a following read of a path may be cached. Returns [`Outcome::Lease`].
+    Lease {
+        /// The path to stat, open or list.
+        path: String,
+        /// Whether it is listed. Then the lease is on the path itself, and otherwise on its parent.
+        is_listing: bool,
+    },
+    /// Returns [`Outcome::Recalls`], or fails with `NotFound` if the session has ended.
+    PollRecalls(RecallPoll),
 }
 
 impl Operation {
@@ -310,6 +320,8 @@ impl Operation {
             self,
             Self::Stat { .. }
                 | Self::Open { .. }
+                | Self::Lease { .. }
+                | Self::PollRecalls(_)
                 | Self::MountList
                 | Self::CacheRules
                 | Self::MountCheck { .. }
@@ -368,6 +380,8 @@ impl fmt::Debug for Operation {
         let (name, subject): (&str, &dyn fmt::Debug) = match self {
             Self::Stat { path } => ("Stat", path),
             Self::Open { path, .. } => ("Open", path),
+            Self::Lease { path, .. } => ("Lease", path),
+            Self::PollRecalls(poll) => ("PollRecalls", poll),
             Self::Create { path, .. } => ("Create", path),
             Self::Renew { file } => ("Renew", file),
             Self::Complete { file, .. } => ("Complete", file),
@@ -462,6 +476,10 @@ pub enum Outcome {
     SameFolder(Option<Box<FolderId>>),
     /// The under-store is working through a long delete or rename.
     Progressing,
+    /// A metadata lease, unless it was refused.
+    Lease(Option<LeaseGrant>),
+    /// Recalled metadata leases.
+    Recalls(Recalls),
 }
 
 /// The type of a directory entry.

@@ -9,6 +9,7 @@ use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
 use crate::mapped::readahead::Readahead;
 use crate::mapped::recall::RecallListeners;
+use crate::namespace::cache::MetadataCache;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use crate::write::lease::LeaseRenewer;
@@ -34,7 +35,8 @@ pub struct AsyncClient(pub(crate) Arc<ClientInner>);
 pub(crate) struct ClientInner {
     pub(crate) config: Config,
     pub(crate) dialer: Arc<Dialer>,
-    pub(crate) masters: Masters,
+    pub(crate) masters: Arc<Masters>,
+    pub(crate) metadata: Arc<Mutex<MetadataCache>>,
     pub(crate) peers: Peers,
     pub(crate) rings: Rings,
     pub(crate) questions: Questions,
@@ -71,7 +73,8 @@ impl AsyncClient {
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
         let dialer = Arc::new(dialer);
         let shared = Arc::new(ClientInner {
-            masters: Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master)),
+            masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),
+ metadata: Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max))),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Questions::default(),

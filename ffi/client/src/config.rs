@@ -74,6 +74,9 @@ pub struct Config {
     pub read_type: Option<ReadType>,
     /// Number of blocks that stay mapped, not counting those held by a [`View`](crate::View). Default: 256; at least 1.
     pub mapped_blocks_max: usize,
+    /// Number of names whose metadata is cached under leases; each takes about 500 bytes. Default: 131,072. With 0, every stat,
+    /// open and listing asks the master. Changes through Citius are seen at once in both cases.
+    pub cached_names_max: usize,
     /// Number of blocks to map ahead of a sequential reader. Default: 3.
     pub readahead_blocks: u32,
     /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
@@ -82,6 +85,14 @@ pub struct Config {
     /// The clock, the sockets and the executor of background tasks. Default: [`System`], which suits every program, whether it
     /// has an async runtime or not.
     pub runtime: &'static dyn Runtime,
+}
+
+impl Config {
+    /// The defaults without the cache of metadata. It suits tools that must list what an under-store has right now, and
+    /// short-lived ones, whose leases would outlive them.
+    pub fn without_leases() -> Self {
+        Self { cached_names_max: 0, ..Self::default() }
+    }
 }
 
 impl Default for Config {
@@ -96,6 +107,7 @@ impl Default for Config {
             map: true,
             read_type: None,
             mapped_blocks_max: 256,
+            cached_names_max: 128 << 10,
             readahead_blocks: 3,
             connections_max: 64,
             runtime: &System,

@@ -23,7 +23,7 @@
 //! | `client` | [`AsyncClient`], and the state that its parts share |
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
 //! | `cluster/` | calls to the master, routes to workers, retries, and why a call waits |
-//! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches |
+//! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
 //! | `read/` | open files, and their requests to the owners of blocks |
 //! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
 //! | `write/` | files being written |

@@ -44,6 +44,8 @@ stats! {
     reopens,
     /// Sectors or grains fetched again because they did not match their checksum.
     refetches,
+    /// Stats, opens and listings that were answered under a lease, without the master.
+    metadata_hits,
     /// Blocks mapped.
     maps,
     /// Blocks mapped ahead of a sequential reader; included in `maps`.

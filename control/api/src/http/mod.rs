@@ -136,7 +136,7 @@ impl Api {
             wait_timeout: Some(WAIT_TIMEOUT),
             on_wait: Some(Calls::observer()),
             connections_max: CALLS_MAX,
-            ..Config::default()
+            ..Config::without_leases()
         };
         let client =
             Client::connect(Endpoint { master: self.config.master.clone(), token: self.token_of(role) }, config)?;

@@ -68,7 +68,7 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
     let on_wait = (!is_silent)
         .then(|| citius_client::WaitObserver::reporting(|line| eprint_line!("{}", escape_unprintable(&line))));
     let wait_timeout = global.has_timeout.then_some(timeout);
-    let client = connect(global, Config { timeout, wait_timeout, on_wait, read_type, ..Config::default() })?;
+    let client = connect(global, Config { timeout, wait_timeout, on_wait, read_type, ..Config::without_leases() })?;
     url::check_addresses(&client, global, &addresses)?;
     match &cli.command {
         Command::Local(_)

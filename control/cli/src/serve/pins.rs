@@ -74,7 +74,7 @@ impl Rounds {
     /// Lists all pins before it loads any, because one may make room for another.
     fn round(&mut self) -> Result<(), Error> {
         let view = self.pins.view_version();
-        let client = Client::connect(self.endpoint.clone(), Config::default())?;
+        let client = Client::connect(self.endpoint.clone(), Config::without_leases())?;
         let (rules, mounts) = (client.cache_rules()?, client.mounts()?);
         let (mut files, mut result) = (Vec::new(), Ok(()));
         for pin in rules.iter().filter(|rule| is_outermost_pin(rule, &rules)) {

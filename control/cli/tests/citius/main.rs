@@ -26,6 +26,7 @@ mod kept_memory;
 mod kill_loop;
 mod large;
 mod late_requests;
+mod leases;
 mod lineage;
 mod load;
 mod manual;

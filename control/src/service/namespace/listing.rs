@@ -51,6 +51,8 @@ struct StoreCursor {
     entries: VecDeque<citius_understore::Entry>,
     unnameable: u64,
     asked: ListingStamp,
+    /// Whether the last entry contradicted the metadata cache, because another program has changed it.
+    has_foreign_change: bool,
 }
 
 impl Service {
@@ -87,6 +89,10 @@ impl Service {
                 self.refill_from_store(&path, &mut store_cursor).await?;
             }
             let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
+            if std::mem::take(&mut store_cursor.has_foreign_change) {
+                // Its client may hand the names to others, which must not open older versions.
+                drop(self.recall_for_path(&path).await);
+            }
             // The state hides this name.
             let Some(info) = info else { continue };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
@@ -112,7 +118,7 @@ impl Service {
     ) -> Result<StoreCursor, Failure> {
         let pages = mounted.store()?.list(&parse_store_path(mounted, path)?, after);
         let asked = self.namespace.cache.listing_stamp(self.now_ms());
-        let mut cursor = StoreCursor { pages: Some(pages), entries: VecDeque::new(), unnameable: 0, asked };
+        let mut cursor = StoreCursor { pages: Some(pages), entries: VecDeque::new(), unnameable: 0, asked, has_foreign_change: false };
         match self.refill_from_store(path, &mut cursor).await {
             Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.pages = None,
             other => other?,
@@ -166,7 +172,7 @@ impl Service {
         if order != Ordering::Less {
             let in_store = store_cursor.entries.pop_front().expect("the store has the next name");
             if order == Ordering::Greater {
-                let found = self.cache_listed(mounted, path, &in_store, &store_cursor.asked);
+                let found = self.cache_listed(mounted, path, &in_store, store_cursor);
                 return Ok(Some(list_entry(mounted.id, in_store.name, &found.into())));
             }
         }
@@ -188,13 +194,15 @@ impl Service {
         mounted: &Mounted,
         path: &NamespacePath,
         entry: &citius_understore::Entry,
-        asked: &ListingStamp,
+        cursor: &mut StoreCursor,
     ) -> Found {
         let directory = relative_to_mount(mounted, path);
         let store_path = if directory.is_empty() { entry.name.clone() } else { format!("{directory}/{}", entry.name) };
         let found = Found::of_stat(mounted.id, &store_path, &entry.stat, None);
         if mounted.interval != crate::metadata_cache::SyncInterval::Zero {
-            self.namespace.cache.keep_listed(asked, mounted.id, &store_path, found.clone());
+            let cached = self.namespace.cache.last(mounted.id, &store_path);
+            cursor.has_foreign_change = cached.is_some_and(|cached| found.differs_from(&cached));
+            self.namespace.cache.keep_listed(&cursor.asked, mounted.id, &store_path, found.clone());
         }
         found
     }

@@ -6,6 +6,7 @@
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
+//! | `leases` | lets clients cache metadata, and recalls it before a change |
 //! | `attributes` | owner, mode and times |
 //! | `cache_rules` | pins and quotas |
 //! | `batch` | batches of operations, executed in groups that share one log entry |
@@ -26,6 +27,7 @@ pub(super) mod cache_rules;
 pub(super) mod create_many;
 pub(super) mod intents;
 pub(super) mod join;
+pub(super) mod leases;
 pub(super) mod listing;
 pub(super) mod locks;
 pub(super) mod overlap;
@@ -42,11 +44,12 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use crate::metadata_cache::MetadataCache;
-use crate::state::IntentId;
+use crate::state::{IntentId, State};
 
 /// The memory of a leader about the namespace. Its successor starts without it.
 pub(crate) struct Namespace {
     pub(super) cache: MetadataCache,
+    leases: leases::Leases,
     pub(super) locks: locks::PathLocks,
     pub(super) lock_waits: waits::LockWaits,
     pub(super) running_intents: waits::RunningIntents,
@@ -56,9 +59,10 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    pub(super) fn new(cache_entries_max: usize) -> Self {
+    pub(super) fn new(cache_entries_max: usize, state: &State) -> Self {
         Self {
             cache: MetadataCache::new(cache_entries_max),
+            leases: leases::Leases::new(state),
             locks: locks::PathLocks::default(),
             lock_waits: waits::LockWaits::default(),
             running_intents: waits::RunningIntents::default(),

@@ -5,7 +5,7 @@
 
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation, Origin,
+    Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation, Origin,
     Outcome, Persistence, Place, Right, Ring, Status, WriteType,
 };
 
@@ -29,6 +29,7 @@ impl Service {
     /// Answers a batch into `results` if no operation has to wait. Returns whether it did.
     pub(crate) fn try_answer(
         &self,
+        client: ClientId,
         batch: &ArchivedBatch,
         now_ms: u64,
         results: &mut Vec<Result<Outcome, Failure>>,
@@ -41,6 +42,7 @@ impl Service {
                 ArchivedOperation::Stat { path } => self.try_stat(path.as_str(), now_ms),
                 ArchivedOperation::Open { path, stale } if stale.is_none() => self.try_open(path.as_str(), now_ms),
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
+                ArchivedOperation::Lease { path, is_listing } => Some(self.grant_lease(client, path, *is_listing)),
                 _ => None,
             };
             match result {
@@ -127,6 +129,9 @@ impl Service {
                 let path = NamespacePath::parse(path)?;
                 Ok(Outcome::Info(self.resolved_info(&self.resolve(&path, now_ms).await?, &path)?))
             }
+            // It never waits, so it precedes the later reads of its group.
+            Operation::Lease { path, is_listing } => self.grant_lease(caller.client, path, *is_listing),
+            Operation::PollRecalls(poll) => self.namespace.leases.poll(caller.client, *poll).await,
             Operation::CompareFolder(comparison) => Box::pin(self.compare_folder(comparison)).await,
             Operation::ReportAccess(report) => Ok(self.record_access(report)),
             Operation::Open { path, stale } => {

@@ -280,7 +280,12 @@ impl Service {
             _ => None,
         };
         let found = match found {
-            Some(found) => found,
+            Some(Found::Nothing) => Found::Nothing,
+            Some(found) => {
+                // As in `stat_uncached`.
+                drop(Box::pin(self.recall_for_path(path)).await);
+                found
+            }
             None => self.stat_uncached(&mounted, path).await?,
         };
         Ok((ResolvedPath { mounted, entry: found.into() }, directory))
@@ -363,8 +368,12 @@ impl Service {
         let asked = self.namespace.cache.fetch_stamp(mounted.id, store_path, self.now_ms());
         let previous = self.namespace.cache.last(mounted.id, store_path);
         let parsed = parse_store_path(mounted, path)?;
-        let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous).await?;
+        let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone()).await?;
         self.namespace.cache.keep(asked, mounted.id, store_path, found.clone());
+        // A client that is refused because of another program's file will look for that file next, perhaps in a listing.
+        if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
+            drop(Box::pin(self.recall_for_path(path)).await);
+        }
         Ok(found)
     }
 

@@ -156,6 +156,7 @@ impl Service {
         // from appearing above the path.
         self.state(|state| state.check_ancestors(path))?;
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
+        let _recalled = Box::pin(self.recall_for_path(&parent)).await;
         let created = self.make_directories(&**resolved.mounted.store()?, &store_path).await;
         self.record_change(resolved.mounted.id, store_path.as_str(), None);
         created.map_err(|error| failure::of_store("making", &error, &parent))?;

@@ -20,6 +20,8 @@ use driver::{Entered, Sleep};
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use io_thread::IoThread;
+use once_cell::race::OnceBox;
+use rustix::time::{ClockId, clock_gettime};
 use std::io;
 use std::time::Instant;
 
@@ -33,6 +35,12 @@ pub struct System;
 impl Runtime for System {
     fn now(&self) -> Instant {
         Instant::now()
+    }
+
+    fn lease_time(&self) -> Instant {
+        static ORIGIN: OnceBox<Instant> = OnceBox::new();
+        let uptime = clock_gettime(ClockId::Boottime);
+        *ORIGIN.get_or_init(|| Box::new(Instant::now())) + Duration::new(uptime.tv_sec as u64, uptime.tv_nsec as u32)
     }
 
     fn sleep_until(&self, at: Instant) -> BoxFuture<'static, ()> {

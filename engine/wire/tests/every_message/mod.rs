@@ -168,6 +168,7 @@ fn master_samples(s: &mut Samples) {
     s.ask("batch.condition", &Batch { first: Serial(1), operations }, &[]);
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
+    leases(s);
     let operations = vec![
         Operation::WallClock { worker: WorkerId(1), time_ms: NOW_MS },
         Operation::WaitReason { path: "/a".into() },
@@ -673,4 +674,20 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         }]),
         Outcome::Progressing,
     ]
+}
+
+fn leases(s: &mut Samples) {
+    use citius_wire::{LeaseGrant, RecallPoll, Recalls, SessionId};
+
+    let session = SessionId(7);
+    let operations = vec![
+        Operation::Lease { path: "/a/b".into(), is_listing: true },
+        Operation::PollRecalls(RecallPoll { session, acknowledged: 2, is_renewal: true, can_wait: false }),
+    ];
+    s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
+    let results = vec![
+        Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000 }))),
+        Ok(Outcome::Recalls(Recalls { count: 3, directories: Some(vec!["/a".into()]) })),
+    ];
+    s.answer::<Batch>("batch.leases", Ok(BatchReply { results }), &[]);
 }

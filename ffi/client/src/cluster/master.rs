@@ -53,32 +53,48 @@ impl ClientInner {
         &self,
         first: Serial,
         operation: Operation,
-        mut deadline: Deadline,
+        deadline: Deadline,
         is_retried: fn(Status) -> bool,
     ) -> Result<Outcome, Error> {
+        self.execute_last(&Batch { first, operations: vec![operation] }, deadline, is_retried, |_| {}).await
+    }
+
+    /// Repeats a batch until its last operation has a final result. The others must be reads; `on_others` gets their results of
+    /// each attempt.
+    pub(crate) async fn execute_last(
+        &self,
+        batch: &Batch,
+        mut deadline: Deadline,
+        is_retried: fn(Status) -> bool,
+        mut on_others: impl FnMut(&[Result<Outcome, Failure>]),
+    ) -> Result<Outcome, Error> {
+        let (operation, others) = batch.operations.split_last().expect("the batch has an operation");
         let (mut retry, mut is_unanswered) = (Retry::new(deadline, self), false);
-        match self.masters.share_batch(first, &operation, deadline).await {
-            SharedCall::Answered(Err(failure)) if is_retried(failure.status) => retry.wait(failure.into()).await?,
-            SharedCall::Answered(result) => return Ok(result?),
-            SharedCall::Unanswered => is_unanswered = true,
-            SharedCall::Alone => {}
+        if others.is_empty() {
+            match self.masters.share_batch(batch.first, operation, deadline).await {
+                SharedCall::Answered(Err(failure)) if is_retried(failure.status) => retry.wait(failure.into()).await?,
+                SharedCall::Answered(result) => return Ok(result?),
+                SharedCall::Unanswered => is_unanswered = true,
+                SharedCall::Alone => {}
+            }
         }
-        let batch = Batch { first, operations: vec![operation] };
         loop {
-            let mut results = match self.call_master(&batch, &mut deadline).await {
+            let mut results = match self.call_master(batch, &mut deadline).await {
                 Ok(reply) => reply.results,
                 Err(mut call) => {
                     call.is_unanswered |= is_unanswered;
-                    return Err(call.add_doubt(&batch.operations[0], retry.root_cause(call.error.clone())));
+                    return Err(call.add_doubt(operation, retry.root_cause(call.error.clone())));
                 }
             };
             is_unanswered = false;
             retry.set_deadline(deadline);
-            match (results.pop(), results.is_empty()) {
-                (Some(Ok(outcome)), true) => return Ok(outcome),
-                (Some(Err(failure)), true) if is_retried(failure.status) => retry.wait(failure.into()).await?,
-                (Some(Err(failure)), true) => return Err(failure.into()),
-                _ => return Err(self.protocol_error("its reply to one operation does not hold one result")),
+            let Some(result) = results.pop().filter(|_| results.len() == others.len()) else {
+                return Err(self.protocol_error("its reply to a batch has another number of results"));
+            };
+            on_others(&results);
+            match result {
+                Err(failure) if is_retried(failure.status) => retry.wait(failure.into()).await?,
+                result => return Ok(result?),
             }
         }
     }

@@ -4,14 +4,18 @@ use crate::client::ClientInner;
 use crate::cluster::retry::Retry;
 use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
+use crate::namespace::cache::{Answer, Lookup, Query, Ticket};
 use citius_rpc::{Checkout, Deadline, Fault, Usage, race};
-use citius_wire::{FileInfo, Flags, List, NamespacePath};
+use citius_wire::{FileInfo, Flags, LeaseGrant, List, ListPage, NamespacePath};
 use futures::{Stream, stream};
 use std::sync::Arc;
 
+/// Entries of the longest listing that is cached.
+const CACHED_ENTRIES_MAX: usize = 10_000;
+
 /// The entries of a directory, in the order of their names. In each entry, `path` is only the name.
 ///
-/// Holds one page in memory, whatever the size of the directory, and waits while it fetches the next one. Until the
+/// Needs bounded memory, whatever the size of the directory, and waits while it fetches the next page. Until the
 /// last page has arrived, the listing uses a connection of its own. If that breaks, the listing continues after the
 /// last entry received. It ends after the first error.
 pub struct AsyncListing {
@@ -23,9 +27,13 @@ pub struct AsyncListing {
     page: std::vec::IntoIter<FileInfo>,
     stream: PageStream,
     unnameable: u64,
+    /// The lease and the entries so far, while the listing may be cached.
+    leased: Option<(Ticket, LeaseGrant, Vec<FileInfo>)>,
 }
 
 enum PageStream {
+    /// All entries are wanted, so the cache is asked first.
+    Cacheable,
     /// The next page was not requested yet, or its connection was lost.
     NotRequested,
     /// The next page is on its way.
@@ -35,8 +43,12 @@ enum PageStream {
 
 impl AsyncListing {
     pub(crate) fn new(client: Arc<ClientInner>, path: NamespacePath, after: String, limit: Option<u64>) -> Self {
-        let stream = if limit == Some(0) { PageStream::Ended } else { PageStream::NotRequested };
-        Self { client, path, after, remaining: limit, page: Vec::new().into_iter(), stream, unnameable: 0 }
+        let stream = match limit {
+            Some(0) => PageStream::Ended,
+            None if after.is_empty() => PageStream::Cacheable,
+            _ => PageStream::NotRequested,
+        };
+        Self { client, path, after, remaining: limit, page: Vec::new().into_iter(), stream, unnameable: 0, leased: None }
     }
 
     /// The number of names so far that exist in the under-store but cannot be represented in Citius. They are skipped.
@@ -80,12 +92,27 @@ impl AsyncListing {
     async fn fetch_page(&mut self) -> Result<(), Error> {
         let (client, path) = (Arc::clone(&self.client), self.path.clone());
         let deadline = client.deadline();
+        if matches!(self.stream, PageStream::Cacheable) {
+            match client.look_up(Query::List, &path) {
+                Lookup::Hit(Answer::Listing(listing)) => {
+                    let ListPage { entries, unnameable } = Arc::unwrap_or_clone(listing);
+                    (self.page, self.unnameable, self.stream) = (entries.into_iter(), unnameable, PageStream::Ended);
+                    return Ok(());
+                }
+                Lookup::Miss(ticket) => {
+                    let grant = client.lease_listing(&path, ticket, deadline).await?;
+                    self.leased = grant.map(|grant| (ticket, grant, Vec::new()));
+                }
+                Lookup::Hit(_) | Lookup::Uncacheable => {}
+            }
+        }
         let mut retry = Retry::new(deadline, &client);
         let mut wait = MasterWait::new(&client, Awaited::Listing(path.as_str()), deadline);
         loop {
             let (fault, was_idle) = match self.request(deadline).await {
                 Ok(mut leader) => match self.receive_page(&mut leader, &mut wait).await {
                     Ok(has_more) => {
+                        self.cache_page(has_more);
                         self.stream = if has_more { PageStream::Requested(leader) } else { PageStream::Ended };
                         return Ok(());
                     }
@@ -94,6 +121,18 @@ impl AsyncListing {
                 Err(fault) => (fault, false),
             };
             wait.before_retry(&mut retry, fault.within(deadline), was_idle).await?;
+        }
+    }
+
+    /// Keeps the page that has just arrived, and caches the listing with its last one.
+    fn cache_page(&mut self, has_more: bool) {
+        let Some((ticket, grant, mut entries)) = self.leased.take() else { return };
+        entries.extend_from_slice(self.page.as_slice());
+        if !has_more {
+            let listing = Answer::Listing(Arc::new(ListPage { entries, unnameable: self.unnameable }));
+            self.client.metadata.lock().record(Query::List, &self.path, ticket, Some((grant, listing)));
+        } else if entries.len() < CACHED_ENTRIES_MAX {
+            self.leased = Some((ticket, grant, entries));
         }
     }
 

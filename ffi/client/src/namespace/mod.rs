@@ -1,11 +1,14 @@
 //! Operations on the namespace: stat, list, mkdir, delete, rename, mounts, and batches of operations.
 
+pub(crate) mod cache;
+mod leases;
 pub(crate) mod listing;
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::master::{FailedCall, error_at};
 use crate::cluster::retry::Retry;
 use crate::error::Error;
+use crate::namespace::cache::Query;
 use crate::namespace::listing::AsyncListing;
 use citius_wire::{
     Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
@@ -48,7 +51,8 @@ impl AsyncClient {
     /// `NotFound`, or another status that the master returns.
     pub async fn stat(&self, path: &str) -> Result<FileInfo, Error> {
         let path = parse_path(path)?;
-        match self.execute(Operation::Stat { path: path.to_string() }, &path).await? {
+        let stat = || Operation::Stat { path: path.to_string() };
+        match self.0.read_metadata(Query::Stat, &path, stat).await.map_err(|error| error.with_path(&path))? {
             Outcome::Info(info) => Ok(info),
             _ => Err(self.unexpected_outcome()),
         }
@@ -340,6 +344,7 @@ pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
     match operation {
         Operation::Stat { path }
         | Operation::Open { path, .. }
+        | Operation::Lease { path, .. }
         | Operation::Create { path, .. }
         | Operation::Put { path, .. }
         | Operation::Mkdir { path, .. }

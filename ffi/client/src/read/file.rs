@@ -103,7 +103,7 @@ impl AsyncClient {
     /// that the master returns.
     pub async fn open(&self, path: &str) -> Result<AsyncFile, Error> {
         let path = parse_path(path)?;
-        Ok(AsyncFile::from_version(&self.0, Version::open(&self.0, &path, self.0.deadline()).await?))
+        Ok(AsyncFile::from_version(&self.0, Version::open_leased(&self.0, &path).await?))
     }
 
     /// Like [`AsyncClient::open`], with a read type instead of that of the configuration or the mount.
@@ -114,7 +114,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::open`].
     pub async fn open_with(&self, path: &str, read_type: ReadType) -> Result<AsyncFile, Error> {
-        let mut version = Version::open(&self.0, &parse_path(path)?, self.0.deadline()).await?;
+        let mut version = Version::open_leased(&self.0, &parse_path(path)?).await?;
         version.read_type = read_type;
         Ok(AsyncFile::from_version(&self.0, version))
     }

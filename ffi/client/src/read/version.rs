@@ -4,6 +4,7 @@ use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::mapped::blocks::SlotTable;
+use crate::namespace::cache::Query;
 use crate::stats::add;
 use citius_rpc::Deadline;
 use citius_wire::units::{block_count, block_length, is_block_bytes};
@@ -41,7 +42,16 @@ pub(crate) struct ReadAccess {
 }
 
 impl Version {
-    /// Opens the current version of a path.
+    /// Opens a path, without the master if a lease allows that.
+    pub(crate) async fn open_leased(client: &ClientInner, path: &NamespacePath) -> Result<Self, Error> {
+        if client.stale_versions.get(path).is_some() {
+            client.metadata.lock().forget_open(path);
+        }
+        let outcome = client.read_metadata(Query::Open, path, || open_operation(client, path)).await;
+        Self::from_opened(client, path, parse_opened(client, path, outcome)?)
+    }
+
+    /// Opens the version that the master has at a path now.
     pub(crate) async fn open(client: &ClientInner, path: &NamespacePath, deadline: Deadline) -> Result<Self, Error> {
         Self::from_opened(client, path, open_at_master(client, path, deadline).await?)
     }
@@ -222,5 +232,6 @@ fn parse_opened(client: &ClientInner, path: &NamespacePath, outcome: Result<Outc
 }
 
 async fn open_at_master(client: &ClientInner, path: &NamespacePath, deadline: Deadline) -> Result<Opened, Error> {
+    client.metadata.lock().forget_open(path);
     parse_opened(client, path, client.execute(open_operation(client, path), deadline).await)
 }

@@ -42,6 +42,7 @@ impl State {
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
             Operation::WaitReason { .. } => Ok(Outcome::Done),
+            Operation::Lease { .. } => Ok(Outcome::Lease(None)),
             Operation::MountList => Ok(Outcome::Mounts(Vec::new())),
             Operation::Open { path, .. } => {
                 let stored = find(path)?;

@@ -1,0 +1,337 @@
+//! The metadata that a client has cached under leases, as a pure state machine. `citius_wire` describes the protocol.
+//!
+//! Answers and recalls arrive on different connections, in any order. So an answer is cached only if nothing was recalled since
+//! its request began, which a [`Ticket`] tells.
+
+use crate::error::Error;
+use citius_wire::{
+    FileInfo, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, RecallPoll, Recalls, SESSION_TERM,
+    SESSION_TIMEOUT, SessionId,
+};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a client asks for no lease on a directory after a refusal.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A read of metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Query {
+    Stat,
+    Open,
+    List,
+}
+
+/// The answer to a query. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub(crate) enum Answer {
+    Missing(Error),
+    Info(Arc<FileInfo>),
+    /// It also answers a stat.
+    Opened(Arc<Opened>),
+    /// All entries of a directory.
+    Listing(Arc<ListPage>),
+}
+
+/// The result of looking into the cache.
+#[derive(Debug)]
+pub(crate) enum Lookup {
+    Hit(Answer),
+    /// Ask the master, with a lease.
+    Miss(Ticket),
+    /// Ask the master, without one.
+    Uncacheable,
+}
+
+/// The moment before a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    generation: u64,
+    asked_at: Instant,
+}
+
+/// The cache of one client.
+#[derive(Default)]
+pub(crate) struct MetadataCache {
+    directories: HashMap<String, Directory>,
+    /// Directories, answers and listed names.
+    size: usize,
+    size_max: usize,
+    /// Grows whenever something is dropped.
+    generation: u64,
+    session: Option<Session>,
+    /// Whether a lookup has found its answer since the last poll. Until then the session is not worth a renewal.
+    was_useful: bool,
+    is_polling: bool,
+}
+
+struct Session {
+    id: SessionId,
+    acknowledged: u64,
+    live_until: Instant,
+    /// Until then the master may wait for this client, so it must listen.
+    awaited_until: Instant,
+}
+
+#[derive(Default)]
+struct Directory {
+    /// With the end of their validity, by [`key`].
+    answers: HashMap<String, (Answer, Instant)>,
+    refused_until: Option<Instant>,
+}
+
+/// The directory whose lease covers a query, and its key there. No entry is named `.` or has an empty name.
+fn key(query: Query, path: &NamespacePath) -> (&str, &str) {
+    match query {
+        Query::List => (path.as_str(), "."),
+        Query::Stat | Query::Open => (path.parent_str().unwrap_or("/"), path.name().unwrap_or_default()),
+    }
+}
+
+impl Answer {
+    fn entries(&self) -> &[FileInfo] {
+        match self {
+            Self::Missing(_) => &[],
+            Self::Info(info) => core::slice::from_ref(info),
+            Self::Opened(opened) => core::slice::from_ref(&opened.info),
+            Self::Listing(listing) => &listing.entries,
+        }
+    }
+
+    fn size(&self) -> usize {
+        self.entries().len().max(1)
+    }
+}
+
+impl MetadataCache {
+    pub(crate) fn new(size_max: usize) -> Self {
+        Self { size_max, ..Self::default() }
+    }
+
+    pub(crate) fn look_up(&mut self, query: Query, path: &NamespacePath, now: Instant) -> Lookup {
+        let (directory, name) = key(query, path);
+        let directory = self.directories.get(directory);
+        if self.size_max == 0 || directory.and_then(|it| it.refused_until).is_some_and(|until| now < until) {
+            return Lookup::Uncacheable;
+        }
+        if let Some((answer, until)) = directory.and_then(|directory| directory.answers.get(name))
+            && now < *until
+            && !matches!((query, answer), (Query::Open, Answer::Info(_)))
+        {
+            self.was_useful = true;
+            if self.session.as_ref().is_some_and(|session| now < session.live_until) {
+                return Lookup::Hit(answer.clone());
+            }
+        }
+        Lookup::Miss(Ticket { generation: self.generation, asked_at: now })
+    }
+
+    /// Records the master's reply after a miss: an answer with its lease, or `None` if the lease was refused.
+    pub(crate) fn record(
+        &mut self,
+        query: Query,
+        path: &NamespacePath,
+        Ticket { generation, asked_at }: Ticket,
+        leased: Option<(LeaseGrant, Answer)>,
+    ) {
+        let (directory, name) = key(query, path);
+        let Some((grant, answer)) = leased else {
+            self.directory_with_room(directory, 0).refused_until = Some(asked_at + REFUSAL_INTERVAL);
+            return;
+        };
+        let is_persisted = answer.entries().iter().all(|info| info.persistence == Persistence::Persisted);
+        if generation != self.generation || !is_persisted || answer.size() >= self.size_max {
+            return;
+        }
+        if self.session.as_ref().is_some_and(|session| session.id != grant.session) {
+            self.end_session();
+        }
+        let session = Session { id: grant.session, acknowledged: 0, live_until: asked_at, awaited_until: asked_at };
+        self.session.get_or_insert(session);
+        let (size, until) = (answer.size(), asked_at + Duration::from_millis(grant.valid_ms.into()));
+        let replaced = self.directory_with_room(directory, size).answers.insert(name.to_owned(), (answer, until));
+        self.size = self.size + size - replaced.map_or(0, |(answer, _)| answer.size());
+    }
+
+    /// Drops an open that a worker has found outdated.
+    pub(crate) fn forget_open(&mut self, path: &NamespacePath) {
+        let (directory, name) = key(Query::Open, path);
+        let removed = self.directories.get_mut(directory).and_then(|directory| directory.answers.remove(name));
+        self.size -= removed.map_or(0, |(answer, _)| answer.size());
+    }
+
+    /// Whether the caller must start to poll. It goes on until [`MetadataCache::next_poll`] returns `None`.
+    pub(crate) fn start_polling(&mut self) -> bool {
+        self.was_useful && !core::mem::replace(&mut self.is_polling, true)
+    }
+
+    pub(crate) fn next_poll(&mut self, now: Instant) -> Option<RecallPoll> {
+        let is_renewal = core::mem::take(&mut self.was_useful);
+        let session = self.session.as_ref().filter(|session| is_renewal || now < session.awaited_until);
+        self.is_polling = session.is_some();
+        session.map(|session| RecallPoll {
+            session: session.id,
+            acknowledged: session.acknowledged,
+            is_renewal,
+            can_wait: !is_renewal || now + SESSION_TERM / 2 < session.live_until,
+        })
+    }
+
+    /// Carries out the reply to a poll; `None` if the master does not know the session.
+    pub(crate) fn on_recalls(&mut self, poll: RecallPoll, round_trip: core::ops::Range<Instant>, recalls: Option<Recalls>) {
+        let Some(session) = self.session.as_mut().filter(|session| session.id == poll.session) else { return };
+        let Some(Recalls { count, directories }) = recalls else { return self.end_session() };
+        session.acknowledged = count;
+        if poll.is_renewal {
+            session.live_until = round_trip.start + SESSION_TERM;
+            session.awaited_until = round_trip.end + SESSION_TIMEOUT;
+        }
+        let Some(directories) = directories else { return self.clear() };
+        for path in directories {
+            self.generation += 1;
+            if let Some(directory) = self.directories.remove(&path) {
+                self.size -= 1 + directory.answers.values().map(|(answer, _)| answer.size()).sum::<usize>();
+            }
+        }
+    }
+
+    /// A full cache starts anew. Its answers last only for a sync interval, so an order of eviction would gain little.
+    fn directory_with_room(&mut self, path: &str, size: usize) -> &mut Directory {
+        if self.size + size >= self.size_max {
+            self.clear();
+        }
+        self.directories.entry(path.to_owned()).or_insert_with(|| {
+            self.size += 1;
+            Directory::default()
+        })
+    }
+
+    fn end_session(&mut self) {
+        self.session = None;
+        self.clear();
+    }
+
+    fn clear(&mut self) {
+        (self.directories, self.size) = (HashMap::new(), 0);
+        self.generation += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use citius_wire::Status;
+
+    const GRANT: LeaseGrant = LeaseGrant { session: SessionId(1), valid_ms: 30_000 };
+
+    struct Rig {
+        cache: MetadataCache,
+        now: Instant,
+    }
+
+    impl Rig {
+        /// A live session that has cached `/a/x` and `/b/x`.
+        fn new() -> Self {
+            let mut rig = Self { cache: MetadataCache::new(8), now: Instant::now() };
+            ["/a/x", "/b/x"].iter().for_each(|path| rig.fetch(path, GRANT));
+            assert!(!rig.cache.start_polling(), "a client that reads each name once delays no writer");
+            assert!(!rig.hits("/a/x") && rig.cache.start_polling() && !rig.cache.start_polling());
+            rig.poll(&[]);
+            rig
+        }
+
+        fn look_up(&mut self, path: &str) -> Lookup {
+            self.cache.look_up(Query::Stat, &NamespacePath::parse(path).unwrap(), self.now)
+        }
+
+        fn hits(&mut self, path: &str) -> bool {
+            matches!(self.look_up(path), Lookup::Hit(_))
+        }
+
+        fn ticket(&mut self, path: &str) -> Ticket {
+            let Lookup::Miss(ticket) = self.look_up(path) else { panic!("{path} is no miss") };
+            ticket
+        }
+
+        fn record(&mut self, path: &str, ticket: Ticket, grant: Option<LeaseGrant>) {
+            let leased = grant.map(|grant| (grant, Answer::Missing(Error::new(Status::NotFound, path))));
+            self.cache.record(Query::Stat, &NamespacePath::parse(path).unwrap(), ticket, leased);
+        }
+
+        fn fetch(&mut self, path: &str, grant: LeaseGrant) {
+            let ticket = self.ticket(path);
+            self.record(path, ticket, Some(grant));
+        }
+
+        fn poll(&mut self, recalled: &[&str]) {
+            let poll = self.cache.next_poll(self.now).unwrap();
+            let directories = Some(recalled.iter().map(ToString::to_string).collect());
+            let recalls = Recalls { count: poll.acknowledged + recalled.len() as u64, directories };
+            self.cache.on_recalls(poll, self.now..self.now, Some(recalls));
+        }
+    }
+
+    #[test]
+    fn an_idle_client_stops_polling_and_keeps_what_was_not_recalled() {
+        let mut rig = Rig::new();
+        rig.now += SESSION_TERM;
+        assert!(!rig.cache.next_poll(rig.now).unwrap().is_renewal, "it listens while the master may wait for it");
+        rig.now += SESSION_TERM;
+        assert_eq!(rig.cache.next_poll(rig.now), None);
+        assert!(!rig.hits("/b/x") && rig.cache.start_polling());
+        rig.poll(&["/a"]);
+        assert!(!rig.hits("/a/x") && rig.hits("/b/x"));
+    }
+
+    #[test]
+    fn a_late_reply_renews_from_the_time_of_its_request() {
+        let mut rig = Rig::new();
+        assert!(rig.hits("/a/x"));
+        let (sent, poll) = (rig.now, rig.cache.next_poll(rig.now).unwrap());
+        rig.now += SESSION_TERM;
+        rig.cache.on_recalls(poll, sent..rig.now, Some(Recalls { count: 0, directories: Some(Vec::new()) }));
+        assert!(!rig.hits("/a/x"));
+    }
+
+    #[test]
+    fn an_answer_that_its_recall_has_overtaken_is_not_cached() {
+        let mut rig = Rig::new();
+        let ticket = rig.ticket("/c/x");
+        rig.poll(&["/c"]);
+        rig.record("/c/x", ticket, Some(GRANT));
+        assert!(!rig.hits("/c/x"));
+    }
+
+    #[test]
+    fn another_session_ends_all_leases() {
+        let mut rig = Rig::new();
+        rig.fetch("/c/x", LeaseGrant { session: SessionId(2), ..GRANT });
+        assert!(!rig.hits("/c/x"), "the new session is not live yet");
+        rig.poll(&[]);
+        assert!(rig.hits("/c/x") && !rig.hits("/a/x"));
+    }
+
+    #[test]
+    fn answers_and_refusals_expire() {
+        let mut rig = Rig::new();
+        let ticket = rig.ticket("/c/x");
+        rig.record("/c/x", ticket, None);
+        rig.fetch("/a/y", LeaseGrant { valid_ms: 1000, ..GRANT });
+        assert!(rig.hits("/a/y") && matches!(rig.look_up("/c/y"), Lookup::Uncacheable));
+        rig.now += REFUSAL_INTERVAL;
+        rig.poll(&[]);
+        assert!(rig.hits("/a/x") && !rig.hits("/a/y") && matches!(rig.look_up("/c/y"), Lookup::Miss(_)));
+    }
+
+    #[test]
+    fn the_size_is_bounded() {
+        let mut rig = Rig::new();
+        for number in 0..50 {
+            rig.fetch(&format!("/{}/{number}", number / 3), GRANT);
+            let size: usize = rig.cache.directories.values().map(|directory| 1 + directory.answers.len()).sum();
+            assert!(size == rig.cache.size && size <= 8, "{size}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Reads metadata through the cache, and keeps the session of its leases.
+//!
+//! Budget: a hit costs no system call. A miss costs one round trip, in which the request for the lease precedes the read; a
+//! listing costs one more. While there are hits, a background task sends about three polls a second.
+
+use super::cache::{Answer, Lookup, MetadataCache, Query, Ticket};
+use crate::client::ClientInner;
+use crate::error::Error;
+use crate::stats::add;
+use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage};
+use citius_wire::{
+    Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, RECALL_POLL_INTERVAL, RecallPoll, SESSION_TERM,
+    Serial, Status,
+};
+use core::time::Duration;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The pauses after polls that have failed.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RECALL_POLL_INTERVAL);
+
+impl ClientInner {
+    pub(crate) fn look_up(&self, query: Query, path: &NamespacePath) -> Lookup {
+        let (runtime, mut cache) = (self.config.runtime, self.metadata.lock());
+        let (lookup, must_poll) = (cache.look_up(query, path, runtime.lease_time()), cache.start_polling());
+        drop(cache);
+        if must_poll {
+            // Without the task the session is never live, and every call asks the master.
+            drop(runtime.spawn(Box::pin(poll_recalls(Arc::clone(&self.metadata), Arc::clone(&self.masters), runtime))));
+        }
+        add(&self.stats.metadata_hits, u64::from(matches!(lookup, Lookup::Hit(_))));
+        lookup
+    }
+
+    /// Answers a stat or an open from the cache, or else by executing `operation`.
+    pub(crate) async fn read_metadata(
+        &self,
+        query: Query,
+        path: &NamespacePath,
+        operation: impl FnOnce() -> Operation,
+    ) -> Result<Outcome, Error> {
+        match self.look_up(query, path) {
+            Lookup::Hit(Answer::Missing(error)) => Err(error),
+            Lookup::Hit(Answer::Info(info)) => Ok(Outcome::Info((*info).clone())),
+            Lookup::Hit(Answer::Opened(opened)) if query == Query::Stat => Ok(Outcome::Info(opened.info.clone())),
+            Lookup::Hit(Answer::Opened(opened)) => Ok(Outcome::Opened(Box::new((*opened).clone()))),
+            Lookup::Hit(Answer::Listing(_)) => unreachable!("listings have a key of their own"),
+            Lookup::Miss(ticket) => Box::pin(self.read_under_lease(query, path, operation(), ticket)).await,
+            Lookup::Uncacheable => self.execute(operation(), self.deadline()).await,
+        }
+    }
+
+    async fn read_under_lease(
+        &self,
+        query: Query,
+        path: &NamespacePath,
+        operation: Operation,
+        ticket: Ticket,
+    ) -> Result<Outcome, Error> {
+        let lease = Operation::Lease { path: path.to_string(), is_listing: false };
+        let batch = Batch { first: self.reserve_serials(0), operations: vec![lease, operation] };
+        let mut grant = None;
+        let on_lease = |results: &[Result<Outcome, Failure>]| {
+            grant = if let [Ok(Outcome::Lease(grant))] = results { *grant } else { None };
+        };
+        let result = self.execute_last(&batch, self.deadline(), Status::is_retryable, on_lease).await;
+        let answer = match &result {
+            Ok(Outcome::Info(info)) => Answer::Info(Arc::new(info.clone())),
+            Ok(Outcome::Opened(opened)) => Answer::Opened(opened.clone().into()),
+            Err(error) if error.status() == Status::NotFound => Answer::Missing(error.clone()),
+            _ => return result,
+        };
+        self.metadata.lock().record(query, path, ticket, grant.zip(Some(answer)));
+        result
+    }
+
+    /// Asks for the lease of a listing that has missed the cache.
+    pub(crate) async fn lease_listing(
+        &self,
+        path: &NamespacePath,
+        ticket: Ticket,
+        deadline: Deadline,
+    ) -> Result<Option<LeaseGrant>, Error> {
+        let lease = Operation::Lease { path: path.to_string(), is_listing: true };
+        if let Outcome::Lease(Some(grant)) = self.execute(lease, deadline).await? {
+            return Ok(Some(grant));
+        }
+        self.metadata.lock().record(Query::List, path, ticket, None);
+        Ok(None)
+    }
+}
+
+/// Outlives its client for as long as the master may wait for an answer.
+async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, runtime: &'static dyn Runtime) {
+    let mut backoff = POLL_BACKOFF;
+    loop {
+        let sent_at = runtime.lease_time();
+        let Some(poll) = cache.lock().next_poll(sent_at) else { return };
+        let recalls = match send_poll(&masters, poll, Deadline::on(runtime, SESSION_TERM)).await {
+            Some(Ok(Outcome::Recalls(recalls))) => Some(recalls),
+            Some(Err(failure)) if failure.status == Status::NotFound => None,
+            _ => {
+                runtime.sleep(backoff.next_pause(runtime)).await;
+                continue;
+            }
+        };
+        cache.lock().on_recalls(poll, sent_at..runtime.lease_time(), recalls);
+        backoff = POLL_BACKOFF;
+    }
+}
+
+async fn send_poll(masters: &Masters, poll: RecallPoll, deadline: Deadline) -> Option<Result<Outcome, Failure>> {
+    let batch = Batch { first: Serial(0), operations: vec![Operation::PollRecalls(poll)] };
+    let mut leader = masters.checkout(Usage::Small, deadline).await.ok()?;
+    deadline.limit(masters.call(&mut leader, &batch)).await.ok()?.results.pop()
+}
