@@ -151,6 +151,11 @@ impl Client {
         wait(self.0.read_files(paths)).unwrap_or_else(|interrupted| vec![Err(interrupted); paths.len()])
     }
 
+    /// As [`AsyncClient::write_files`], blocking. It has the same errors.
+    pub fn write_files(&self, files: &[(&str, &[u8])], options: CreateOptions) -> Vec<Result<Written, Error>> {
+        wait(self.0.write_files(files, options)).unwrap_or_else(|interrupted| vec![Err(interrupted); files.len()])
+    }
+
     /// As [`AsyncClient::cached`], blocking. It has the same errors.
     pub fn cached<T: AsRef<str>>(&self, paths: impl Iterator<Item = T>) -> Result<Cached, Error> {
         wait(self.0.cached(paths))?

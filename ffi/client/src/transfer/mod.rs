@@ -4,3 +4,4 @@ mod loader;
 mod persist;
 pub(crate) mod residency;
 mod small_reads;
+mod small_writes;

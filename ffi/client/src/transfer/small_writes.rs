@@ -1,0 +1,33 @@
+//! Writes many small files at once, so that their calls share batches, log entries and syncs.
+
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::write::writer::{CreateOptions, Written};
+use futures::future::join_all;
+
+/// Files that are written at the same time.
+const FILES_MAX: usize = 256;
+/// Their bytes, unless one file has more. A worker must publish them all before their staged writes expire, also over a slow link.
+const BYTES_MAX: usize = 4 << 20;
+
+impl AsyncClient {
+    /// Writes whole files, each a path and its content, and returns their results in the same order. This is much faster than
+    /// one after the other, if they are small. They appear in any order, and no path may be there twice.
+    ///
+    /// # Errors
+    /// For each file, as [`AsyncClient::write_file`].
+    pub async fn write_files(&self, mut files: &[(&str, &[u8])], options: CreateOptions) -> Vec<Result<Written, Error>> {
+        let mut results = Vec::with_capacity(files.len());
+        while !files.is_empty() {
+            let (mut writes, mut bytes) = (Vec::new(), 0);
+            while let [(path, content), rest @ ..] = files
+                && (writes.is_empty() || (writes.len() < FILES_MAX && bytes + content.len() <= BYTES_MAX))
+            {
+                writes.push(self.write_file(path, content, options));
+                (files, bytes) = (rest, bytes + content.len());
+            }
+            results.extend(join_all(writes).await);
+        }
+        results
+    }
+}
