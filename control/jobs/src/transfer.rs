@@ -8,7 +8,7 @@ use crate::error;
 use crate::share::{self, Entry};
 use citius_client::{Client, CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType};
 use citius_wire::{JobKind, JobOperation, Moved, Tally, is_at_or_below};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 /// Size of a read or write.
@@ -198,24 +198,22 @@ impl Transfer<'_> {
         let attempt = self.attempt;
         let write_type =
             if attempt.job.kind == JobKind::Move { Some(WriteType::Through) } else { attempt.job.write_type };
-        let options =
-            CreateOptions { overwrite: self.overwrite, write_type: WriteType::Through, ..CreateOptions::default() };
-        if matches!(write_type, None | Some(WriteType::Through)) {
-            match attempt.client.copy_in_store(source, &self.to, options, &|| !attempt.should_stop()) {
-                Err(error) if error.status() == Status::Unsupported => {}
-                written => {
-                    return written.inspect(|written| self.set_progress(written.length)).map(|written| written.version);
-                }
-            }
-        }
-        let options = CreateOptions { write_type: write_type.unwrap_or_default(), ..options };
-        let mut writer = attempt.client.create(&self.to, options)?;
-        read_chunks(source, |chunk| {
-            writer.append(chunk)?;
-            self.set_progress(writer.position());
-            attempt.check()
-        })?;
-        Ok(writer.close()?.version)
+        let options = CreateOptions {
+            overwrite: self.overwrite,
+            write_type: write_type.unwrap_or_default(),
+            ..CreateOptions::default()
+        };
+        let counted = Cell::from_mut(&mut self.bytes_counted);
+        let on_progress = |bytes| {
+            attempt.recount(counted.replace(bytes), bytes);
+            !attempt.should_stop()
+        };
+        let written = match write_type {
+            Some(WriteType::CacheThrough) => attempt.client.copy_by_reading(source, &self.to, options, &on_progress),
+            _ => attempt.client.copy(source, &self.to, options, &on_progress),
+        }?;
+        self.set_progress(written.length);
+        Ok(written.version)
     }
 
     /// Fails with `different` unless the files have the same bytes.

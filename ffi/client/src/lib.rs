@@ -27,7 +27,7 @@
 //! | `read/` | open files, and their requests to the owners of blocks |
 //! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
 //! | `write/` | files being written |
-//! | `transfer/` | loads, persists and reads of many files |
+//! | `transfer/` | copies; loads, persists, reads and writes of many files |
 //! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
 //! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
 //! | `error`, `stats` | the error type; the counters of a client |

@@ -85,7 +85,7 @@ fn get_result(meta: ObjectMeta, range: Range<u64>, chunks: BoxStream<'static, Re
 }
 
 /// The bytes of a range within the file. Each chunk is read when it is asked for.
-pub(crate) fn chunks(file: AsyncFile, range: Range<u64>) -> BoxStream<'static, Result<Bytes, Error>> {
+fn chunks(file: AsyncFile, range: Range<u64>) -> BoxStream<'static, Result<Bytes, Error>> {
     let next = |(file, rest): (AsyncFile, Range<u64>)| async move {
         if rest.is_empty() {
             return Ok(None);

@@ -4,12 +4,10 @@
 //! change waits for the other writer. An exclusive one waits too: it must not report an object that may never exist.
 
 use crate::error::{failure, of_source, of_target};
-use crate::read::chunks;
 use crate::store::CitiusStore;
-use citius_client::{AsyncFile, AsyncWriter, CreateOptions, Error, FileKey, Status};
+use citius_client::{AsyncWriter, CreateOptions, Error, FileKey, Status};
 use citius_rpc::{Backoff, Deadline};
 use core::time::Duration;
-use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{Extensions, PutPayload, PutResult, Result};
 
@@ -34,7 +32,9 @@ impl CitiusStore {
         if from == to {
             return onto_itself(to, overwrite);
         }
-        self.copy_file(source, to, overwrite).await.map_err(|error| of_target(exclusive_conflict(error, overwrite), to))
+        let (path, options) = (self.path(to), self.create_options(overwrite));
+        let copied = self.in_turn(|| Box::pin(self.client.copy(&source, &path, options, |_| true))).await;
+        copied.map(drop).map_err(|error| of_target(exclusive_conflict(error, overwrite), to))
     }
 
     pub(crate) async fn rename_object(&self, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
@@ -76,24 +76,6 @@ impl CitiusStore {
 
     async fn create(&self, path: &str, overwrite: bool) -> Result<AsyncWriter, Error> {
         self.in_turn(|| self.client.create(path, self.create_options(overwrite))).await
-    }
-
-    /// Has the under-store copy the file, or else reads and writes it.
-    async fn copy_file(&self, source: AsyncFile, to: &Path, overwrite: bool) -> Result<(), Error> {
-        let (path, options) = (self.path(to), self.create_options(overwrite));
-        // The under-store copies only into a directory that exists.
-        self.make_parent(to).await?;
-        match self.in_turn(|| self.client.copy_in_store(&source, &path, options, || true)).await {
-            Err(error) if error.status() == Status::Unsupported => {}
-            copied => return copied.map(drop),
-        }
-        let mut writer = self.create(&path, overwrite).await?;
-        let length = source.len();
-        let mut chunks = chunks(source, 0..length);
-        while let Some(chunk) = chunks.try_next().await? {
-            writer.append(&chunk).await?;
-        }
-        writer.close().await.map(drop)
     }
 
     async fn make_parent(&self, location: &Path) -> Result<(), Error> {

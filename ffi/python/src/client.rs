@@ -9,7 +9,7 @@ use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
     Attributes, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageSpec,
-    Location, NamespacePath, Status, Token, WaitObserver, WriteType,
+    Location, NamespacePath, Status, Token, WaitObserver, Walk, WalkError, WriteType,
 };
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -20,8 +20,6 @@ use std::time::{Duration, Instant};
 
 /// Blocks that `load` requests at the same time.
 const LOAD_BLOCKS_MAX: usize = 64;
-/// Bytes of each read when a file is copied by this process.
-const COPY_BYTES: usize = 4 << 20;
 /// How long the master may hold back its answer about a job that has not ended.
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -132,7 +130,7 @@ impl Client {
     #[pyo3(signature = (source, target, overwrite=false))]
     fn copy(&self, py: Python<'_>, source: PathText, target: PathText, overwrite: bool) -> PyResult<()> {
         let options = CreateOptions { overwrite, parents: true, ..CreateOptions::default() };
-        self.call(py, |client| copy(client, &source, &target, options))
+        self.call(py, |client| client.copy(&client.open(&source)?, &target, options, &|_| true).map(drop))
     }
 
     /// Loads a file, or all files below a directory, into the memory of the workers. Returns the number of bytes that stayed in the cache.
@@ -282,33 +280,10 @@ fn join(directory: &str, name: &str) -> String {
 }
 
 fn files_below(client: &citius_client::Client, path: &str) -> Result<Vec<String>, Error> {
-    let info = client.stat(path)?;
-    if info.kind == EntryKind::File {
-        return Ok(vec![info.path]);
-    }
-    let (mut files, mut directories) = (Vec::new(), vec![info.path]);
-    while let Some(directory) = directories.pop() {
-        for entry in client.list(&directory)? {
-            let entry = entry?;
-            let path = join(&directory, &entry.path);
-            if entry.kind == EntryKind::File { files.push(path) } else { directories.push(path) }
-        }
-    }
-    Ok(files)
-}
-
-fn copy(client: &citius_client::Client, source: &str, target: &str, options: CreateOptions) -> Result<(), Error> {
-    let file = client.open(source)?;
-    match client.copy_in_store(&file, target, options, &|| true) {
-        Err(error) if error.status() == Status::Unsupported => {}
-        copied => return copied.map(drop),
-    }
-    let mut writer = client.create(target, options)?;
-    let mut buffer = vec![0; COPY_BYTES.min(file.len() as usize)];
-    loop {
-        match file.read_at(&mut buffer, writer.position())? {
-            0 => return writer.close().map(drop),
-            count => writer.append(&buffer[..count])?,
-        }
-    }
+    let files = Walk::new(client, path)?.filter_map(|entry| match entry {
+        Ok(entry) => (entry.info.kind == EntryKind::File).then_some(Ok(entry.path)),
+        Err(WalkError::Failed(error)) => Some(Err(error)),
+        Err(WalkError::SkippedNames { .. }) => None,
+    });
+    files.collect()
 }

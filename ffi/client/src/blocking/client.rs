@@ -119,6 +119,16 @@ impl Client {
         writer.close()
     }
 
+    /// As [`AsyncClient::copy`], blocking. It has the same errors.
+    pub fn copy(&self, from: &File, to: &str, options: CreateOptions, on_progress: &dyn Fn(u64) -> bool) -> Result<Written, Error> {
+        wait(self.0.copy(&from.0, to, options, on_progress))?
+    }
+
+    /// As [`AsyncClient::copy_by_reading`], blocking. It has the same errors.
+    pub fn copy_by_reading(&self, from: &File, to: &str, options: CreateOptions, on_progress: &dyn Fn(u64) -> bool) -> Result<Written, Error> {
+        wait(self.0.copy_by_reading(&from.0, to, options, on_progress))?
+    }
+
     /// As [`AsyncClient::copy_in_store`], blocking. It has the same errors.
     pub fn copy_in_store(
         &self,

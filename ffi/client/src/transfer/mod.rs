@@ -5,3 +5,4 @@ mod persist;
 pub(crate) mod residency;
 mod small_reads;
 mod small_writes;
+mod copy;

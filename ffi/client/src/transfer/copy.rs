@@ -1,0 +1,77 @@
+//! Copies one file within the namespace.
+
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::namespace::parse_path;
+use crate::read::file::AsyncFile;
+use crate::write::writer::{AsyncWriter, CreateOptions, Written};
+use citius_wire::Status;
+
+/// Bytes of each read.
+const CHUNK_BYTES: u64 = 4 << 20;
+
+impl AsyncClient {
+    /// Copies a file: by [`AsyncClient::copy_in_store`] if its under-store can, and else by [`AsyncClient::copy_by_reading`].
+    ///
+    /// `on_progress` is told the number of bytes so far, which stays 0 while the under-store copies. Returning `false` cancels
+    /// the copy.
+    ///
+    /// # Errors
+    /// As these two.
+    pub async fn copy(
+        &self,
+        from: &AsyncFile,
+        to: &str,
+        options: CreateOptions,
+        on_progress: impl Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
+        // The under-store copies only into a directory that exists. If a file is in the way, the write reports that.
+        if let Some(parent) = parse_path(to)?.parent().filter(|_| options.parents)
+            && let Err(error) = self.mkdir(parent.as_str(), true).await
+            && error.status() != Status::AlreadyExists
+        {
+            return Err(error);
+        }
+        match self.copy_in_store(from, to, options, || on_progress(0)).await {
+            Err(error) if error.status() == Status::Unsupported => {
+                self.copy_by_reading(from, to, options, on_progress).await
+            }
+            copied => copied,
+        }
+    }
+
+    /// As [`AsyncClient::copy`], but the data always passes through this program, so the copy is cached as its write type says.
+    ///
+    /// # Errors
+    /// `Aborted` if the copy was cancelled. Otherwise as [`AsyncFile::read_at`] and [`AsyncClient::write_file`].
+    pub async fn copy_by_reading(
+        &self,
+        from: &AsyncFile,
+        to: &str,
+        options: CreateOptions,
+        on_progress: impl Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
+        let mut writer = self.create(to, options).await?;
+        if let Err(error) = append_file(&mut writer, from, on_progress).await {
+            writer.abort().await;
+            return Err(error);
+        }
+        writer.close().await
+    }
+}
+
+async fn append_file(writer: &mut AsyncWriter, from: &AsyncFile, on_progress: impl Fn(u64) -> bool) -> Result<(), Error> {
+    let mut buffer = Vec::new();
+    loop {
+        // `len` would fix a version that may have been replaced already, while the first read switches to the new one.
+        buffer.resize(from.0.current().info.length.saturating_add(1).min(CHUNK_BYTES) as usize, 0);
+        let count = from.read_at(&mut buffer, writer.position()).await?;
+        writer.append(&buffer[..count]).await?;
+        if !on_progress(writer.position()) {
+            return Err(Error::new(Status::Aborted, "the copy was cancelled").with_path(writer.path()));
+        }
+        if count < buffer.len() {
+            return Ok(());
+        }
+    }
+}
