@@ -19,7 +19,7 @@ use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, Failure,
-    FrameBuffer, FrameError, Free, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX,
+    FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX,
     Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
 };
 use futures::future::{Either, select};
@@ -175,6 +175,7 @@ impl Connection {
         let (kind, id) = (head.prelude.kind, head.prelude.request_id);
         let outcome = catch_panic_sync(|| match kind {
             Kind::Read => self.read(shard, id, head),
+            Kind::Get => self.get(shard, id, head),
             _ => self.dispatch_other(shard, id, head),
         });
         match outcome {
@@ -187,7 +188,19 @@ impl Connection {
     fn read(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, head: &Head<'_>) -> Result<(), FrameError> {
         let read: Read = head.read()?;
         let handles = self.handles.borrow();
-        let file = handles.get(read.handle, shard.now_ms());
+        self.read_file(shard, id, handles.get(read.handle, shard.now_ms()), read);
+        Ok(())
+    }
+
+    fn get(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, head: &Head<'_>) -> Result<(), FrameError> {
+        let get: Get = head.read()?;
+        let file = AttachedFile::check(&get.file.capability, &shard.view().keys, shard.now_ms()).map(Rc::new);
+        self.read_file(shard, id, file.as_ref().map_err(Failure::clone), get.read());
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn read_file(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, file: Result<&Rc<AttachedFile>, Failure>, read: Read) {
         match file.and_then(|file| Ok((file, shard.locate_warm(file, &read, id)?))) {
             Ok((_, Some(found))) => {
                 let mut batch = self.warm_reads.borrow_mut();
@@ -200,7 +213,6 @@ impl Connection {
             Ok((file, None)) => self.read_cold(shard, id, Rc::clone(file), read),
             Err(failure) => self.fail(shard, Kind::Read, id, &failure),
         }
-        Ok(())
     }
 
     /// Answers the located warm reads. A read whose block was evicted meanwhile becomes a cold read.

@@ -53,6 +53,30 @@ impl Request for Attach {
     type Reply = Attached;
 }
 
+/// A [`Read`] of all of a small file, which carries its capability instead of a handle. That saves the round trip of an [`Attach`]
+/// that no second read would use. The reply is that of the `Read`, also in its [`Kind`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Get {
+    /// The file.
+    pub file: Attach,
+    /// Its length.
+    pub length: u32,
+    /// As in a [`Read`].
+    pub mode: ReadMode,
+}
+
+impl Get {
+    /// The read that this stands for. Its handle means nothing.
+    pub const fn read(&self) -> Read {
+        Read { handle: Handle(0), length: self.length, offset: 0, mode: self.mode }
+    }
+}
+
+impl Request for Get {
+    const KIND: Kind = Kind::Get;
+    type Reply = ReadReply;
+}
+
 /// Releases a handle.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct Detach {

@@ -123,6 +123,8 @@ kinds! {
     Commit = 33,
     /// Writes all of a small file.
     Put = 40,
+    /// Reads all of a small file without attaching it.
+    Get = 41,
 }
 
 /// Flag bits of a frame.

@@ -79,7 +79,7 @@ pub use cluster::{
 };
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
-    Attach, Attached, Commit, CountersRequest, Detach, Done, Free, Freed, Load, Map, MapMode, MapWrite, Mapped,
+    Attach, Attached, Commit, CountersRequest, Detach, Done, Free, Freed, Get, Load, Map, MapMode, MapWrite, Mapped,
     PUT_BYTES_MAX, Publish, Published, Put, Read, ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident,
     ResidentBlock, ResidentReply, Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Warm, Write,
 };

@@ -51,6 +51,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Stage => either::<Stage>(head),
         Kind::Publish => either::<Publish>(head),
         Kind::Put => either::<Put>(head),
+        Kind::Get => either::<Get>(head),
         Kind::Load => either::<Load>(head),
         Kind::Free => either::<Free>(head),
         Kind::Resident => either::<Resident>(head),
@@ -257,6 +258,7 @@ fn shard_samples(s: &mut Samples) {
     let content = b"content".to_vec();
     s.ask("put", &Put { capability: vec![7; 40], incarnation: Incarnation(3), must_sync: true, content }, &[]);
     s.answer::<Put>("put", Ok(Published { file }), &[]);
+    s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.ask("load", &Load { handle, index: 1 }, &[]);
     s.answer::<Load>("load", Ok(Done {}), &[]);
     s.ask("warm", &Warm { capability: vec![7; 40], index: 1 }, &[]);

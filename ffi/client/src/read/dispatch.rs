@@ -36,8 +36,9 @@ pub(crate) enum Target {
 pub(crate) trait ShardRequest: Send {
     /// Whether the request can only be sent over a Unix socket.
     const LOCAL_ONLY: bool = false;
+
     /// Whether the request names its file by a handle. Otherwise it carries the capability, which saves a round trip.
-    const NEEDS_HANDLE: bool = true;
+    fn needs_handle(&self) -> bool { true }
 
     fn target(&self) -> Target;
 
@@ -191,7 +192,7 @@ impl Attempt<'_> {
     ) -> Result<(), Fault> {
         let capability = &self.access.capability;
         let mut handle = Handle(0);
-        if R::NEEDS_HANDLE {
+        if requests.iter().any(|tracked| tracked.request.needs_handle()) {
             // A worker answers this at once, unless it hangs.
             let at_once = deadline.at_most(self.client.config.connect_timeout);
             handle = at_once.limit(channel.attach(self.version.key(), Access::Read, capability)).await?;

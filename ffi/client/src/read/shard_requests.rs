@@ -6,7 +6,7 @@ use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Free, Handle, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status, Warm, WorkerId,
+    Attach, Free, Get, Handle, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status, Warm, WorkerId,
 };
 use rustix::fd::OwnedFd;
 
@@ -21,6 +21,7 @@ pub(crate) struct ReadRequest<'a> {
     skip_bytes: usize,
     buffer: &'a mut [u8],
     mode: ReadMode,
+    is_whole_file: bool,
 }
 
 impl<'a> ReadRequest<'a> {
@@ -32,7 +33,8 @@ impl<'a> ReadRequest<'a> {
         let end = (offset + buffer.len() as u64).next_multiple_of(sector).min(block_end);
         debug_assert!(offset + buffer.len() as u64 <= block_end);
         let index = (offset / u64::from(version.info.block_bytes)) as u32;
-        Self { stats, index, start, end, skip_bytes: (offset - start) as usize, buffer, mode }
+let is_whole_file = buffer.len() as u64 == version.info.length;
+ Self { stats, index, start, end, skip_bytes: (offset - start) as usize, buffer, mode, is_whole_file }
     }
 
     fn length(&self) -> u32 {
@@ -45,8 +47,17 @@ impl ShardRequest for ReadRequest<'_> {
         Target::Block(self.index)
     }
 
-    fn queue(&self, channel: &mut Channel, handle: Handle, _: &[u8]) {
-        channel.queue(&Read { handle, length: self.length(), offset: self.start, mode: self.mode });
+    fn needs_handle(&self) -> bool {
+        !self.is_whole_file
+    }
+
+    fn queue(&self, channel: &mut Channel, handle: Handle, capability: &[u8]) {
+        let (length, mode) = (self.length(), self.mode);
+        if self.is_whole_file {
+            channel.queue(&Get { file: Attach { capability: capability.to_vec() }, length, mode });
+        } else {
+            channel.queue(&Read { handle, length, offset: self.start, mode });
+        }
     }
 
     fn expected_payload_bytes(&self) -> usize {
@@ -106,7 +117,7 @@ pub(crate) struct LoadRequest {
 }
 
 impl ShardRequest for LoadRequest {
-    const NEEDS_HANDLE: bool = false;
+    fn needs_handle(&self) -> bool { false }
 
     fn target(&self) -> Target {
         Target::Block(self.index)

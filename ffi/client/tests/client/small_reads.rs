@@ -54,3 +54,13 @@ fn failures_of_single_files_do_not_affect_others() {
         assert!(results.into_iter().map(Result::unwrap).eq(expected), "{kind:?}");
     }
 }
+
+#[test]
+fn a_whole_file_costs_one_request_to_its_worker() {
+    let server = Server::start(1, "x");
+    server.put("/f", pattern(100_000), BLOCK);
+    let (file, mut buffer) = (connect(&server, config(Local::Never)).open("/f").unwrap(), vec![0; 100_000]);
+    file.read_exact_at(&mut buffer, 0).unwrap();
+    assert!(buffer == pattern(100_000));
+    assert_eq!([Kind::Attach, Kind::Read].map(|kind| server.requests(kind)), [0, 1]);
+}

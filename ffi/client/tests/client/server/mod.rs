@@ -316,9 +316,9 @@ impl Session<'_> {
             prelude.verify(&header).unwrap();
             let mut payload = vec![0; prelude.payload_len as usize];
             socket.read_exact(&mut payload)?;
-            *self.state.requests.lock().unwrap().entry(prelude.kind.to_byte()).or_default() += 1;
-            let fault =
-                self.state.faults.lock().unwrap().get_mut(&prelude.kind.to_byte()).and_then(VecDeque::pop_front);
+            let kind = if prelude.kind == Kind::Get { Kind::Read } else { prelude.kind };
+            *self.state.requests.lock().unwrap().entry(kind.to_byte()).or_default() += 1;
+            let fault = self.state.faults.lock().unwrap().get_mut(&kind.to_byte()).and_then(VecDeque::pop_front);
             let mut id = prelude.request_id;
             let mut out = Vec::new();
             match &fault {
@@ -330,7 +330,7 @@ impl Session<'_> {
                     if let Some(InjectedFault::FailAfter(delay, _)) = &fault {
                         std::thread::sleep(*delay);
                     }
-                    encoder.failure(&mut out, prelude.kind, id, failure);
+                    encoder.failure(&mut out, kind, id, failure);
                     socket.write_all(&out)?;
                     continue;
                 }
@@ -391,7 +391,7 @@ impl Session<'_> {
                 assert!(self.handles.remove(&detach.handle.0).is_some());
                 reply!(Detach, Ok(Done {}))
             }
-            Kind::Read => match self.read(&head.read::<Read>().unwrap(), corrupt) {
+            Kind::Read | Kind::Get => match self.read_of(head).and_then(|read| self.read(&read, corrupt)) {
                 Ok((reply, payload)) => {
                     encoder.encode(out, Kind::Read, Flags::REPLY, id, &reply, payload.len());
                     ReplyBody { payload, descriptor: None }
@@ -433,6 +433,14 @@ impl Session<'_> {
         let handle = self.handles.len() as u32 + 7 + (self.handles.keys().max().copied().unwrap_or(0));
         self.handles.insert(handle, right);
         Ok(Attached { handle: Handle(handle) })
+    }
+
+    fn read_of(&mut self, head: &Head<'_>) -> Result<Read, Failure> {
+        if head.prelude.kind == Kind::Read {
+            return Ok(head.read().unwrap());
+        }
+        let get: citius_wire::Get = head.read().unwrap();
+        Ok(Read { handle: self.attach(&get.file)?.handle, ..get.read() })
     }
 
     fn warm(&self, warm: &Warm) -> Result<Done, Failure> {
