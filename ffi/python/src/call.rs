@@ -54,7 +54,8 @@ pub(crate) fn os_error(number: i32, message: impl Into<String>) -> PyErr {
     PyOSError::new_err((number, message.into()))
 }
 
-fn exception(error: &Error) -> PyErr {
+/// The exception for a failure.
+pub(crate) fn exception(error: &Error) -> PyErr {
     os_error(errno(error), error.to_string())
 }
 

@@ -1,5 +1,6 @@
 //! `Client`: the namespace, and opening files.
 
+use crate::buffer::Buffer;
 use crate::call::{call, errno, log_warning, os_error};
 use crate::connection::Connection;
 use crate::file_info::FileInfo;
@@ -9,7 +10,7 @@ use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
     Attributes, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageSpec,
-    Location, NamespacePath, Status, Token, WaitObserver, Walk, WalkError, WriteType,
+    Location, Status, Token, WaitObserver, Walk, WalkError, WriteType,
 };
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -25,7 +26,7 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection to a Citius cluster, for any number of threads. A forked process connects by itself.
 #[pyclass(frozen, subclass, module = "citius._citius")]
-pub(crate) struct Client(Arc<Connection>);
+pub(crate) struct Client(pub(crate) Arc<Connection>);
 
 #[pymethods]
 #[allow(clippy::needless_pass_by_value, reason = "PyO3 cannot lend lists and converted arguments")]
@@ -64,7 +65,7 @@ impl Client {
     fn list(&self, py: Python<'_>, path: PathText) -> PyResult<Vec<FileInfo>> {
         self.call(py, |client| {
             let entries = client.list(&path)?;
-            entries.map(|entry| entry.map(|entry| FileInfo::new(join(&path, &entry.path), &entry))).collect()
+            entries.map(|entry| entry.map(|entry| FileInfo::listed(&path, &entry))).collect()
         })
     }
 
@@ -221,6 +222,21 @@ impl Client {
         Ok(contents.into_iter().map(|content| PyBytes::new(py, &content)).collect())
     }
 
+    /// Writes whole files, each a path and its content. Raises the first failure, after all have been tried.
+    #[pyo3(signature = (files, *, overwrite=true, write_type=None))]
+    fn write_files(
+        &self,
+        py: Python<'_>,
+        files: Vec<(PathText, Bound<'_, PyAny>)>,
+        overwrite: bool,
+        write_type: Option<&str>,
+    ) -> PyResult<()> {
+        let options = create_options(overwrite, write_type)?;
+        let buffers: Vec<Buffer> = files.iter().map(|(_, content)| Buffer::new(content)).collect::<PyResult<_>>()?;
+        let files: Vec<_> = files.iter().zip(&buffers).map(|((path, _), buffer)| (&**path, buffer.bytes())).collect();
+        self.call(py, |client| client.write_files(&files, options).into_iter().try_for_each(|file| file.map(drop)))
+    }
+
     /// Opens a file for reading.
     fn open_reader(&self, py: Python<'_>, path: PathText) -> PyResult<Reader> {
         Reader::open(py, Arc::clone(&self.0), path.to_string())
@@ -229,10 +245,7 @@ impl Client {
     /// Creates a file, and its parent directories.
     #[pyo3(signature = (path, overwrite, write_type=None))]
     fn create(&self, py: Python<'_>, path: PathText, overwrite: bool, write_type: Option<&str>) -> PyResult<Writer> {
-        let write_type = write_type
-            .map_or(Ok(WriteType::default()), str::parse)
-            .map_err(|error| PyValueError::new_err(error.message))?;
-        let options = CreateOptions { overwrite, parents: true, write_type, ..CreateOptions::default() };
+let options = create_options(overwrite, write_type)?;
         self.call(py, |client| client.create(&path, options)).map(Writer::new)
     }
 }
@@ -272,11 +285,11 @@ fn time_ms(seconds: f64) -> PyResult<u64> {
     Err(PyValueError::new_err(format!("{seconds} is not a time in seconds since 1970")))
 }
 
-/// The full path of an entry of a directory.
-fn join(directory: &str, name: &str) -> String {
-    // The directory was listed, so its path is valid.
-    let directory = NamespacePath::parse(directory).map_or_else(|_| directory.to_owned(), |path| path.to_string());
-    format!("{}/{name}", directory.trim_end_matches('/'))
+/// The options of a new file, whose parent directories are created.
+pub(crate) fn create_options(overwrite: bool, write_type: Option<&str>) -> PyResult<CreateOptions> {
+    let write_type =
+        write_type.map_or(Ok(WriteType::default()), str::parse).map_err(|error| PyValueError::new_err(error.message))?;
+    Ok(CreateOptions { overwrite, parents: true, write_type, ..CreateOptions::default() })
 }
 
 fn files_below(client: &citius_client::Client, path: &str) -> Result<Vec<String>, Error> {

@@ -1,6 +1,6 @@
 //! Metadata of a file or directory.
 
-use citius_client::{EntryKind, Persistence};
+use citius_client::{EntryKind, NamespacePath, Persistence};
 use pyo3::{pyclass, pymethods};
 
 /// Metadata of a file or directory.
@@ -27,6 +27,13 @@ pub(crate) struct FileInfo {
 }
 
 impl FileInfo {
+    /// Metadata of an entry of a listing.
+    pub(crate) fn listed(directory: &str, entry: &citius_client::FileInfo) -> Self {
+        // The directory was listed, so its path is valid.
+        let directory = NamespacePath::parse(directory).map_or_else(|_| directory.to_owned(), |path| path.to_string());
+        Self::new(format!("{}/{}", directory.trim_end_matches('/'), entry.path), entry)
+    }
+
     /// Metadata of the file or directory at `path`.
     pub(crate) fn new(path: String, info: &citius_client::FileInfo) -> Self {
         let attributes = info.attributes.as_deref().cloned().unwrap_or_default();

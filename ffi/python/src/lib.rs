@@ -6,6 +6,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `client` | `Client`: the namespace, and opening files |
+//! | `calls` | `Calls`: calls in flight for an event loop |
 //! | `reader`, `writer` | a file open for reading; a file being written |
 //! | `memory` | `MappedFile`: a whole file as a read-only buffer |
 //! | `file_info` | `FileInfo`: metadata |
@@ -20,6 +21,7 @@
 
 mod buffer;
 mod call;
+mod calls;
 mod client;
 mod connection;
 mod file_info;
@@ -33,6 +35,8 @@ mod writer;
 /// The native part of the package `citius`. Programs import `citius` instead.
 #[pyo3::pymodule]
 mod _citius {
+    #[pymodule_export]
+    use super::calls::Calls;
     #[pymodule_export]
     use super::client::Client;
     #[pymodule_export]

@@ -8,7 +8,7 @@ GUIDE = Path(__file__).parents[3] / "docs/python.md"
 
 def test_examples_run(server):
     examples = list(re.finditer(r"^```python\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE))
-    assert len(examples) == 6
+    assert len(examples) == 7
     names = {}
     for example in examples:
         line = GUIDE.read_text()[: example.start()].count("\n") + 1

@@ -44,6 +44,7 @@ impl Client {
         fn endpoint() -> Endpoint;
 
         async fn stat(path: &str) -> FileInfo;
+        async fn read_file(path: &str) -> Vec<u8>;
         async fn mkdir(path: &str, parents: bool) -> ();
         async fn delete(path: &str, recursive: bool) -> ();
         async fn rename(from: &str, to: &str, overwrite: bool) -> ();

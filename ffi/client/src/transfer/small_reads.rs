@@ -12,6 +12,14 @@ use std::sync::Arc;
 const FILES_MAX: usize = 256;
 
 impl AsyncClient {
+    /// Reads a whole file. A small one costs one round trip if a lease covers its path, and else two.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::open`] and [`AsyncFile::read_at`].
+    pub async fn read_file(&self, path: &str) -> Result<Vec<u8>, Error> {
+        read_whole(&self.0, Version::open_leased(&self.0, &parse_path(path)?).await).await
+    }
+
     /// Reads whole files, and returns their contents in the order of the paths. This is much faster than one after the other, if
     /// they are small. All contents are in memory at the same time.
     ///

@@ -7,7 +7,7 @@ from typing import final
 from _typeshed import StrPath
 from typing_extensions import Buffer, disjoint_base
 
-__all__ = ["Client", "FileInfo", "Lineage", "MappedFile", "Reader", "Writer"]
+__all__ = ["Calls", "Client", "FileInfo", "Lineage", "MappedFile", "Reader", "Writer"]
 
 @disjoint_base
 class Client:
@@ -89,6 +89,9 @@ class Client:
 
     def read_files(self, paths: Sequence[StrPath]) -> builtins.list[bytes]:
         """The contents of whole files, in the order of the paths. For small files this is faster than opening each."""
+
+    def write_files(self, files: Sequence[tuple[StrPath, Buffer]], *, overwrite: bool = True, write_type: str | None = None) -> None:
+        """Writes whole files together, each a path and its content. Raises the first failure, after all have been tried."""
 
     def open_reader(self, path: StrPath) -> Reader:
         """Opens a file for reading."""
@@ -214,3 +217,20 @@ class Writer:
 
     def discard(self) -> bool:
         """Discards the file, in the cases in which `close` would complete it. Returns whether it did."""
+
+@final
+class Calls:
+    """The calls of one event loop. Each method starts one and returns its number; `poll` returns the results."""
+
+    def __new__(cls, client: Client) -> Calls: ...
+    def fileno(self) -> int:
+        """The descriptor that is readable when `poll` must be called."""
+
+    def poll(self) -> builtins.list[tuple[int, object]]:
+        """Drives the calls without waiting. Returns those that have ended, each with its number and its value or exception."""
+
+    def cancel(self, number: int) -> None: ...
+    def stat(self, path: str) -> int: ...
+    def list(self, path: str) -> int: ...
+    def read(self, path: str, start: int | None, end: int | None) -> int: ...
+    def write(self, path: str, content: bytes, overwrite: bool, write_type: str | None) -> int: ...

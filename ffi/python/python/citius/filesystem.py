@@ -35,11 +35,18 @@ BUFFER_BYTES = 64 << 10
 class CitiusFileSystem(AbstractFileSystem):
     """Files of a Citius cluster. `address`, `token` and `timeout` are those of `citius.Client`, `write_type` that of its `open`.
 
-    Nothing is cached here: metadata comes from the master, which caches that of the under-stores.
+    With `asynchronous=True` it also has the coroutines of fsspec. Nothing is cached here: the client caches metadata, under leases.
     """
 
     protocol = "citius"
     root_marker = "/"
+
+    def __new__(cls, *args, asynchronous=False, **kwargs):
+        if asynchronous and cls is CitiusFileSystem:
+            from citius.async_filesystem import AsyncCitiusFileSystem
+
+            return super().__new__(AsyncCitiusFileSystem)
+        return super().__new__(cls)
 
     def __init__(self, address=None, token=None, timeout=None, write_type=None, *, _directory=None, **storage_options):
         super().__init__(**storage_options)
@@ -181,8 +188,14 @@ class CitiusFileSystem(AbstractFileSystem):
                 results[index] = part
         return results
 
-    def pipe(self, path, value=None, **kwargs):
-        super().pipe(stringify_path(path), value, **kwargs)
+    def pipe(self, path, value=None, mode="overwrite", **kwargs):
+        """The files of a dictionary are written together, and appear in any order. Only `_SUCCESS` waits for the others."""
+        if self._intrans or not isinstance(path, dict):
+            return super().pipe(stringify_path(path), value, mode=mode, **kwargs)
+        files = {self._strip_protocol(name): content for name, content in path.items()}
+        for is_marker in (False, True):
+            group = [file for file in files.items() if file[0].endswith("/_SUCCESS") == is_marker]
+            self.client.write_files(group, overwrite=mode != "create", write_type=self.write_type)
 
     def pipe_file(self, path, value, mode="overwrite", **kwargs):
         with self.open(path, "xb" if mode == "create" else "wb") as file:
