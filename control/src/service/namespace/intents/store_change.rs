@@ -59,7 +59,8 @@ impl StoreChange<'_> {
                 deleted => deleted,
             },
             Action::Rename { overwrite, .. } => match self.source_kind().await {
-                Ok(_) => rename(store, at, to, *overwrite).await,
+                // A directory replaces nothing, so what is at its target by now is another program's.
+                Ok(kind) => rename(store, at, to, *overwrite && kind == Kind::File).await,
                 Err(error) if may_be_missing && is_missing(&error) => Ok(ChangedScope::Tree),
                 Err(error) => Err(error),
             },
@@ -277,6 +278,18 @@ mod tests {
                 .unwrap();
             assert_eq!(bucket.all_keys(), ["from"]);
         }
+    }
+
+    /// With `overwrite`, which fsspec always sets, a directory was once copied over what others had just put at its target.
+    #[tokio::test]
+    async fn rename_of_a_directory_replaces_nothing() {
+        let (bucket, intent) = (Bucket::default(), intent(rename_action(), PriorVersions::default()));
+        bucket.put_object("from/f", "ours");
+        bucket.put_object("to/f", "theirs");
+        let (store, (at, to)) = (bucket.mount(""), paths(&intent));
+        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
+        assert!(matches!(change.act().await, Err(StoreError::AlreadyExists { .. })));
+        assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }
 
     /// A delete that failed once was reported as done, because the store then named another version of the same file.
