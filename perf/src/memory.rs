@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use core::fmt;
 use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create};
-use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+use memmap2::{MmapMut, MmapOptions};
 use std::ops::Deref;
 
 /// Size of the hugepages in use.
@@ -40,15 +40,7 @@ impl fmt::Display for PageKind {
 
 /// Mapped memory, written once by [`WorkingSet::new`] and then only read. No other process has the memfd.
 #[derive(Debug)]
-pub(crate) struct WorkingSet {
-    start: *mut u8,
-    bytes: usize,
-}
-
-// SAFETY: the memory belongs to this value until it is dropped, and is not written.
-unsafe impl Send for WorkingSet {}
-// SAFETY: as above; reads can be shared.
-unsafe impl Sync for WorkingSet {}
+pub(crate) struct WorkingSet(MmapMut);
 
 impl WorkingSet {
     /// Allocates, maps and fills a working set.
@@ -62,25 +54,12 @@ impl WorkingSet {
         ftruncate(&memory, bytes as u64).with_context(what)?;
         // If there are too few pages, this fails. Otherwise the first access to a missing page would raise a signal.
         fallocate(&memory, FallocateFlags::empty(), 0, bytes as u64).with_context(what)?;
-        // SAFETY: the kernel chooses the address, so the mapping overlaps no other. Only `drop` unmaps it.
-        let start = unsafe {
-            mmap(
-                std::ptr::null_mut(),
-                bytes,
-                ProtFlags::READ | ProtFlags::WRITE,
-                MapFlags::SHARED | MapFlags::POPULATE,
-                &memory,
-                0,
-            )
-        };
-        let set = Self { start: start.with_context(what)?.cast(), bytes };
-        // SAFETY: `bytes` bytes are mapped there, writable and initialized to zero, and no other reference to them
-        // exists.
-        let words = unsafe { std::slice::from_raw_parts_mut(set.start.cast::<u64>(), bytes / 8) };
-        for (index, word) in words.iter_mut().enumerate() {
-            *word = word_at(index as u64).to_le();
+        // SAFETY: nothing else refers to the memfd, so nothing else changes it.
+        let mut set = unsafe { MmapOptions::new().populate().map_mut(&memory) }.with_context(what)?;
+        for (index, word) in (0..).zip(set.as_chunks_mut().0) {
+            *word = word_at(index).to_le_bytes();
         }
-        Ok(set)
+        Ok(Self(set))
     }
 }
 
@@ -95,16 +74,7 @@ impl Deref for WorkingSet {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: `bytes` bytes are mapped there as long as `self` lives, and are not written.
-        unsafe { std::slice::from_raw_parts(self.start, self.bytes) }
-    }
-}
-
-impl Drop for WorkingSet {
-    fn drop(&mut self) {
-        // SAFETY: the mapping belongs to this value, and no slice of it outlives `self`. The call can only fail if its
-        // arguments are wrong, and then nothing can be done here.
-        let _ = unsafe { munmap(self.start.cast(), self.bytes) };
+        &self.0
     }
 }
 

@@ -19,8 +19,7 @@ use crate::cache::FilePath;
 use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use citius_wire::{BlockId, ClusterId, FileKey, MountId, Place};
 use core::ops::Range;
-use core::ptr::NonNull;
-use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+use memmap2::MmapRaw;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::AtomicU32;
@@ -53,14 +52,9 @@ pub(crate) struct Label {
 
 /// The catalog of a worker, shared by its shards.
 pub(super) struct Catalog {
-    words: NonNull<[AtomicU32]>,
+    mapping: MmapRaw,
     cells: Mutex<FreeCells>,
 }
-
-// SAFETY: the catalog owns its mapping, and accesses it only as atomics.
-unsafe impl Send for Catalog {}
-// SAFETY: as for `Send`.
-unsafe impl Sync for Catalog {}
 
 struct FreeCells {
     /// Their positions, by the logarithm of their size.
@@ -81,12 +75,8 @@ impl Catalog {
     pub(super) fn map(memfd: &OwnedFd, bytes_min: u64) -> io::Result<Arc<Self>> {
         let bytes = bytes_min.max(rustix::fs::fstat(memfd)?.st_size as u64).next_multiple_of(WORD_BYTES as u64);
         rustix::fs::ftruncate(memfd, bytes)?;
-        let protection = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: the kernel chooses an address where nothing is mapped.
-        let start = unsafe { mmap(core::ptr::null_mut(), bytes as usize, protection, MapFlags::SHARED, memfd, 0)? };
-        let start = NonNull::new(start.cast()).expect("mmap returns no null");
         let cells = Mutex::new(FreeCells { by_size: Default::default(), end: CLUSTER_WORDS });
-        Ok(Arc::new(Self { words: NonNull::slice_from_raw_parts(start, bytes as usize / WORD_BYTES), cells }))
+        Ok(Arc::new(Self { mapping: MmapRaw::map_raw(memfd)?, cells }))
     }
 
     /// Returns the intact records if they belong to `cluster`, and erases all others. Call it once, before the first `add`.
@@ -150,20 +140,13 @@ impl Catalog {
     }
 
     fn words(&self) -> &[AtomicU32] {
-        // SAFETY: the words are mapped until the catalog is dropped, and the memfd never shrinks.
-        unsafe { self.words.as_ref() }
+        // SAFETY: the words are mapped until the catalog is dropped, and the memfd never shrinks. They begin at a page, and
+        // are accessed only as atomics.
+        unsafe { core::slice::from_raw_parts(self.mapping.as_mut_ptr().cast(), self.mapping.len() / WORD_BYTES) }
     }
 
     fn cells(&self) -> MutexGuard<'_, FreeCells> {
         self.cells.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Catalog {
-    fn drop(&mut self) {
-        // SAFETY: the range is this catalog's mapping, and nothing borrows it any more.
-        let result = unsafe { munmap(self.words.as_ptr().cast(), self.words.len() * WORD_BYTES) };
-        debug_assert!(result.is_ok(), "munmap of a whole mapping: {result:?}");
     }
 }
 
