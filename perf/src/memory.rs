@@ -6,8 +6,8 @@ use crate::offsets::mix;
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use core::fmt;
-use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create};
 use memmap2::{MmapMut, MmapOptions};
+use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create};
 use std::ops::Deref;
 
 /// Size of the hugepages in use.
