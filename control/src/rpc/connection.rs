@@ -387,7 +387,9 @@ impl<'a> Dispatcher<'a> {
         }
         self.results.clear();
         // The archive lacks added fields, so only the general way sees them.
-        if head.prelude.flags.has(Flags::ADDED) || !self.service.try_answer(self.peer.client, batch, now_ms, &mut self.results) {
+        if head.prelude.flags.has(Flags::ADDED)
+            || !self.service.try_answer(self.peer.client, batch, now_ms, &mut self.results)
+        {
             let batch = head.read::<Batch>()?;
             if let Err(failure) = super::check_role(self.peer.role, &batch.operations) {
                 self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, status};
 use crate::http::page;
-use crate::rig::{Rig, eventually, register};
+use crate::rig::{Rig, register};
 use citius_wire::{
     Attributes, Batch, Encoder, Failure, FileKey, Operation, Outcome, Place, Right, Serial, Status, WriteType,
 };

@@ -19,8 +19,9 @@ use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, Failure,
-    FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX,
-    Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status, Warm, Write,
+    FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
+    PUT_BYTES_MAX, Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status,
+    Warm, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};

@@ -74,7 +74,7 @@ impl AsyncClient {
         let dialer = Arc::new(dialer);
         let shared = Arc::new(ClientInner {
             masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),
- metadata: Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max))),
+            metadata: Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max))),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Questions::default(),

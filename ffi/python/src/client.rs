@@ -245,7 +245,7 @@ impl Client {
     /// Creates a file, and its parent directories.
     #[pyo3(signature = (path, overwrite, write_type=None))]
     fn create(&self, py: Python<'_>, path: PathText, overwrite: bool, write_type: Option<&str>) -> PyResult<Writer> {
-let options = create_options(overwrite, write_type)?;
+        let options = create_options(overwrite, write_type)?;
         self.call(py, |client| client.create(&path, options)).map(Writer::new)
     }
 }
@@ -287,8 +287,9 @@ fn time_ms(seconds: f64) -> PyResult<u64> {
 
 /// The options of a new file, whose parent directories are created.
 pub(crate) fn create_options(overwrite: bool, write_type: Option<&str>) -> PyResult<CreateOptions> {
-    let write_type =
-        write_type.map_or(Ok(WriteType::default()), str::parse).map_err(|error| PyValueError::new_err(error.message))?;
+    let write_type = write_type
+        .map_or(Ok(WriteType::default()), str::parse)
+        .map_err(|error| PyValueError::new_err(error.message))?;
     Ok(CreateOptions { overwrite, parents: true, write_type, ..CreateOptions::default() })
 }
 

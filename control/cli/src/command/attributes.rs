@@ -39,7 +39,7 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
             Err(error) if error.status() == Status::NotFound => {}
             result => return Ok(result?),
         }
-match client.write_file(path, &[], CreateOptions::default()) {
+        match client.write_file(path, &[], CreateOptions::default()) {
             Err(error) if error.status() != Status::AlreadyExists => Err(error.into()),
             // The time of a new file is now already, without an entry in the log.
             Ok(_) if args.date.is_none() => Ok(()),

@@ -75,7 +75,8 @@ fn measure(client: &Client, global: &GlobalArgs, args: &BenchArgs, dir: &str) ->
 
     client.open(&path)?.free()?;
     rows.push(sequential_read("cold read", &client.open(&path)?, args.bytes)?);
-    let tcp_client = connect(global, Config { local: Local::Never, timeout: global.timeout, ..Config::without_leases() })?;
+    let tcp_client =
+        connect(global, Config { local: Local::Never, timeout: global.timeout, ..Config::without_leases() })?;
     let over_tcp = tcp_client.open(&path)?;
     rows.push(sequential_read("warm read, tcp", &over_tcp, args.bytes)?);
     rows.push(small_reads("warm 4 KiB, tcp", &over_tcp, args)?);

@@ -11,8 +11,8 @@ use crate::args::{CpArgs, GlobalArgs, WriteTypeFlag};
 use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
-    Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction,
-    Walk, WriteType,
+    Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction, Walk,
+    WriteType,
 };
 use citius_jobs::{read_chunks, with_buffer};
 use std::fs;
@@ -295,7 +295,7 @@ fn list_tasks(
                         Ok((path, name, metadata)) => {
                             progress.add_total(metadata.len());
                             let task = match target.join(&name) {
-CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 =>                                {
+                                CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 => {
                                     small_files.add(path, to, metadata.len())
                                 }
                                 to => Some(Task::File { from: CopyPath::Local(path), to }),
@@ -400,7 +400,7 @@ fn copy(
     match (from, to) {
         (CopyPath::Local(from), CopyPath::Namespace(to)) => {
             let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
-let mut writer = client.create(to, create_options(args))?;
+            let mut writer = client.create(to, create_options(args))?;
             with_buffer(|buffer| {
                 loop {
                     let count = file.read(buffer).map_err(|error| local_error(from, &error))?;
@@ -501,7 +501,11 @@ fn temporary_path(to: &Path) -> PathBuf {
 }
 
 fn create_options(args: &CpArgs) -> CreateOptions {
-    CreateOptions { overwrite: args.force, write_type: write_type(args).unwrap_or_default(), ..CreateOptions::default() }
+    CreateOptions {
+        overwrite: args.force,
+        write_type: write_type(args).unwrap_or_default(),
+        ..CreateOptions::default()
+    }
 }
 
 fn write_type(args: &CpArgs) -> Option<WriteType> {

@@ -12,7 +12,8 @@ fn cluster(name: &str) -> (Prefix, Process) {
 }
 
 fn write(client: &Client, path: &str, write_type: WriteType) -> Result<(), Error> {
-    let mut writer = client.create(path, CreateOptions { write_type, block_bytes: 0, overwrite: true, parents: true })?;
+    let mut writer =
+        client.create(path, CreateOptions { write_type, block_bytes: 0, overwrite: true, parents: true })?;
     writer.append(b"new content")?;
     writer.close().map(drop)
 }
@@ -40,7 +41,8 @@ fn cached<T>(client: &Client, hits: u64, calls: impl Fn() -> T) -> T {
 fn every_kind_of_change_is_visible_to_a_client_with_a_lease() {
     type Change<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
     let (prefix, local) = cluster("leases-changes");
-    let (reader, writer, folder) = (local.client(), local.client_with(Config::without_leases()), tempfile::tempdir().unwrap());
+    let (reader, writer, folder) =
+        (local.client(), local.client_with(Config::without_leases()), tempfile::tempdir().unwrap());
     let (mode, uri) = (Attributes { mode: Some(0o600), ..Attributes::default() }, folder.path().to_str().unwrap());
     let changes: [Change<'_>; _] = [
         &|at| write(&writer, &format!("{at}/d/new"), WriteType::CacheThrough),
@@ -48,7 +50,9 @@ fn every_kind_of_change_is_visible_to_a_client_with_a_lease() {
         &|at| write(&writer, &format!("{at}/d/old"), WriteType::MustCache),
         &|at| write(&writer, &format!("{at}/d/new/below/file"), WriteType::AsyncThrough),
         &|at| write(&reader, &format!("{at}/d/old"), WriteType::CacheThrough),
-        &|at| writer.create(&format!("{at}/d/new/open"), CreateOptions { parents: true, ..Default::default() }).map(drop),
+        &|at| {
+            writer.create(&format!("{at}/d/new/open"), CreateOptions { parents: true, ..Default::default() }).map(drop)
+        },
         &|at| writer.mkdir(&format!("{at}/d/new/below"), true),
         &|at| writer.delete(&format!("{at}/d/old"), false),
         &|at| writer.delete(at, true),

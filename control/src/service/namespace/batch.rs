@@ -225,7 +225,7 @@ impl Service {
                         self.outcome_of_create(&lock_requests[0].path, create, epoch)
                     }
                     (Ok(reply), _) => self.outcome(reply),
-(Err(failure), _) => Err(failure),
+                    (Err(failure), _) => Err(failure),
                 },
             });
         }
@@ -383,9 +383,7 @@ fn directories_created_by(operation: &Operation, lock_requests: &[LockRequest]) 
     let path = lock_requests.first().map(|request| &request.path);
     match operation {
         Operation::Mkdir { parents, .. } => (path.cloned(), *parents),
-        Operation::Create { parents: true, .. } => {
-            (path.and_then(NamespacePath::parent), true)
-        }
+        Operation::Create { parents: true, .. } => (path.and_then(NamespacePath::parent), true),
         _ => (None, false),
     }
 }
@@ -393,8 +391,7 @@ fn directories_created_by(operation: &Operation, lock_requests: &[LockRequest]) 
 /// The directory that must exist for an operation.
 fn directory_required_by(operation: &Operation) -> Option<NamespacePath> {
     let path = match operation {
-        Operation::Create { path, parents: false, .. }
-        | Operation::Mkdir { path, parents: false } => path,
+        Operation::Create { path, parents: false, .. } | Operation::Mkdir { path, parents: false } => path,
         Operation::Rename { to, .. } => to,
         Operation::SetAttributes { path, .. }
         | Operation::SetPinned { path, .. }

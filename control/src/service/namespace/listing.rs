@@ -118,7 +118,13 @@ impl Service {
     ) -> Result<StoreCursor, Failure> {
         let pages = mounted.store()?.list(&parse_store_path(mounted, path)?, after);
         let asked = self.namespace.cache.listing_stamp(self.now_ms());
-        let mut cursor = StoreCursor { pages: Some(pages), entries: VecDeque::new(), unnameable: 0, asked, has_foreign_change: false };
+        let mut cursor = StoreCursor {
+            pages: Some(pages),
+            entries: VecDeque::new(),
+            unnameable: 0,
+            asked,
+            has_foreign_change: false,
+        };
         match self.refill_from_store(path, &mut cursor).await {
             Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.pages = None,
             other => other?,

@@ -5,8 +5,8 @@
 
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation, Origin,
-    Outcome, Persistence, Place, Right, Ring, Status, WriteType,
+    Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation,
+    Origin, Outcome, Persistence, Place, Right, Ring, Status, WriteType,
 };
 
 use super::attributes::add_attributes;

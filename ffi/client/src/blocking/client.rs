@@ -121,12 +121,24 @@ impl Client {
     }
 
     /// As [`AsyncClient::copy`], blocking. It has the same errors.
-    pub fn copy(&self, from: &File, to: &str, options: CreateOptions, on_progress: &dyn Fn(u64) -> bool) -> Result<Written, Error> {
+    pub fn copy(
+        &self,
+        from: &File,
+        to: &str,
+        options: CreateOptions,
+        on_progress: &dyn Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
         wait(self.0.copy(&from.0, to, options, on_progress))?
     }
 
     /// As [`AsyncClient::copy_by_reading`], blocking. It has the same errors.
-    pub fn copy_by_reading(&self, from: &File, to: &str, options: CreateOptions, on_progress: &dyn Fn(u64) -> bool) -> Result<Written, Error> {
+    pub fn copy_by_reading(
+        &self,
+        from: &File,
+        to: &str,
+        options: CreateOptions,
+        on_progress: &dyn Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
         wait(self.0.copy_by_reading(&from.0, to, options, on_progress))?
     }
 

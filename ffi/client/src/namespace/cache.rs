@@ -179,7 +179,12 @@ impl MetadataCache {
     }
 
     /// Carries out the reply to a poll; `None` if the master does not know the session.
-    pub(crate) fn on_recalls(&mut self, poll: RecallPoll, round_trip: core::ops::Range<Instant>, recalls: Option<Recalls>) {
+    pub(crate) fn on_recalls(
+        &mut self,
+        poll: RecallPoll,
+        round_trip: core::ops::Range<Instant>,
+        recalls: Option<Recalls>,
+    ) {
         let Some(session) = self.session.as_mut().filter(|session| session.id == poll.session) else { return };
         let Some(Recalls { count, directories }) = recalls else { return self.end_session() };
         session.acknowledged = count;

@@ -48,7 +48,16 @@ impl AsyncListing {
             None if after.is_empty() => PageStream::Cacheable,
             _ => PageStream::NotRequested,
         };
-        Self { client, path, after, remaining: limit, page: Vec::new().into_iter(), stream, unnameable: 0, leased: None }
+        Self {
+            client,
+            path,
+            after,
+            remaining: limit,
+            page: Vec::new().into_iter(),
+            stream,
+            unnameable: 0,
+            leased: None,
+        }
     }
 
     /// The number of names so far that exist in the under-store but cannot be represented in Citius. They are skipped.

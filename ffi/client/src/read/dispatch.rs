@@ -38,7 +38,9 @@ pub(crate) trait ShardRequest: Send {
     const LOCAL_ONLY: bool = false;
 
     /// Whether the request names its file by a handle. Otherwise it carries the capability, which saves a round trip.
-    fn needs_handle(&self) -> bool { true }
+    fn needs_handle(&self) -> bool {
+        true
+    }
 
     fn target(&self) -> Target;
 

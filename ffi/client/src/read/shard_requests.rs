@@ -33,8 +33,8 @@ impl<'a> ReadRequest<'a> {
         let end = (offset + buffer.len() as u64).next_multiple_of(sector).min(block_end);
         debug_assert!(offset + buffer.len() as u64 <= block_end);
         let index = (offset / u64::from(version.info.block_bytes)) as u32;
-let is_whole_file = buffer.len() as u64 == version.info.length;
- Self { stats, index, start, end, skip_bytes: (offset - start) as usize, buffer, mode, is_whole_file }
+        let is_whole_file = buffer.len() as u64 == version.info.length;
+        Self { stats, index, start, end, skip_bytes: (offset - start) as usize, buffer, mode, is_whole_file }
     }
 
     fn length(&self) -> u32 {
@@ -117,7 +117,9 @@ pub(crate) struct LoadRequest {
 }
 
 impl ShardRequest for LoadRequest {
-    fn needs_handle(&self) -> bool { false }
+    fn needs_handle(&self) -> bool {
+        false
+    }
 
     fn target(&self) -> Target {
         Target::Block(self.index)

@@ -60,11 +60,15 @@ impl AsyncClient {
     }
 }
 
-async fn append_file(writer: &mut AsyncWriter, from: &AsyncFile, on_progress: impl Fn(u64) -> bool) -> Result<(), Error> {
-    let mut buffer = Vec::new();
+async fn append_file(
+    writer: &mut AsyncWriter,
+    from: &AsyncFile,
+    on_progress: impl Fn(u64) -> bool,
+) -> Result<(), Error> {
+    // `len` would fix a version that may have been replaced already, while the first read switches to the new one.
+    let chunk_bytes = || from.0.current().info.length.saturating_add(1).min(CHUNK_BYTES) as usize;
+    let mut buffer = vec![0; chunk_bytes()];
     loop {
-        // `len` would fix a version that may have been replaced already, while the first read switches to the new one.
-        buffer.resize(from.0.current().info.length.saturating_add(1).min(CHUNK_BYTES) as usize, 0);
         let count = from.read_at(&mut buffer, writer.position()).await?;
         writer.append(&buffer[..count]).await?;
         if !on_progress(writer.position()) {
@@ -73,5 +77,6 @@ async fn append_file(writer: &mut AsyncWriter, from: &AsyncFile, on_progress: im
         if count < buffer.len() {
             return Ok(());
         }
+        buffer.resize(chunk_bytes(), 0);
     }
 }

@@ -1,8 +1,8 @@
 //! Calls on many files at once, which move their bytes into the cache, the under-store or the program.
 
+mod copy;
 mod loader;
 mod persist;
 pub(crate) mod residency;
 mod small_reads;
 mod small_writes;
-mod copy;

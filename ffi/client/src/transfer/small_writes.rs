@@ -16,7 +16,11 @@ impl AsyncClient {
     ///
     /// # Errors
     /// For each file, as [`AsyncClient::write_file`].
-    pub async fn write_files(&self, mut files: &[(&str, &[u8])], options: CreateOptions) -> Vec<Result<Written, Error>> {
+    pub async fn write_files(
+        &self,
+        mut files: &[(&str, &[u8])],
+        options: CreateOptions,
+    ) -> Vec<Result<Written, Error>> {
         let mut results = Vec::with_capacity(files.len());
         while !files.is_empty() {
             let (mut writes, mut bytes) = (Vec::new(), 0);

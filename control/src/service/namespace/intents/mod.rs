@@ -74,7 +74,8 @@ impl Service {
             return crash(ids.len(), guard);
         }
         let fences: Vec<Fence> = ids.iter().map(|_| self.fence()).collect();
-        let attempts = join_bounded(ids.len(), CONCURRENT_MAX, |i| self.execute(ids[i], Progress::New, &fences[i])).await;
+        let attempts =
+            join_bounded(ids.len(), CONCURRENT_MAX, |i| self.execute(ids[i], Progress::New, &fences[i])).await;
         if self.crashes_at(FaultPoint::IntentActed) {
             return crash(ids.len(), guard);
         }
