@@ -70,6 +70,35 @@ def test_collected_file_is_discarded_with_a_warning(fs, path, opener, data, is_i
     fs.pipe_file(path, b"the path is free")
 
 
+@pytest.mark.parametrize("opener, data", [OPENERS["raw"], OPENERS["text"]], ids=["raw", "text"])
+def test_block_that_is_left_without_a_visible_error_warns(fs, path, opener, data):
+    """Such programs once ended with success, without their file and without a word."""
+
+    def write():
+        with opener(fs, path) as file:
+            yield file.write(data)
+
+    next(generator := write())
+    with pytest.warns(RuntimeWarning, match="generator"):
+        generator.close()
+    with pytest.warns(RuntimeWarning, match="sys.exit"), pytest.raises(SystemExit), opener(fs, path):
+        sys.exit()
+    assert content(fs, path) == b"old"
+
+
+def test_zip_archive_is_published_only_by_the_close_of_its_file(fs, path):
+    """The finalizer of the archive calls `__exit__`, which once published a part of it."""
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        fsspec.filesystem("zip", fo=fs.open(path, "wb"), mode="w").pipe_file("a", b"part")
+        gc.collect()
+    assert content(fs, path) == b"old"
+    with fs.open(path, "wb") as file:
+        archive = fsspec.filesystem("zip", fo=file, mode="w")
+        archive.pipe_file("a", b"new")
+        archive.close()
+    assert fsspec.filesystem("zip", fo=f"citius://{path}").cat_file("a") == b"new"
+
+
 def test_close_in_a_handler_publishes_unless_the_program_fails(fs, path):
     with pytest.warns(RuntimeWarning, match="commit"), pytest.raises(ZeroDivisionError):
         file = fs.open(path, "w")

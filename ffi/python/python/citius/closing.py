@@ -29,6 +29,8 @@ class Reason(enum.Enum):
     DELIBERATE = enum.auto()
     # A `with` block ends by an exception.
     FAILED_BLOCK = enum.auto()
+    # The same, but nobody will see the exception: a generator is closed, or the program exits with success.
+    ABANDONED_BLOCK = enum.auto()
     # A `finally` block runs for an exception, or an `except` block that raises one or exits.
     FAILED_PROGRAM = enum.auto()
     # The file or its wrapper is collected.
@@ -48,10 +50,19 @@ class Opening:
 
     def reason_of_close(self) -> Reason:
         """Why the calling code closes the file."""
-        if not self._is_in_finalizer and _is_in_finalizer():
+        if self._is_collected():
             return Reason.COLLECTED
         error = sys.exception()
         return Reason.DELIBERATE if error is None or self._knows(error) else _reason_during(error)
+
+    def reason_of_exit(self, error: BaseException | None) -> Reason:
+        """Why the file's own `with` block ends. Finalizers call `__exit__` too, such as that of fsspec's `ZipFileSystem`."""
+        if error is not None:
+            return _reason_of_block(error)
+        return Reason.COLLECTED if self._is_collected() else Reason.DELIBERATE
+
+    def _is_collected(self) -> bool:
+        return not self._is_in_finalizer and _is_in_finalizer()
 
     def _knows(self, error: BaseException) -> bool:
         return any(error is known for known in self._errors)
@@ -83,7 +94,13 @@ def _is_in_finalizer() -> bool:
 
 def _reason_during(error: BaseException) -> Reason:
     # A traceback begins at the frame that handles its exception.
-    return Reason.DELIBERATE if error.__traceback__ is None else _reason_in_handler(error.__traceback__.tb_frame)
+    reason = Reason.DELIBERATE if error.__traceback__ is None else _reason_in_handler(error.__traceback__.tb_frame)
+    return _reason_of_block(error) if reason is Reason.FAILED_BLOCK else reason
+
+
+def _reason_of_block(error: BaseException) -> Reason:
+    is_silent = isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and error.code in (None, 0))
+    return Reason.ABANDONED_BLOCK if is_silent else Reason.FAILED_BLOCK
 
 
 def _reason_in_handler(frame: FrameType) -> Reason:

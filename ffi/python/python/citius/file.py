@@ -12,6 +12,7 @@ TO_THE_END = 2**63 - 1
 
 # Why a file was discarded, for programs that may have expected to publish it.
 WARNINGS = {
+    Reason.ABANDONED_BLOCK: "sys.exit() or the close of a generator has left its `with` block: close the file before that",
     Reason.FAILED_PROGRAM: "it was closed while an exception was passing: call commit() to keep it nevertheless",
     Reason.COLLECTED: "it was never closed: close it, or write it in a `with` block",
 }
@@ -66,7 +67,8 @@ class File(io.RawIOBase):
         return f"<citius.File {self.name} in mode {self.mode!r}>"
 
     def __exit__(self, kind, error, traceback) -> None:
-        self._reason = Reason.DELIBERATE if kind is None else Reason.FAILED_BLOCK
+        if self._writer is not None:
+            self._reason = self._opening.reason_of_exit(error)
         self.close()
 
     def __del__(self) -> None:
