@@ -93,6 +93,8 @@ pub(crate) struct Service {
     term: u64,
     /// Whether this master was the only one when the term began.
     began_alone: bool,
+    /// Whether a recovery was unfinished then.
+    began_recovering: bool,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
     pub(crate) recovery_needed: Notify,
     pub(crate) started: Instant,
@@ -119,6 +121,7 @@ impl Service {
             addresses,
             term,
             began_alone: raft.members().len() == 1,
+            began_recovering: raft.with_state(|machine| machine.state.is_recovering()),
             recovery_needed: Notify::new(),
             started: Instant::now(),
             runtime,

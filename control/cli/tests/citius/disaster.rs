@@ -112,6 +112,25 @@ fn a_restored_state_destroys_nothing_newer_and_retires_the_old_master() {
     assert!(old.fails(1, &["master", "--listen=127.0.0.1:0"]).contains("recovered without this master"));
 }
 
+/// A delete of the former masters could arrive after the new one had acknowledged a file at its path.
+#[test]
+fn a_recovered_master_changes_no_bucket_while_former_requests_may_arrive() {
+    let (prefix, mut master) = (Prefix::new("recovered"), Process::start(&["master", "--listen", "127.0.0.1:0"]));
+    prefix.mount_through(prefix.endpoint(), &master, "/long", &["--option=request_timeout=10m"]);
+    master.kill();
+    master.run(&["masters", "recover"]);
+    master.restart();
+    master.run(&["mkdir", "/in-a-folder"]);
+    poll("the refusal", || {
+        let refused = master.try_run(&["mkdir", "--timeout=1s", "/long/new"]);
+        assert!(!refused.status.success());
+        let error = String::from_utf8_lossy(&refused.stderr);
+        error.contains("just recovered").then_some(()).ok_or(error.to_string())
+    });
+    master.run(&["mount", "set", "/long", "--option=request_timeout=10s"]);
+    master.run(&["mkdir", "/long/new"]);
+}
+
 #[test]
 fn a_backup_is_private_verified_and_can_lie_in_an_under_store() {
     let (dir, prefix) = (tempfile::tempdir().unwrap(), Prefix::new("backups"));

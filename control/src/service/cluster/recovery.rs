@@ -40,6 +40,25 @@ impl Service {
         Err(Failure::new(Status::Unavailable, message))
     }
 
+    /// Refuses a change of names while a request of the former masters may still arrive. The recovered state lacks their
+    /// intents, so any path of the mount may be affected.
+    pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
+        let mount = match change {
+            Change::Create(create) if self.began_recovering => create.mount,
+            Change::IntentBegin { mount, .. } if self.began_recovering => *mount,
+            _ => return Ok(()),
+        };
+        let mounted = self.mounts.find(mount)?;
+        let Some(left) = mounted.store()?.request_lifetime().checked_sub(self.started.elapsed()) else { return Ok(()) };
+        let message = format!(
+            "the masters were just recovered, and deletes of the former ones may still reach the under-store of {}: it takes \
+             changes again in {} s",
+            mounted.path,
+            left.as_secs() + 1
+        );
+        Err(Failure::new(Status::Busy, message))
+    }
+
     /// Takes back the tasks that drop unknown files from before the recovery, until it is finished.
     pub(crate) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
         if self.state(|state| state.is_recovering()) {

@@ -312,6 +312,7 @@ impl Service {
             Operation::Lineage(operation) => Box::pin(self.prepare_lineage(operation)).await,
             other => self.prepare_file(other),
         }?;
+        self.check_no_former_requests(&prepared)?;
         self.check_marker_order(item.caller, &prepared)?;
         Ok(Some(prepared))
     }
