@@ -131,6 +131,11 @@ impl AsyncClient {
         });
         let (routes, lease) = match prepared {
             Ok(prepared) => prepared,
+            // A ring is kept as long as a file uses it. `NotFound` would say that the directory is missing.
+            Err(error) if error.status() == Status::NotFound => {
+                let message = "the write was aborted just after it had begun: create the file again";
+                return Err(Error::new(Status::Aborted, message).with_path(&path));
+            }
             Err(error) => {
                 draft.discard().await;
                 return Err(error.with_path(&path));
