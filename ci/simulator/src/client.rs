@@ -48,13 +48,13 @@ impl Client {
     /// Writes, deletes or renames a random file.
     pub(crate) async fn change_something(&self) {
         let (name, overwrite, began) = (random_index(LOCK), chance(70), next_event());
+        let write_type = if cluster().has_broken_clocks { WriteType::MustCache } else { choose(&WriteType::ALL) };
         if chance(10) {
-            self.write(LOCK, false).await;
+            self.write(LOCK, false, write_type).await;
         } else if chance(50) {
-            self.write(name, overwrite).await;
+            self.write(name, overwrite, write_type).await;
         } else if chance(40) {
-            let result = self.0.delete(PATHS[name], false).await;
-            record(began, Operation::Delete { name }, result.as_ref().map(|()| Outcome::Done));
+            self.delete(name).await;
         } else {
             let to = (name + 1 + random_index(LOCK - 1)) % LOCK;
             let result = self.0.rename(PATHS[name], PATHS[to], overwrite).await;
@@ -72,20 +72,19 @@ impl Client {
         }
     }
 
-    pub(crate) async fn write(&self, name: Name, overwrite: bool) {
-        let write_type = if cluster().has_broken_clocks { WriteType::MustCache } else { choose(&WriteType::ALL) };
+    pub(crate) async fn write(&self, name: Name, overwrite: bool, write_type: WriteType) {
         let file = {
             let write_types = &mut cluster().history.lock().write_types;
             write_types.push(write_type);
             write_types.len() as FileId
         };
         let (began, options) = (next_event(), CreateOptions { overwrite, write_type, ..CreateOptions::default() });
-        let created = self.0.create(PATHS[name], options).await;
+        let created = Box::pin(self.0.create(PATHS[name], options)).await;
         record(began, Operation::Create { name, file, overwrite }, created.as_ref().map(|_| Outcome::Done));
         let Ok(mut writer) = created else { return };
         // Its failure is final, so `close` reports it.
-        drop(writer.append(&content_of(file)).await);
-        let (began, closed) = (next_event(), writer.close().await);
+        drop(Box::pin(writer.append(&content_of(file))).await);
+        let (began, closed) = (next_event(), Box::pin(writer.close()).await);
         record(began, Operation::Close { name, file }, closed.as_ref().map(|_| Outcome::Done));
         if closed.is_ok() {
             event(write_type.name(), format_args!("file {file} is acknowledged"));
@@ -95,6 +94,12 @@ impl Client {
                 fail(Violation::TwoWinners(format!("files {first} and {file} at {}", PATHS[LOCK])));
             }
         }
+    }
+
+    pub(crate) async fn delete(&self, name: Name) {
+        let began = next_event();
+        let result = self.0.delete(PATHS[name], false).await;
+        record(began, Operation::Delete { name }, result.as_ref().map(|()| Outcome::Done));
     }
 
     pub(crate) async fn stat(&self, name: Name) -> Result<FileInfo, Error> {

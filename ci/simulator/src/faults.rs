@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use citius_raft::host::timeout;
-use futures::channel::oneshot;
 use futures::future::join_all;
 
 use crate::Bug;
@@ -12,9 +11,11 @@ use crate::executor::{Clocks, Sleep, chance, choose, event, now_us, random, rand
 use crate::log_disk::SYNC_MS;
 use crate::network::{Link, Machine};
 use crate::scenario::CLIENTS;
+use crate::store::next_change;
 
 /// All faults begin within this time.
 const PERIOD_MS: u64 = 3000;
+const PAUSE_MS_MAX: u64 = 3000;
 const FAULTS_MAX: u64 = 8;
 const MEMBERSHIP_ATTEMPTS_MAX: usize = 40;
 /// How long a fault waits for a change of the under-store.
@@ -81,7 +82,7 @@ async fn disturb_masters() {
             duration().await;
             cluster.hosts.lock()[host].log_disk.set_sync_ms(SYNC_MS);
         }
-        10 => pause(master).await,
+        10 => pause_for(master, random(0..PAUSE_MS_MAX)).await,
         11 => change_clocks(master, "wall clock jump", |clocks| {
             clocks.wall_offset_us = random(0..2 * DAY_US) as i64 - DAY_US as i64
         }),
@@ -93,10 +94,8 @@ async fn disturb_masters() {
 
 /// Gives the next change of the under-store a fault, and often its sender too.
 async fn interrupt_store_change() {
-    let (watcher, sender) = oneshot::channel();
-    cluster().store.lock().watcher = Some(watcher);
-    match timeout(WATCH_TIMEOUT, sender).await {
-        Ok(Ok(sender)) if chance(70) => interrupt(sender).await,
+    match timeout(WATCH_TIMEOUT, next_change(None)).await {
+        Ok(Some(sender)) if chance(70) => interrupt(sender).await,
         _ => {}
     }
 }
@@ -104,7 +103,7 @@ async fn interrupt_store_change() {
 async fn interrupt(machine: Machine) {
     match random(0..3) {
         0 if !matches!(machine, Machine::Client(_)) => crash(machine, duration()).await,
-        1 => pause(machine).await,
+        1 => pause_for(machine, random(0..PAUSE_MS_MAX)).await,
         _ => partition(machine).await,
     }
 }
@@ -121,8 +120,7 @@ async fn shut_down(machine: Machine) {
     cluster().start(machine);
 }
 
-async fn pause(machine: Machine) {
-    let duration_ms = random(0..3000);
+pub(crate) async fn pause_for(machine: Machine, duration_ms: u64) {
     change_clocks(machine, "pause", |clocks| {
         clocks.paused_until_us = clocks.paused_until_us.max(now_us() + duration_ms * 1000);
         if cluster().has_bug(Bug::StaleRead) && matches!(machine, Machine::Master(_)) {

@@ -1,7 +1,7 @@
 //! A deterministic simulator of a cluster. docs/simulator.md says what it covers and how to replay a seed.
 //!
 //! ```text
-//!  scenario, scale ── faults ──▶ cluster: machines that start, pause and crash
+//!  scenario, races, scale ── faults ──▶ cluster: machines that start, pause and crash
 //!
 //!  client: citius-client ── socket ──▶ master: citius-control ──▶ citius-raft ──▶ network, log_disk, file_disk
 //!    │          │                        ▲          │
@@ -24,6 +24,7 @@ mod log_disk;
 mod master;
 mod model;
 mod network;
+mod races;
 mod report;
 mod scale;
 mod scenario;
@@ -69,6 +70,14 @@ pub enum Scenario {
     LeaderShutdown,
     /// The fsyncs of three masters take seconds, and then the leader crashes
     SlowDisks,
+    /// The leader is cut off while its delete is unanswered
+    InterruptedDelete,
+    /// A worker dies while the completion of its upload is in transit
+    InterruptedUpload,
+    /// A leader is replaced during a pause, and is then asked for a new file
+    PausedLeader,
+    /// A write is aborted while the reply to its create is in transit
+    AbortedCreate,
     /// No faults, many workers, and ten clients for each
     Scale,
 }

@@ -20,7 +20,7 @@ pub(crate) enum Machine {
     Master(usize),
     Worker(usize),
     Client(usize),
-    /// It forms the cluster, injects the faults and checks the result. No partition cuts it off.
+    /// It forms the cluster, injects the faults and checks the result.
     Operator,
 }
 

@@ -12,7 +12,7 @@ use crate::executor::{chance, choose, event, fail, measure, now_us, sleep_ms};
 use crate::master::Log;
 use crate::model::{PATHS, content_of};
 use crate::network::Machine;
-use crate::{Options, Scenario, Violation, faults, linearizability, scale};
+use crate::{Options, Scenario, Violation, faults, linearizability, races, scale};
 
 pub(crate) const CLIENTS: usize = 4;
 /// One client only reads, so it stays with a leader that can no longer commit.
@@ -26,7 +26,11 @@ pub(crate) async fn run(options: Options) {
     match options.scenario {
         Scenario::Random => run_under_faults().await,
         Scenario::Scale => return scale::run().await,
-        scenario => lose_leader(scenario).await,
+        Scenario::InterruptedDelete => Box::pin(races::interrupted_delete()).await,
+        Scenario::InterruptedUpload => Box::pin(races::interrupted_upload()).await,
+        Scenario::PausedLeader => Box::pin(races::paused_leader()).await,
+        Scenario::AbortedCreate => Box::pin(races::aborted_create()).await,
+        Scenario::LeaderCrash | Scenario::LeaderShutdown | Scenario::SlowDisks => lose_leader(options.scenario).await,
     }
     wait_for(|| is_quiet().filter(|is_quiet| *is_quiet)).await;
     Box::pin(check_files()).await;
@@ -87,7 +91,7 @@ async fn lose_leader(scenario: Scenario) {
         cluster.hosts.lock().iter().for_each(|host| host.log_disk.set_sync_ms(1000..2000));
     }
     sleep_ms(1000..1100).await;
-    Box::pin(client.write(0, true)).await;
+    client.write(0, true, WriteType::MustCache).await;
     let (leader, lost_us) = (Machine::Master(wait_for(|| cluster.leader()).await), now_us());
     if scenario == Scenario::LeaderShutdown {
         cluster.shut_down(leader).await

@@ -37,6 +37,9 @@ const EXPECTED_EVENTS: &[&str] = &[
     "worker drained",
 ];
 
+/// The seeds of the scenarios that aim at one race.
+const RACE_SEEDS: Range<u64> = 0..12;
+
 fn simulate(seed: u64, options: Options) -> Report {
     simulate_in(env!("CARGO_BIN_EXE_citius-simulator").as_ref(), seed, options)
 }
@@ -82,42 +85,64 @@ fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
 }
 
 /// The bug must be found by the seeds of every test run, and for the right reason.
-fn assert_is_found(bug: Bug, is_expected: impl Fn(Violation) -> bool) {
-    let options = Options { bug: Some(bug), ..Options::default() };
-    let seed =
-        (0..1000).find(|seed| simulate(*seed, options).violation.is_some_and(&is_expected)).expect("no seed finds it");
-    assert_eq!(simulate(seed, Options::default()).violation, None, "seed {seed} fails without the bug too");
+fn assert_is_found(bug: Bug, scenario: Scenario, is_expected: impl Fn(Violation) -> bool) {
+    let run = |seed, bug| simulate(seed, Options { scenario, bug, ..Options::default() }).violation;
+    let mut seeds = if scenario == Scenario::Random { 0..1000 } else { RACE_SEEDS };
+    let seed = seeds.find(|seed| run(*seed, Some(bug)).is_some_and(&is_expected)).expect("no seed finds it");
+    assert_eq!(run(seed, None), None, "seed {seed} fails without the bug too");
+}
+
+#[test]
+fn races_with_a_deposed_leader_or_a_dead_worker_do_no_harm() {
+    for scenario in [Scenario::InterruptedDelete, Scenario::InterruptedUpload, Scenario::PausedLeader] {
+        correct_histories(scenario, RACE_SEEDS).for_each(drop);
+    }
+}
+
+/// The client could not fetch the ring of the write, and passed that `NotFound` on. Programs take it for a missing directory.
+#[test]
+fn a_create_that_is_aborted_at_once_does_not_report_a_missing_path() {
+    correct_histories(Scenario::AbortedCreate, 0..3)
+        .for_each(|report| assert_eq!(report.events["operation failed"], 1));
 }
 
 #[test]
 fn a_dropped_deduplication_is_found() {
-    assert_is_found(Bug::DroppedDeduplication, |violation| matches!(violation, Violation::NotLinearizable(_)));
+    assert_is_found(Bug::DroppedDeduplication, Scenario::Random, |violation| {
+        matches!(violation, Violation::NotLinearizable(_))
+    });
 }
 
 /// A committed entry is lost, and another takes its index.
 #[test]
 fn a_skipped_fsync_is_found() {
-    assert_is_found(Bug::SkippedFsync, |violation| matches!(violation, Violation::Diverged(_)));
+    assert_is_found(Bug::SkippedFsync, Scenario::Random, |violation| matches!(violation, Violation::Diverged(_)));
 }
 
 #[test]
 fn a_stale_read_is_found() {
-    assert_is_found(Bug::StaleRead, |violation| matches!(violation, Violation::NotLinearizable(_)));
+    assert_is_found(Bug::StaleRead, Scenario::PausedLeader, |violation| {
+        matches!(violation, Violation::NotLinearizable(_))
+    });
 }
 
 #[test]
 fn a_deposed_leader_that_deletes_is_found() {
-    assert_is_found(Bug::DeposedLeaderDeletes, |violation| matches!(violation, Violation::Unfenced(_)));
+    assert_is_found(Bug::DeposedLeaderDeletes, Scenario::InterruptedDelete, |violation| {
+        matches!(violation, Violation::Unfenced(_))
+    });
 }
 
 #[test]
 fn a_late_upload_is_found() {
-    assert_is_found(Bug::LateUpload, |violation| matches!(violation, Violation::StoreDiffers(_)));
+    assert_is_found(Bug::LateUpload, Scenario::InterruptedUpload, |violation| {
+        matches!(violation, Violation::StoreDiffers(_))
+    });
 }
 
 #[test]
 fn two_winners_of_an_exclusive_create_are_found() {
-    assert_is_found(Bug::TwoWinners, |violation| matches!(violation, Violation::TwoWinners(_)));
+    assert_is_found(Bug::TwoWinners, Scenario::Random, |violation| matches!(violation, Violation::TwoWinners(_)));
 }
 
 /// A worker sends a heartbeat each second, and its time every five.

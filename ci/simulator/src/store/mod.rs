@@ -35,8 +35,8 @@ pub(crate) struct Store {
     pub(crate) bucket: Bucket,
     /// The share of requests with a fault.
     pub(crate) fault_percent: u64,
-    /// Is told the sender of the next request that changes a file. That request has a fault.
-    pub(crate) watcher: Option<oneshot::Sender<Machine>>,
+    /// The caller of [`next_change`].
+    watcher: Option<(oneshot::Sender<Machine>, Option<Fault>)>,
     pub(crate) requests_in_transit: usize,
 }
 
@@ -55,7 +55,7 @@ enum Request {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fault {
+pub(crate) enum Fault {
     Lost,
     /// It is executed late, and perhaps never answered.
     Late,
@@ -69,6 +69,13 @@ enum Fault {
 trait Handler<T>: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static {}
 
 impl<T, F: Fn(&mut Bucket, &str) -> Result<T> + Clone + Send + Sync + 'static> Handler<T> for F {}
+
+/// Gives the next request that changes a file this fault, or a random one. Returns its sender, unless a later call takes over.
+pub(crate) async fn next_change(fault: Option<Fault>) -> Option<Machine> {
+    let (watcher, sender) = oneshot::channel();
+    cluster().store.lock().watcher = Some((watcher, fault));
+    sender.await.ok()
+}
 
 /// Makes one attempt, which may never end. Returns `None` if the connection breaks.
 async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Handler<T>) -> Option<Result<T>> {
@@ -110,15 +117,16 @@ fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
     let mut store = cluster().store.lock();
     let watcher =
         store.watcher.take_if(|_| matches!(request, Request::Delete | Request::Copy | Request::CompleteUpload));
-    let is_watched = watcher.is_some_and(|watcher| watcher.send(sender).is_ok());
-    (is_watched || chance(store.fault_percent)).then(|| {
-        let (fault, kind) = choose(&[
-            (Fault::Lost, "store request lost"),
-            (Fault::Late, "store request late"),
-            (Fault::Late, "store request late"),
-            (Fault::Repeated, "store request repeated"),
-            (Fault::AnswerLost, "store answer lost"),
-        ]);
+    let wanted = watcher.and_then(|(watcher, fault)| watcher.send(sender).is_ok().then_some(fault));
+    (wanted.is_some() || chance(store.fault_percent)).then(|| {
+        let any = || choose(&[Fault::Lost, Fault::Late, Fault::Late, Fault::Repeated, Fault::AnswerLost]);
+        let fault = wanted.flatten().unwrap_or_else(any);
+        let kind = match fault {
+            Fault::Lost => "store request lost",
+            Fault::Late => "store request late",
+            Fault::Repeated => "store request repeated",
+            Fault::AnswerLost => "store answer lost",
+        };
         event(kind, format_args!("{sender}: {request:?} {key}"));
         fault
     })

@@ -1,0 +1,80 @@
+//! Histories that aim at one race each, which random faults hit only rarely. The checks are those of every history.
+
+use citius_wire::WriteType;
+use futures::future::join;
+
+use crate::client::Client;
+use crate::cluster::cluster;
+use crate::executor::sleep_ms;
+use crate::faults::pause_for;
+use crate::model::Name;
+use crate::network::{Link, Machine};
+use crate::scenario::{LONG_TIMEOUT, Size, form};
+use crate::store::{Fault, next_change};
+
+const NAME: Name = 0;
+const FOUNDER: Machine = Machine::Master(0);
+
+/// The leader is cut off while its delete is unanswered. The file is then written again under its successor.
+pub(crate) async fn interrupted_delete() {
+    let client = form(Size { masters: 3, workers: 1 }).await;
+    client.write(NAME, false, WriteType::Through).await;
+    let depose = async {
+        next_change(Some(Fault::Lost)).await;
+        isolate_founder();
+    };
+    join(depose, client.delete(NAME)).await;
+    client.write(NAME, true, WriteType::Through).await;
+    heal();
+}
+
+/// A worker dies while the completion of its upload is in transit. Meanwhile the path is written and deleted.
+pub(crate) async fn interrupted_upload() {
+    let client = form(Size { masters: 1, workers: 1 }).await;
+    let restart = async { restart(next_change(Some(Fault::Late)).await.expect("nothing else watches the store")) };
+    join(restart, client.write(NAME, false, WriteType::Through)).await;
+    sleep_ms(100..300).await;
+    client.write(NAME, true, WriteType::Through).await;
+    client.delete(NAME).await;
+    drop(client.stat(NAME).await);
+}
+
+/// A leader wakes up after its successor has acknowledged a file, and a client still asks it.
+pub(crate) async fn paused_leader() {
+    form(Size { masters: 3, workers: 1 }).await;
+    // Masters close their connections when the members have changed.
+    sleep_ms(300..400).await;
+    let writer = Client::connect(LONG_TIMEOUT).await;
+    let reader = Client::connect(LONG_TIMEOUT).await;
+    isolate_founder();
+    join(pause_for(FOUNDER, 6000), writer.write(NAME, false, WriteType::MustCache)).await;
+    drop(reader.stat(NAME).await);
+    heal();
+}
+
+/// A restart of the worker aborts a write, and deletes its ring, while the reply to its create is in transit.
+pub(crate) async fn aborted_create() {
+    let client = form(Size { masters: 1, workers: 1 }).await;
+    cluster().network.lock().cut.insert(Link { from: FOUNDER, to: Machine::Operator });
+    let abort = async {
+        sleep_ms(200..300).await;
+        restart(Machine::Worker(0));
+        sleep_ms(200..300).await;
+        heal();
+    };
+    join(abort, client.write(NAME, false, WriteType::Through)).await;
+}
+
+fn isolate_founder() {
+    let links = (1..cluster().host_count()).map(|host| Link { from: FOUNDER, to: Machine::Master(host) });
+    cluster().network.lock().cut.extend(links.flat_map(|link| [link, link.reversed()]));
+}
+
+fn heal() {
+    cluster().network.lock().cut.clear();
+}
+
+fn restart(machine: Machine) {
+    cluster().crash(machine);
+    cluster().start(machine);
+}
