@@ -22,7 +22,7 @@ pub(crate) struct Memory(Arc<Mutex<BTreeMap<FileKey, Block>>>);
 
 struct Block {
     bytes: Bytes,
-    /// Who wrote it and when; `None` once it is persisted.
+    /// The right and the time of its write; `None` once it is persisted.
     dirty: Option<(Arc<Right>, Instant)>,
 }
 

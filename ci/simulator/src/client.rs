@@ -62,9 +62,8 @@ impl Client {
         }
     }
 
-    /// Stats or reads a random file, or lists a directory.
-    pub(crate) async fn look_at_something(&self) {
-        let name = random_index(PATHS.len());
+    /// Stats or reads a file, or lists a directory.
+    pub(crate) async fn look_at(&self, name: Name) {
         match random_index(4) {
             0 => self.list(choose(&["/", "/dir"])).await,
             1 => drop(self.read(name).await),

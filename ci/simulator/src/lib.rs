@@ -78,6 +78,8 @@ pub enum Scenario {
     PausedLeader,
     /// A write is aborted while the reply to its create is in transit
     AbortedCreate,
+    /// A file is written while a client has cached its name, and is perhaps cut off
+    CachedName,
     /// No faults, many workers, and ten clients for each
     Scale,
 }
@@ -97,6 +99,8 @@ pub enum Bug {
     LateUpload,
     /// The checks of an exclusive create miss a new object
     TwoWinners,
+    /// The recall of a metadata lease names no directory
+    LeaseNotRecalled,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.

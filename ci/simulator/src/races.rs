@@ -5,7 +5,7 @@ use futures::future::join;
 
 use crate::client::Client;
 use crate::cluster::cluster;
-use crate::executor::sleep_ms;
+use crate::executor::{chance, sleep_ms};
 use crate::faults::pause_for;
 use crate::model::Name;
 use crate::network::{Link, Machine};
@@ -63,6 +63,25 @@ pub(crate) async fn aborted_create() {
         heal();
     };
     join(abort, client.write(NAME, false, WriteType::Through)).await;
+}
+
+/// A file is written while a client keeps finding its name missing in its cache. The recall may not reach that client.
+pub(crate) async fn cached_name() {
+    let (writer, machine) = (form(Size { masters: 1, workers: 1 }).await, Machine::Client(0));
+    let reads = cluster().start(machine).run(async {
+        let reader = Client::connect(LONG_TIMEOUT).await;
+        for _ in 0..40 {
+            drop(reader.stat(NAME).await);
+            sleep_ms(40..60).await;
+        }
+    });
+    sleep_ms(300..600).await;
+    if chance(50) {
+        cluster().network.lock().cut.insert(Link { from: FOUNDER, to: machine });
+    }
+    writer.write(NAME, false, WriteType::Through).await;
+    heal();
+    reads.await;
 }
 
 fn isolate_founder() {

@@ -8,9 +8,9 @@ use futures::future::join_all;
 
 use crate::client::Client;
 use crate::cluster::{Cluster, MemberChange, cluster, host_of};
-use crate::executor::{chance, choose, event, fail, measure, now_us, sleep_ms};
+use crate::executor::{chance, choose, event, fail, measure, now_us, random, random_index, sleep_ms};
 use crate::master::Log;
-use crate::model::{PATHS, content_of};
+use crate::model::{LOCK, PATHS, content_of};
 use crate::network::Machine;
 use crate::{Options, Scenario, Violation, faults, linearizability, races, scale};
 
@@ -29,6 +29,7 @@ pub(crate) async fn run(options: Options) {
         Scenario::InterruptedDelete => Box::pin(races::interrupted_delete()).await,
         Scenario::InterruptedUpload => Box::pin(races::interrupted_upload()).await,
         Scenario::PausedLeader => Box::pin(races::paused_leader()).await,
+        Scenario::CachedName => Box::pin(races::cached_name()).await,
         Scenario::AbortedCreate => Box::pin(races::aborted_create()).await,
         Scenario::LeaderCrash | Scenario::LeaderShutdown | Scenario::SlowDisks => lose_leader(options.scenario).await,
     }
@@ -63,18 +64,27 @@ pub(crate) async fn form(size: Size) -> Client {
 
 async fn run_under_faults() {
     static HAS_FAULTS: AtomicBool = AtomicBool::new(true);
-    form(Size { masters: choose(&[1, 2, 3, 3, 3, 3, 3, 5]), workers: choose(&[1, 2, 2, 3]) }).await;
+    form(Size { masters: choose(&[1, 1, 2, 3, 3, 3, 3, 3, 3, 5]), workers: choose(&[1, 2, 2, 3]) }).await;
+    // A directory that changes often gets no metadata leases, so half of the histories have few changes.
+    let pauses_ms = choose(&[[20, 1000, 2000], [20, 4000, 8000]]);
     let clients = join_all((0..CLIENTS).map(|number| {
         cluster().start(Machine::Client(number)).run(async move {
             let client = Client::connect(choose(&[SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT])).await;
+            let next_change_us = || now_us() + random(0..choose(&pauses_ms) * 1000);
+            let (mut change_us, mut name) = (next_change_us(), LOCK);
             while HAS_FAULTS.load(Ordering::Relaxed) {
-                if number == READER || chance(30) {
-                    Box::pin(client.look_at_something()).await;
-                    sleep_ms(0..300).await;
-                } else {
+                if number != READER && now_us() >= change_us {
                     Box::pin(client.change_something()).await;
-                    sleep_ms(0..choose(&[20, 1000, 2000])).await;
+                    change_us = next_change_us();
+                } else if number == READER || chance(10) {
+                    // Only a repeated look can come from the cache.
+                    name = if chance(40) { random_index(PATHS.len()) } else { name };
+                    Box::pin(client.look_at(name)).await;
                 }
+                sleep_ms(0..choose(&[20, 400])).await;
+            }
+            if let hits @ 1.. = client.0.stats().metadata_hits {
+                event("metadata lease used", format_args!("client-{number}: {hits} times"));
             }
         })
     }));

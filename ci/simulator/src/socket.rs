@@ -9,10 +9,12 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use citius_rpc::{Address, Fault, Runtime, Socket};
+use citius_wire::{Batch, BatchReply, Encoder, FrameBuffer, Kind, Outcome};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::Bug;
 use crate::cluster::cluster;
 use crate::executor::{Process, WORLD, chance, event, sleep_ms, sleep_until};
 use crate::network::{Link, Machine};
@@ -159,6 +161,10 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if cluster().has_bug(Bug::LeaseNotRecalled) {
+            self.send(&without_recalls(bytes));
+            return Poll::Ready(Ok(bytes.len()));
+        }
         Poll::Ready(Ok(self.send(bytes)))
     }
 
@@ -185,4 +191,24 @@ async fn travel(link: Link) {
     while cluster().network.lock().cut.contains(&link) {
         sleep_ms(100..400).await;
     }
+}
+
+/// Removes the directories from the recalls in the frames of a master.
+fn without_recalls(mut frames: &[u8]) -> Vec<u8> {
+    let (mut input, mut out) = (FrameBuffer::new(frames.len()), Vec::new());
+    input.spare()[..frames.len()].copy_from_slice(frames);
+    input.filled(frames.len());
+    while let Some((head, _)) = input.next_frame().expect("frames are valid") {
+        let frame = frames.split_off(..head.prelude.frame_bytes()).expect("the frame is whole");
+        if head.prelude.kind == Kind::Batch
+            && let Ok(BatchReply { mut results }) = head.read_reply::<Batch>()
+            && let [Ok(Outcome::Recalls(recalls))] = &mut results[..]
+        {
+            recalls.directories = Some(Vec::new());
+            Encoder::default().reply::<Batch>(&mut out, head.prelude.request_id, &Ok(BatchReply { results }));
+        } else {
+            out.extend_from_slice(frame);
+        }
+    }
+    out
 }

@@ -8,7 +8,7 @@ use citius_engine::host::{AgentConfig, HostedAgent};
 use citius_engine::index::sector_crcs;
 use citius_understore::{StorePath, VersionToken};
 use citius_wire::{
-    Attach, Attached, Detach, Done, Encoder, Failure, Flags, FrameBuffer, Handle, Head, Incarnation, Kind, Member,
+    Attach, Attached, Detach, Done, Encoder, Failure, Flags, FrameBuffer, Get, Handle, Head, Incarnation, Kind, Member,
     Nonce, Origin, Published, Put, Read, ReadMode, ReadReply, Request, Right, ServerHandshake, Status, Welcome,
     WorkerId, WriteType,
 };
@@ -110,15 +110,12 @@ impl Worker {
             }
             Kind::Read => {
                 let read = head.read::<Read>()?;
-                let right = rights[read.handle.0 as usize].clone();
-                spawn(async move {
-                    match Box::pin(self.read(&right, read.mode)).await {
-                        Ok(bytes) => {
-                            reply.send::<Read>(&ReadReply { offset: 0, crcs: sector_crcs(&bytes).into() }, &bytes)
-                        }
-                        Err(failure) => reply.fail(&failure),
-                    }
-                });
+                spawn(self.answer_read(rights[read.handle.0 as usize].clone(), read.mode, reply));
+            }
+            Kind::Get => {
+                let get = head.read::<Get>()?;
+                let right = self.right_of(&get.file.capability)?;
+                spawn(self.answer_read(right, get.mode, Reply { kind: Kind::Read, ..reply }));
             }
             kind => reply.fail(&Failure::unknown_request(kind)),
         }
@@ -148,6 +145,13 @@ impl Worker {
             _ => return Ok(Published { file: self.agent.publish(&right, content.len() as u64).await? }),
         }
         Ok(Published { file: right.file })
+    }
+
+    async fn answer_read(self: Arc<Self>, right: Arc<Right>, mode: ReadMode, reply: Reply) {
+        match Box::pin(self.read(&right, mode)).await {
+            Ok(bytes) => reply.send::<Read>(&ReadReply { offset: 0, crcs: sector_crcs(&bytes).into() }, &bytes),
+            Err(failure) => reply.fail(&failure),
+        }
     }
 
     /// Reads a whole file, because no file is longer than a sector.

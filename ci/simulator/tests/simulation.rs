@@ -16,6 +16,7 @@ const EXPECTED_EVENTS: &[&str] = &[
     "member added",
     "member removed",
     "message duplicated",
+    "metadata lease used",
     "monotonic clock jump",
     "must-cache",
     "operation failed",
@@ -99,6 +100,11 @@ fn races_with_a_deposed_leader_or_a_dead_worker_do_no_harm() {
     }
 }
 
+#[test]
+fn a_cached_name_is_not_stale_even_if_its_client_is_cut_off() {
+    correct_histories(Scenario::CachedName, RACE_SEEDS).for_each(drop);
+}
+
 /// The client could not fetch the ring of the write, and passed that `NotFound` on. Programs take it for a missing directory.
 #[test]
 fn a_create_that_is_aborted_at_once_does_not_report_a_missing_path() {
@@ -143,6 +149,13 @@ fn a_late_upload_is_found() {
 #[test]
 fn two_winners_of_an_exclusive_create_are_found() {
     assert_is_found(Bug::TwoWinners, Scenario::Random, |violation| matches!(violation, Violation::TwoWinners(_)));
+}
+
+#[test]
+fn a_lease_that_is_not_recalled_is_found() {
+    assert_is_found(Bug::LeaseNotRecalled, Scenario::CachedName, |violation| {
+        matches!(violation, Violation::NotLinearizable(_))
+    });
 }
 
 /// A worker sends a heartbeat each second, and its time every five.
