@@ -199,9 +199,7 @@ fn copy_directly(
         |tasks| {
             for source in sources {
                 // After a failure, the other sources are still copied.
-                if let Err(error) =
-                    source.and_then(|source| list_tasks(client, args, &source, tasks, &progress, interrupt))
-                {
+                if let Err(error) = source.and_then(|source| list_tasks(client, &source, tasks, &progress, interrupt)) {
                     tasks.send(Err(error))?;
                 }
             }
@@ -239,7 +237,6 @@ fn copy_directly(
 /// only: the listing continues with the others.
 fn list_tasks(
     client: &Client,
-    args: &CpArgs,
     source: &Source,
     tasks: &TaskSender<'_, Task>,
     progress: &Progress,
