@@ -384,6 +384,10 @@ impl FileState {
                 _ if self.follow_persisted(version, &error, deadline).await => Ok(()),
                 Status::VersionChanged => self.reopen(version, error, retry).await,
                 Status::DataLost => self.replace_lost_version(version, error, deadline).await,
+                // The ring of an unpersisted file ends with that file, which may only have been replaced.
+                Status::NotFound if version.is_in_memory_only() => {
+                    self.replace_lost_version(version, error, deadline).await
+                }
                 _ => Err(error.with_path(&version.path)),
             }
         })

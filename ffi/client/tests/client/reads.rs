@@ -311,6 +311,18 @@ fn reads_an_unpersisted_file_by_the_ring_that_placed_it() {
     assert_eq!(client.open("/lost").unwrap_err().status(), Status::DataLost);
 }
 
+/// This was once reported as a missing file.
+#[test]
+fn reads_the_successor_of_an_unpersisted_file_whose_ring_is_gone() {
+    let server = Server::start(1, "elsewhere");
+    server.put_as("/m", vec![1], BLOCK, Persistence::MemoryOnly, Epoch(1));
+    let (file, mut buffer) = (tcp(&server).open("/m").unwrap(), [0]);
+    server.set_ring(2, &[0]);
+    server.put("/m", vec![2], BLOCK);
+    server.state.rings.lock().unwrap().remove(0);
+    assert_eq!((file.read_at(&mut buffer, 0).unwrap(), buffer), (1, [2]));
+}
+
 #[test]
 fn protocol_violations_are_not_retried() {
     let server = Server::start(1, "elsewhere");
@@ -348,7 +360,8 @@ fn limits_the_handles_of_a_connection() {
     server.put("/f", pattern(100), BLOCK);
     for i in 0..2_200 {
         let path = format!("/f{i}");
-        server.put(&path, vec![i as u8; 10], BLOCK);
+        // A read of the whole file would need no handle.
+        server.put(&path, vec![i as u8; 11], BLOCK);
         let mut buffer = [0; 10];
         client.open(&path).unwrap().read_at(&mut buffer, 0).unwrap();
         assert_eq!(buffer, [i as u8; 10]);
