@@ -288,7 +288,10 @@ impl Service {
                 self.prepare_create(&lock_requests[0].path, options, batch_cache).await
             }
             Operation::Mkdir { path: _, parents } => {
-                return self.prepare_mkdir(&lock_requests[0].path, *parents, batch_cache).await;
+                let Some(mkdir) = self.prepare_mkdir(&lock_requests[0].path, *parents, batch_cache).await? else {
+                    return Ok(None);
+                };
+                Ok(mkdir)
             }
             Operation::Delete { path: _, recursive } => self.prepare_delete(&lock_requests[0].path, *recursive).await,
             Operation::Rename { from, to, overwrite } => {
