@@ -12,7 +12,7 @@ fn pipelines_32_reads_on_one_connection() {
     server.put("/f", bytes.clone(), BLOCK);
     let deadline = Deadline::after(Duration::from_secs(10));
     let client = wire::ClientId([3; 16]);
-    let hello = |target| wire::Credentials { token: TOKEN, client, user: String::new(), target };
+    let hello = |target| wire::Credentials { token: TOKEN, client, user: "test".into(), target };
     let mut master =
         Connection::connect(&Address::Tcp(server.master.clone()), &hello(wire::Target::Master), deadline).unwrap();
     assert_eq!(master.welcome().worker, wire::WorkerId(0));
