@@ -43,8 +43,9 @@ const RELAYS_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Access {
     findings: Mutex<Findings>,
-    /// Held during a check. It contains the start of the last one, so that concurrent requests share a check.
-    checking: tokio::sync::Mutex<Option<Instant>>,
+    /// Held during a check. It contains the start of the last one and whether that had a result, so that concurrent requests
+    /// share a check.
+    checking: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 #[derive(Default)]
@@ -169,7 +170,7 @@ impl Node {
             } else {
                 return false;
             };
-            access.checking.try_lock().is_ok_and(|last| last.is_none_or(|at| at.elapsed() >= interval))
+            access.checking.try_lock().is_ok_and(|last| last.is_none_or(|(at, _)| at.elapsed() >= interval))
         };
         view.accesses().filter(is_due).map(|(mount, _)| self.start_check(mount)).collect()
     }
@@ -182,12 +183,11 @@ impl Node {
             let Some(access) = node.view().access(mount).cloned() else { return Ok(()) };
             let mut last = access.checking.lock().await;
             let known = access.fault();
-            // Without a fault, the last check may have had no result.
-            let fault = if known.is_some() && last.is_some_and(|at| at > requested) {
+            let fault = if last.is_some_and(|(at, has_result)| at > requested && (has_result || known.is_some())) {
                 known.clone()
             } else {
-                *last = Some(Instant::now());
-                node.find_fault(mount, &access).await?
+                let (_, has_result) = last.insert((Instant::now(), false));
+                node.find_fault(mount, &access).await.inspect(|_| *has_result = true)?
             };
             access.findings().fault.clone_from(&fault);
             if known.is_some() != fault.is_some() {
