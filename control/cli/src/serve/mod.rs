@@ -25,8 +25,8 @@ use cores::Cores;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
-/// With fewer, a service fails somewhere in its start.
-const OPEN_FILES_MIN: u64 = 64;
+/// With fewer, a service fails somewhere in its start, or in its first job.
+const OPEN_FILES_MIN: u64 = 128;
 /// Limit on the threads of the tokio runtime.
 const RUNTIME_THREADS_MAX: usize = 4;
 /// Limit on the threads for blocking calls, such as stat and open of local under-stores. They start when they are needed. A

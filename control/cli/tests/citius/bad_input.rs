@@ -449,7 +449,7 @@ fn low_limits_are_tolerated_or_reported() {
             "{limits}: {said}"
         );
     }
-    for limits in ["--nofile=64:64", "--nofile=24:24"] {
+    for limits in ["--nofile=128:128", "--nofile=64:64", "--nofile=24:24"] {
         let said = run_with_limits(&[limits]);
         assert!(said.contains("is ready") || said.contains("ulimit -n"), "{limits}: {said}");
     }
