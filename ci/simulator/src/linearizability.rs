@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use citius_wire::Status;
+
 use crate::Violation;
 use crate::model::{Model, Operation, Outcome};
 
@@ -20,7 +22,10 @@ pub(crate) struct Call {
 /// Looks for an order of the calls that respects real time and in which the model gives the same outcomes. `calls` is in the
 /// order of their ends.
 pub(crate) fn check(calls: &[Call]) -> Result<(), Violation> {
-    let start = ((0..calls.len()).collect::<Vec<_>>(), Model::default());
+    let start = (
+        (0..calls.len()).filter(|i| !is_refused_during_a_close(&calls[*i], calls)).collect::<Vec<_>>(),
+        Model::default(),
+    );
     let (mut visited, mut stack, mut furthest) = (BTreeSet::new(), vec![start], (0, Model::default()));
     while let Some((mut left, model)) = stack.pop() {
         let Some(&first) = left.iter().find(|i| calls[**i].outcome != Outcome::Unknown) else { return Ok(()) };
@@ -47,11 +52,21 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), Violation> {
     Err(Violation::NotLinearizable(format!("no order explains {:?}; one ends in {model:?}", calls[first])))
 }
 
+/// A writer keeps its path until its close has ended, although readers may see its file a moment earlier.
+fn is_refused_during_a_close(call: &Call, calls: &[Call]) -> bool {
+    let (Operation::Create { name, .. }, Outcome::Refused(Status::FileBusy)) = (call.operation, call.outcome) else {
+        return false;
+    };
+    calls.iter().any(|close| {
+        matches!(close.operation, Operation::Close { name: closed, .. } if closed == name)
+            && close.began < call.ended
+            && (call.began < close.ended || close.outcome == Outcome::Unknown)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
-
-    use citius_wire::Status;
 
     use super::*;
 
