@@ -75,8 +75,8 @@ typedef struct citius_mapping citius_mapping;
 
 // A queue of asynchronous reads, used like io_uring: submit a batch of reads, do something else, and take the completions.
 //
-// Behind it is a fixed number of threads, each of which executes one read at a time. Bytes that have to be fetched keep a
-// thread busy until they arrive. Bytes that are already mapped into this process are faster read by citius_pread(): the
+// All submitted reads are in flight at once, and none waits for another. A fixed number of threads copy their
+// bytes. Bytes that are already mapped into this process are faster read by citius_pread(): the
 // queue adds the time to wake a thread.
 typedef struct citius_queue citius_queue;
 
@@ -323,7 +323,7 @@ int citius_load(const citius_client *client, const char *path);
 int64_t citius_free(const citius_client *client, const char *path);
 
 // Creates a queue for up to entries reads, from their submission until their completions are taken. threads is the number
-// of reads that are executed at the same time, 0 for 8.
+// of threads that copy bytes, 0 for 4.
 //
 // Errors: -EAGAIN or -EMFILE if the system has no thread or descriptor left.
 int citius_queue_create(uint32_t entries, uint32_t threads, citius_queue **queue);
@@ -345,7 +345,7 @@ int64_t citius_queue_wait(citius_queue *queue, citius_completion *completions, s
 // queue: neither read nor close it. With edge-triggered notification, take completions until there are none.
 int citius_queue_eventfd(const citius_queue *queue);
 
-// Frees a queue. Discards reads that have not started, and waits for those that have, so that no buffer is written to
+// Frees a queue. Cancels its reads: no buffer is written to
 // afterwards. NULL is ignored.
 void citius_queue_close(citius_queue *queue);
 

@@ -17,9 +17,11 @@ fn count(local: &Process) -> u64 {
 fn operations_of_master_and_worker_are_logged_with_their_files() {
     let data = tempfile::tempdir().unwrap();
     put(data.path().join("a"), &noise(4096, 1));
+    // A small file has no upload apart from its publication.
+    put(data.path().join("large"), &noise(1 << 20, 2));
     let local = Process::local(&["--slow-threshold", "0", "--mount", &format!("/data={}", data.path().display())]);
     local.run(&["ls", "/data"]);
-    local.run(&["cp", "--write-type", "cache-through", "/data/a", "/data/b"]);
+    local.run(&["cp", "--write-type", "cache-through", "/data/large", "/data/b"]);
     local.run(&["cp", "--write-type", "async-through", "/data/a", "/data/c"]);
     local.run(&["mv", "/data/b", "/data/d"]);
     for (operation, subject) in [
