@@ -2,6 +2,7 @@
 
 use citius_wire::{Attributes, Failure, FileInfo, NamespacePath};
 
+use super::batch::Prepared;
 use super::resolve::PathEntry;
 use crate::service::Service;
 use crate::state::{Change, State};
@@ -13,7 +14,7 @@ impl Service {
         &self,
         path: &NamespacePath,
         attributes: &Attributes,
-    ) -> Result<Change, Failure> {
+    ) -> Result<Prepared, Failure> {
         attributes.check()?;
         let resolved = self.resolve_existing_or_written(path).await?;
         let content_modified_ms = match resolved.entry {
@@ -23,7 +24,7 @@ impl Service {
             PathEntry::StoredFile(file) => file.modified_ms,
         };
         let (path, attributes) = (path.as_str().to_owned(), Box::new(attributes.clone()));
-        Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
+        Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms }.into())
     }
 
     /// Adds their attributes to the entries of a directory, whose path is relative to its mount.

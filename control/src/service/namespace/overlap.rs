@@ -12,6 +12,7 @@ use futures::StreamExt;
 use hashbrown::HashMap;
 use tokio::sync::Semaphore;
 
+use super::batch::Prepared;
 use super::resolve::{PathEntry, relative_to_mount};
 use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::service::Service;
@@ -101,9 +102,9 @@ impl Service {
         &self,
         from: &NamespacePath,
         to: &NamespacePath,
-        rename: &Change,
+        rename: &Prepared,
     ) -> Result<(), Failure> {
-        if let Change::IntentBegin { mount, versions: PriorVersions { source, target }, .. } = rename
+        if let Change::IntentBegin { mount, versions: PriorVersions { source, target }, .. } = &rename.change
             && source.is_some()
             && source == target
             && from != to
