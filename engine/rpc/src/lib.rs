@@ -22,8 +22,6 @@
 //! | `batching` | lets concurrent changes share a request to the master |
 //! | `fault` | why a request has failed |
 
-#![forbid(unsafe_code)]
-
 mod batching;
 mod channel;
 mod checksum;

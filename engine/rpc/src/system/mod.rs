@@ -11,6 +11,7 @@
 mod driver;
 mod io_thread;
 mod socket;
+mod uptime;
 
 use crate::runtime::{Address, Runtime, Socket};
 use core::pin::pin;
@@ -21,7 +22,6 @@ use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use io_thread::IoThread;
 use once_cell::race::OnceBox;
-use rustix::time::{ClockId, clock_gettime};
 use std::io;
 use std::time::Instant;
 
@@ -39,8 +39,7 @@ impl Runtime for System {
 
     fn lease_time(&self) -> Instant {
         static ORIGIN: OnceBox<Instant> = OnceBox::new();
-        let uptime = clock_gettime(ClockId::Boottime);
-        *ORIGIN.get_or_init(|| Box::new(Instant::now())) + Duration::new(uptime.tv_sec as u64, uptime.tv_nsec as u32)
+        *ORIGIN.get_or_init(|| Box::new(Instant::now())) + uptime::uptime()
     }
 
     fn sleep_until(&self, at: Instant) -> BoxFuture<'static, ()> {
