@@ -154,6 +154,10 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     async fn run<R: ShardRequest>(&self, requests: &mut [Tracked<R>], deadline: Deadline) {
+        // The usual case needs no allocation.
+        if requests.len() == 1 {
+            return self.run_pipeline(requests, deadline).await;
+        }
         let mut pipelines = Vec::new();
         for of_owner in requests.chunk_by_mut(|one, other| one.owner == other.owner) {
             pipelines.push(self.run_pipeline(of_owner, deadline));
