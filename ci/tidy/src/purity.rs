@@ -100,7 +100,7 @@ mod tests {
             "fn f() { rand::random() }",
             "fn f() { unsafe { libc::read(0, p, 1) } }",
         ] {
-            for path in ["engine/wire/src/a.rs", "engine/src/shard/a.rs", "control/state/src/a.rs"] {
+            for path in ["engine/wire/src/a.rs", "engine/src/index/a.rs", "control/state/src/a.rs"] {
                 assert_eq!(messages(path, impure).len(), 1, "{path}: {impure}");
             }
         }
@@ -113,14 +113,14 @@ mod tests {
             "use std::net::{IpAddr, SocketAddr}; fn f() -> std::net::SocketAddrV4 { g() }",
             "// std::fs\nfn f(instant_ms: u64, rand: u8) { rand }",
         ] {
-            assert_eq!(messages("engine/src/shard/a.rs", pure), [""; 0], "{pure}");
+            assert_eq!(messages("engine/src/index/a.rs", pure), [""; 0], "{pure}");
         }
     }
 
     #[test]
     fn allows_impure_paths_in_tests_and_other_rooms() {
         let text = "#[cfg(test)] mod tests { use std::fs; }";
-        assert_eq!(messages("engine/src/shard/a.rs", text), [""; 0]);
+        assert_eq!(messages("engine/src/index/a.rs", text), [""; 0]);
         assert_eq!(messages("engine/src/host/a.rs", "use std::fs;"), [""; 0]);
     }
 }
