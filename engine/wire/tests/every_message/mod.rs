@@ -259,6 +259,7 @@ fn shard_samples(s: &mut Samples) {
     s.ask("put", &Put { capability: vec![7; 40], incarnation: Incarnation(3), must_sync: true, content }, &[]);
     s.answer::<Put>("put", Ok(Published { file }), &[]);
     s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
+    s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);
     s.ask("load", &Load { handle, index: 1 }, &[]);
     s.answer::<Load>("load", Ok(Done {}), &[]);
     s.ask("warm", &Warm { capability: vec![7; 40], index: 1 }, &[]);
