@@ -406,8 +406,8 @@ pub(crate) struct CpArgs {
     pub(crate) force: bool,
     /// Write type: where the new files are stored [default: cache-through].
     ///
-    /// Without this option, small files of a local directory are written in groups, and large files are copied within a
-    /// mount by the under-store itself if it can. Neither are cached until they are read.
+    /// Without this option, files are copied within a mount by the under-store itself if it can. They are not cached until
+    /// they are read.
     #[arg(long, value_enum)]
     pub(crate) write_type: Option<WriteTypeFlag>,
     #[command(flatten)]

@@ -28,7 +28,6 @@ fn describe(operation: &Operation) -> Option<(&'static str, &str)> {
         Operation::Stat { path } => ("stat", path),
         Operation::Open { path, .. } => ("open", path),
         Operation::Create { path, .. } => ("create", path),
-        Operation::Put { path, .. } => ("put", path),
         Operation::Mkdir { path, .. } => ("mkdir", path),
         Operation::Delete { path, .. } => ("delete", path),
         Operation::Rename { from, .. } => ("rename", from),

@@ -193,7 +193,6 @@ pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAg
             // Without the lease, the state may lack the files of a successor.
             service.check_read_lease().is_err()
                 || !service.state(|state| state.is_own_key(FileKey(id)))
-                || service.writes.staged_puts.contains(FileId(id))
                 || service.is_attempt(FileKey(id))
                 || service.state(|state| state.file(FileKey(id)).is_some())
         };

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, status};
 use crate::http::page;
-use crate::rig::{Rig, eventually, register};
+use crate::rig::{Rig, register};
 use citius_wire::{
     Attributes, Batch, Encoder, Failure, FileKey, Operation, Outcome, Place, Right, Serial, Status, WriteType,
 };
@@ -163,45 +163,6 @@ fn operations_see_directories_created_in_the_same_batch() {
     expected[7] = Some(Status::NotFound);
     assert_eq!(statuses(&client.batch(batch)), expected);
     assert!(rig.root().join("d/e/g").is_dir() && rig.root().join("a/b/c").is_dir());
-}
-
-/// Small files are written in batches, which cost two entries of the log each.
-#[test]
-fn puts_of_a_batch_share_log_entries() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    std::fs::write(rig.root().join("old"), "old").unwrap();
-    std::fs::create_dir(rig.root().join("dir")).unwrap();
-    let put = |path: String, overwrite, parents| {
-        let content = path.clone().into_bytes();
-        Operation::Put { path, overwrite, parents, content }
-    };
-    let syncs = || -> u64 {
-        let metrics = page(&rig, "/metrics");
-        let line = metrics.lines().find(|line| line.starts_with("citius_master_log_syncs_total ")).unwrap();
-        line.rsplit(' ').next().unwrap().parse().unwrap()
-    };
-    let before = syncs();
-    let many = (0..200).map(|i| put(format!("/f{i}"), false, false)).collect();
-    assert!(client.batch_at(1000, many).iter().all(Result::is_ok));
-    assert!(syncs() - before <= 4, "{} syncs for 200 files", syncs() - before);
-    assert_eq!(std::fs::read(rig.root().join("f199")).unwrap(), b"/f199");
-
-    let results = client.batch_at(
-        2000,
-        vec![
-            put("/old".into(), false, false),
-            put("/dir".into(), true, false),
-            put("/none/f".into(), false, false),
-            put("/made/below/f".into(), false, true),
-            put("/old".into(), true, false),
-        ],
-    );
-    let statuses: Vec<_> = results.into_iter().map(|result| result.err().map(|failure| failure.status)).collect();
-    assert_eq!(statuses, [Some(Status::AlreadyExists), Some(Status::IsADirectory), Some(Status::NotFound), None, None]);
-    assert_eq!(std::fs::read(rig.root().join("old")).unwrap(), b"/old");
-    assert_eq!(std::fs::read(rig.root().join("made/below/f")).unwrap(), b"/made/below/f");
-    eventually("no temporary file is left", || rig.temporary_files().is_empty());
 }
 
 /// Creates in one directory share one command, up to the first that is not ordinary. Nobody can tell.

@@ -58,8 +58,8 @@ fn create(path: &str, write_type: WriteType) -> Operation {
     Operation::Create { path: path.into(), overwrite: false, parents: true, write_type, block_bytes: 0 }
 }
 
-fn put(path: &str) -> Operation {
-    Operation::Put { path: path.into(), overwrite: false, parents: true, content: Vec::new() }
+fn create_through(path: &str) -> Operation {
+    create(path, WriteType::Through)
 }
 
 fn rename(from: &str, to: &str) -> Operation {
@@ -89,12 +89,12 @@ fn no_directory_is_made_at_the_path_of_an_unpersisted_file() {
     let race = Race::new();
     let mut client = race.rig.client();
     let mkdir = Operation::Mkdir { path: "/b/d".into(), parents: true };
-    for (name, below) in [("a", put("/a/f")), ("b", mkdir)] {
+    for (name, below) in [("a", create_through("/a/f")), ("b", mkdir)] {
         let winners = race.run(create(&format!("/{name}"), WriteType::AsyncThrough), || client.one(below).is_ok());
         assert_eq!(winners, (true, false), "{name}");
     }
     client.memory_file("/c", 0);
-    for below in [create("/a/f", WriteType::Through), put("/c/d/f")] {
+    for below in [create("/a/f", WriteType::Through), create_through("/c/d/f")] {
         assert_eq!(status(client.one(below)), Status::NotADirectory);
     }
     let results = client.batch(vec![create("/e", WriteType::MustCache), create("/e/f", WriteType::MustCache)]);
@@ -236,19 +236,19 @@ fn pending_marker_waits_for_earlier_files_only() {
 fn marker_that_is_persisted_at_once_waits_for_earlier_files_only() {
     let (rig, mut client) = rig_with_worker();
     let open = client.create_as("/open/_SUCCESS", WriteType::Through, false, true).unwrap();
-    client.done(put("/stored")).unwrap();
+    fs::write(rig.root().join("stored"), "").unwrap();
     ["/open/part", "/out/day/part"].iter().for_each(|path| close_pending(&mut client, path));
     assert_eq!(status(publish(&rig, &mut client, "open/_SUCCESS", &open, b"")), Status::Busy);
     let marker = "/out/_SUCCESS";
-    for operation in [create(marker, WriteType::CacheThrough), rename("/stored", marker), put(marker)] {
+    for operation in [create(marker, WriteType::CacheThrough), rename("/stored", marker), create_through(marker)] {
         let failure = client.one(operation).unwrap_err();
         assert!(failure.status == Status::Busy && failure.message.contains("/out/day/part"), "{failure}");
     }
 
-    assert_eq!(status(client.batch_at(1, vec![put(marker)]).remove(0)), Status::Busy);
+    assert_eq!(status(client.batch_at(1, vec![rename("/stored", marker)]).remove(0)), Status::Busy);
     close_pending(&mut client, "/out/later");
     client.delete("/out/day/part", false).unwrap();
-    client.batch_at(1, vec![put(marker)]).remove(0).unwrap();
+    client.batch_at(1, vec![rename("/stored", marker)]).remove(0).unwrap();
     assert!(rig.root().join("out/_SUCCESS").exists());
 }
 
@@ -266,5 +266,5 @@ fn marker_behind_a_lost_file_says_so() {
     let failure = backlog.failure.unwrap();
     assert!(failure.message.contains("/out/part") && failure.message.contains("/out/_SUCCESS waits"), "{failure}");
     assert_eq!((backlog.files, backlog.failing_files, failure.status), (1, 1, Status::DataLost));
-    assert_eq!(status(client.one(put("/_SUCCESS"))), Status::DataLost);
+    assert_eq!(status(client.one(create_through("/_SUCCESS"))), Status::DataLost);
 }

@@ -16,16 +16,7 @@ fn retried_change_happens_once_after_a_crash_at_each_step() {
     type Prepare = fn(&Path, &mut Client);
     type Ask = fn() -> Operation;
     type Check = fn(&Path, &mut Client);
-    let cases: [(&str, Prepare, Ask, Check); 6] = [
-        (
-            "put over a file",
-            |root, _| fs::write(root.join("f"), "older").unwrap(),
-            || Operation::Put { path: "/f".into(), overwrite: true, parents: false, content: b"new".to_vec() },
-            |root, client| {
-                assert_eq!(fs::read(root.join("f")).unwrap(), b"new");
-                assert_eq!(client.stat("/f").unwrap().length, 3);
-            },
-        ),
+    let cases: [(&str, Prepare, Ask, Check); 5] = [
         (
             "mkdir",
             |_, _| {},
@@ -288,29 +279,6 @@ fn keeps_unknown_temporary_files_until_a_recovery_is_finished() {
     assert_eq!(rig.temporary_files(), [unknown.to_string()]);
     rig.client_as(2).one(Operation::Masters(Box::new(citius_wire::MastersOperation::FinishRecovery))).unwrap();
     eventually("the unknown file is deleted", || rig.temporary_files().is_empty());
-}
-
-/// Regression: the sweep after a change of the ring deleted the temporary files of puts in progress, which then failed.
-#[test]
-fn keeps_the_temporary_files_of_puts_in_progress() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    let putting = std::thread::spawn(move || {
-        for round in 0..10 {
-            let put = |i| Operation::Put {
-                path: format!("/{round}-{i}"),
-                overwrite: false,
-                parents: false,
-                content: vec![1],
-            };
-            client.batch((0..100).map(put).collect()).into_iter().for_each(|result| drop(result.unwrap()));
-        }
-    });
-    let mut worker = rig.client_as(2);
-    for incarnation in (1..).take_while(|_| !putting.is_finished()) {
-        register(&mut worker, 1, incarnation);
-    }
-    putting.join().unwrap();
 }
 
 /// The master deletes the staged data of an aborted write, if the write has logged it.

@@ -1,12 +1,14 @@
 //! Lets the publications of a local folder share their syncs.
 //!
 //! Few calls to a folder run at a time, and each takes all files that have arrived meanwhile. A lone file waits for nobody.
+//!
+//! A group may keep its [`Turn`] through its later steps. The next group then grows for that time, so these steps are shared too.
 
 use citius_wire::{Failure, MountId, Status};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
 /// Files of one call.
@@ -16,12 +18,17 @@ const CALLS_MAX: usize = 2;
 /// After this time a file stops waiting for its turn. The calls before it may hang on a file system below the folder.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// Ends when all files of a group have dropped it. `None` if the group did not get one in time.
+pub(super) type Turn = Option<Arc<OwnedSemaphorePermit>>;
+
+type Sender<Done> = oneshot::Sender<(Done, Turn)>;
+
 /// The files of each mount that wait for one kind of call.
 pub(super) struct GroupCommit<File, Done>(Mutex<HashMap<MountId, Arc<Queue<File, Done>>>>);
 
 struct Queue<File, Done> {
-    waiting: Mutex<VecDeque<(File, oneshot::Sender<Done>)>>,
-    turns: Semaphore,
+    waiting: Mutex<VecDeque<(File, Sender<Done>)>>,
+    turns: Arc<Semaphore>,
 }
 
 impl<File, Done> Default for GroupCommit<File, Done> {
@@ -41,21 +48,26 @@ impl<File, Done> GroupCommit<File, Done> {
         mount: MountId,
         file: File,
         call: impl Fn(Vec<File>) -> Call,
-    ) -> Result<Done, Failure> {
+    ) -> Result<(Done, Turn), Failure> {
         let (queue, (sender, mut done)) = (self.queue(mount), oneshot::channel());
         queue.waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back((file, sender));
+        // The files of one group of the previous step are woken together.
+        tokio::task::yield_now().await;
         let done = loop {
             let turn = tokio::select! {
                 biased;
                 done = &mut done => break done,
-                turn = timeout(WAIT_MAX, queue.turns.acquire()) => turn,
+                turn = timeout(WAIT_MAX, Arc::clone(&queue.turns).acquire_owned()) => turn,
             };
             let (files, senders) = queue.take_group();
             if files.is_empty() {
                 drop(turn);
                 break done.await;
             }
-            senders.into_iter().zip(call(files).await).for_each(|(sender, result)| drop(sender.send(result)));
+            let turn = turn.ok().and_then(Result::ok).map(Arc::new);
+            for (sender, result) in senders.into_iter().zip(call(files).await) {
+                drop(sender.send((result, turn.clone())));
+            }
         };
         done.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))
     }
@@ -63,13 +75,13 @@ impl<File, Done> GroupCommit<File, Done> {
     fn queue(&self, mount: MountId) -> Arc<Queue<File, Done>> {
         let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|other, queue| *other == mount || Arc::strong_count(queue) > 1);
-        let new = || Arc::new(Queue { waiting: Mutex::default(), turns: Semaphore::new(CALLS_MAX) });
+        let new = || Arc::new(Queue { waiting: Mutex::default(), turns: Semaphore::new(CALLS_MAX).into() });
         Arc::clone(queues.entry(mount).or_insert_with(new))
     }
 }
 
 impl<File, Done> Queue<File, Done> {
-    fn take_group(&self) -> (Vec<File>, Vec<oneshot::Sender<Done>>) {
+    fn take_group(&self) -> (Vec<File>, Vec<Sender<Done>>) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let count = waiting.len().min(FILES_MAX);
         waiting.drain(..count).unzip()
@@ -81,27 +93,33 @@ mod tests {
     use super::*;
     use futures::future::join_all;
 
-    /// The sizes of the calls for `count` files that arrive together, if a call with file 0 or 1 takes `time`.
-    async fn calls(count: usize, time: Duration) -> Vec<usize> {
-        let (groups, sizes) = (GroupCommit::default(), Mutex::new(Vec::new()));
+    /// The sizes of the calls for 20 files that arrive 1 ms apart. A call with file 0 or 1 takes `time`, and they keep their turns
+    /// for `kept`.
+    async fn calls(time: Duration, kept: Duration) -> Vec<usize> {
+        let (groups, sizes) = (GroupCommit::<usize, usize>::default(), Mutex::new(Vec::new()));
         let double = async |files: Vec<usize>| {
             tokio::time::sleep(if files[0] < 2 { time } else { Duration::from_millis(1) }).await;
             sizes.lock().unwrap().push(files.len());
             files.iter().map(|file| 2 * file).collect()
         };
-        let results = join_all((0..count).map(|file| groups.run(MountId(1), file, &double))).await;
-        assert_eq!(results, (0..count).map(|file| Ok(2 * file)).collect::<Vec<_>>());
+        let run = async |file: usize| {
+            tokio::time::sleep(Duration::from_millis(file as u64)).await;
+            let (result, _turn) = groups.run(MountId(1), file, &double).await.unwrap();
+            assert_eq!(result, 2 * file);
+            tokio::time::sleep(kept).await;
+        };
+        join_all((0..20).map(run)).await;
         sizes.into_inner().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn files_that_arrive_during_a_call_share_the_next() {
-        assert_eq!(calls(1, WAIT_MAX / 2).await, [1]);
-        assert_eq!(calls(20, WAIT_MAX / 2).await, [1, 1, 18]);
+    async fn files_that_arrive_during_a_turn_share_the_next() {
+        assert_eq!(calls(WAIT_MAX / 2, Duration::ZERO).await, [1, 1, 18]);
+        assert_eq!(calls(Duration::ZERO, WAIT_MAX / 2).await, [1, 1, 18]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_that_hang_hold_up_no_other_file() {
-        assert_eq!(calls(20, 100 * WAIT_MAX).await, [18, 1, 1]);
+        assert_eq!(calls(100 * WAIT_MAX, Duration::ZERO).await, [18, 1, 1]);
     }
 }

@@ -11,7 +11,7 @@
 //! Budget: two log entries, and in a folder two syncs. Publications that run at the same time share all four.
 
 use super::Node;
-use super::group_commit::GroupCommit;
+use super::group_commit::{GroupCommit, Turn};
 use super::master::unexpected_outcome;
 use bytes::Bytes;
 use citius_understore::{
@@ -64,11 +64,13 @@ pub(super) struct Publication<'a> {
     length: Option<u64>,
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
+    /// The turn of the group in which it was staged, until it is published.
+    turn: Turn,
 }
 
 impl<'a> Publication<'a> {
     pub(super) fn new(node: &'a Arc<Node>, mount: MountId, path: &'a str, id: FileKey, length: Option<u64>) -> Self {
-        Self { node, mount, path, id, length, staged: None, is_upload_logged: false }
+        Self { node, mount, path, id, length, staged: None, is_upload_logged: false, turn: None }
     }
 
     /// Starts the staged write, unless that has been done. It can be repeated after a failure.
@@ -101,8 +103,9 @@ impl<'a> Publication<'a> {
         }
         let file = SmallFile { path, file_id: FileId(self.id.0), content };
         let staged = self.node.shared_syncs.staging.run(self.mount, file, |files| store.stage_all(files)).await;
-        let staged = staged.map_err(StepError::Store)?.map_err(|error| self.store_error(WRITING, &error))?;
-        self.staged = Some((store, staged));
+        let (staged, turn) = staged.map_err(StepError::Store)?;
+        self.staged = Some((store, staged.map_err(|error| self.store_error(WRITING, &error))?));
+        self.turn = turn;
         Ok(())
     }
 
@@ -146,11 +149,12 @@ impl<'a> Publication<'a> {
     /// Makes the sealed file visible. After an error the outcome is unknown until the record is settled.
     pub(super) async fn publish(&mut self, condition: Condition) -> Result<VersionToken, StoreError> {
         let cancelled = || StoreError::Cancelled { path: self.path.to_owned() };
+        let _turn = self.turn.take();
         let (store, mut staged) = self.staged.take().ok_or_else(cancelled)?;
         let (staged, published) = if store.local().is_some() {
             let publishing = &self.node.shared_syncs.publishing;
             let published = publishing.run(self.mount, (staged, condition), |files| publish_all(&*store, files)).await;
-            published.map_err(|_| cancelled())?
+            published.map_err(|_| cancelled())?.0
         } else {
             let published = staged.publish(&condition).await;
             (staged, published)
@@ -170,6 +174,7 @@ impl<'a> Publication<'a> {
 
     /// Removes the staged data. May be cancelled and repeated.
     pub(super) async fn abandon(&mut self) {
+        self.turn = None;
         if let Some((_, mut staged)) = self.staged.take()
             && let Err(error) = staged.abandon().await
         {

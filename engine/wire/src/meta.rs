@@ -102,18 +102,6 @@ pub enum Operation {
         /// The file being written.
         file: FileKey,
     },
-    /// Writes a whole small file, of at most [`PUT_BYTES_MAX`]. Returns [`Outcome::Done`] once it is in the under-store. It is
-    /// not cached. A batch of these costs two entries of the log, whatever their number.
-    Put {
-        /// The path.
-        path: String,
-        /// Whether an existing file is replaced.
-        overwrite: bool,
-        /// Whether missing parent directories are created.
-        parents: bool,
-        /// The content.
-        content: Vec<u8>,
-    },
     /// Creates a directory. Returns [`Outcome::Done`].
     Mkdir {
         /// The path.
@@ -386,7 +374,6 @@ impl fmt::Debug for Operation {
             Self::Renew { file } => ("Renew", file),
             Self::Complete { file, .. } => ("Complete", file),
             Self::Abort { file } => ("Abort", file),
-            Self::Put { path, .. } => ("Put", path),
             Self::Mkdir { path, .. } => ("Mkdir", path),
             Self::Delete { path, .. } => ("Delete", path),
             Self::Rename { from, to, .. } => return f.debug_tuple("Rename").field(from).field(to).finish(),

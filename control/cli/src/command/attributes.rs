@@ -5,7 +5,7 @@ use super::tree::visit_all;
 use crate::args::{ChmodArgs, ChownArgs, GlobalArgs, Targets, TouchArgs};
 use crate::error::CliError;
 use crate::mode::mode_of;
-use citius_client::{Attributes, Client, FileInfo, Operation, Status, Walk};
+use citius_client::{Attributes, Client, CreateOptions, FileInfo, Operation, Status, Walk};
 
 /// Changes that are sent together, and share an entry of the log.
 const BATCH_CHANGES_MAX: usize = 256;
@@ -39,8 +39,7 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
             Err(error) if error.status() == Status::NotFound => {}
             result => return Ok(result?),
         }
-        let put = Operation::Put { path: path.clone(), overwrite: false, parents: false, content: Vec::new() };
-        match client.batch(vec![put]).remove(0) {
+        match client.write_file(path, &[], CreateOptions::default()) {
             Err(error) if error.status() != Status::AlreadyExists => Err(error.into()),
             // The time of a new file is now already, without an entry in the log.
             Ok(_) if args.date.is_none() => Ok(()),

@@ -11,8 +11,8 @@ use crate::args::{CpArgs, GlobalArgs, WriteTypeFlag};
 use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
-    Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, Operation, PUT_BYTES_MAX, TtlAction,
-    Walk, WriteType,
+    Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction, Walk,
+    WriteType,
 };
 use citius_jobs::{read_chunks, with_buffer};
 use std::fs;
@@ -199,9 +199,7 @@ fn copy_directly(
         |tasks| {
             for source in sources {
                 // After a failure, the other sources are still copied.
-                if let Err(error) =
-                    source.and_then(|source| list_tasks(client, args, &source, tasks, &progress, interrupt))
-                {
+                if let Err(error) = source.and_then(|source| list_tasks(client, &source, tasks, &progress, interrupt)) {
                     tasks.send(Err(error))?;
                 }
             }
@@ -239,7 +237,6 @@ fn copy_directly(
 /// only: the listing continues with the others.
 fn list_tasks(
     client: &Client,
-    args: &CpArgs,
     source: &Source,
     tasks: &TaskSender<'_, Task>,
     progress: &Progress,
@@ -295,10 +292,7 @@ fn list_tasks(
                         Ok((path, name, metadata)) => {
                             progress.add_total(metadata.len());
                             let task = match target.join(&name) {
-                                // The other write types keep the files in memory.
-                                CopyPath::Namespace(to)
-                                    if metadata.len() <= PUT_BYTES_MAX as u64 && args.write_type.is_none() =>
-                                {
+                                CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 => {
                                     small_files.add(path, to, metadata.len())
                                 }
                                 to => Some(Task::File { from: CopyPath::Local(path), to }),
@@ -352,21 +346,17 @@ fn is_ancestor(path: &Path, metadata: &fs::Metadata, top: &Path) -> bool {
     ids.any(|id| id == (metadata.dev(), metadata.ino()))
 }
 
-/// Writes small files with one request. The master needs two entries of its log for all of them, and four for each file that is
-/// written by itself.
+/// Writes small files together.
 fn write_small_files(
     client: &Client,
     args: &CpArgs,
     files: Vec<SmallFile<PathBuf, String>>,
     on_progress: impl Fn(u64) -> Result<(), CliError>,
 ) -> Vec<Result<(), CliError>> {
-    let (mut results, mut operations, mut names) = (Vec::new(), Vec::with_capacity(files.len()), Vec::new());
+    let (mut results, mut contents) = (Vec::new(), Vec::with_capacity(files.len()));
     for SmallFile { from, to } in files {
         match fs::read(&from) {
-            Ok(content) if content.len() <= PUT_BYTES_MAX => {
-                names.push((to.clone(), content.len() as u64));
-                operations.push(Operation::Put { path: to, overwrite: args.force, parents: false, content });
-            }
+            Ok(content) if content.len() <= PUT_BYTES_MAX => contents.push((to, content)),
             // It has grown since it was listed.
             Ok(_) => {
                 let copied = copy(client, args, &CopyPath::Local(from), &CopyPath::Namespace(to), &on_progress);
@@ -375,12 +365,9 @@ fn write_small_files(
             Err(error) => results.push(Err(local_error(&from, &error))),
         }
     }
-    let written = client.batch(operations).into_iter().zip(names);
-    results.extend(written.map(|(result, (path, length))| match result {
-        Ok(_) => on_progress(length),
-        Err(error) if error.to_string().contains(&path) => Err(error.into()),
-        Err(error) => Err(CliError::from_status(error.status(), format!("{path}: {error}"))),
-    }));
+    let files: Vec<_> = contents.iter().map(|(path, content)| (path.as_str(), content.as_slice())).collect();
+    let written = client.write_files(&files, create_options(args));
+    results.extend(written.into_iter().map(|written| on_progress(written?.length)));
     results
 }
 
@@ -410,9 +397,7 @@ fn copy(
     match (from, to) {
         (CopyPath::Local(from), CopyPath::Namespace(to)) => {
             let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
-            let write_type = write_type(args).unwrap_or_default();
-            let mut writer =
-                client.create(to, CreateOptions { overwrite: args.force, write_type, ..CreateOptions::default() })?;
+            let mut writer = client.create(to, create_options(args))?;
             with_buffer(|buffer| {
                 loop {
                     let count = file.read(buffer).map_err(|error| local_error(from, &error))?;
@@ -510,6 +495,14 @@ fn temporary_path(to: &Path) -> PathBuf {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     to.with_file_name(format!(".citius-part-{}-{number}", std::process::id()))
+}
+
+fn create_options(args: &CpArgs) -> CreateOptions {
+    CreateOptions {
+        overwrite: args.force,
+        write_type: write_type(args).unwrap_or_default(),
+        ..CreateOptions::default()
+    }
 }
 
 fn write_type(args: &CpArgs) -> Option<WriteType> {

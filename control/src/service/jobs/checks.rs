@@ -4,7 +4,6 @@ use citius_wire::{Failure, FileKey, JobKind, JobOperation, JobSpec, Moved, Names
 
 use crate::metadata_cache::FoundFile;
 use crate::service::mounts::table::Mounted;
-use crate::service::namespace::batch::Prepared;
 use crate::service::namespace::locks::{LockRequest, LockScope};
 use crate::service::namespace::overlap::into_itself;
 use crate::service::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
@@ -83,7 +82,7 @@ impl Service {
         &self,
         operation: &JobOperation,
         path: &NamespacePath,
-    ) -> Result<Option<Prepared>, Failure> {
+    ) -> Result<Option<Change>, Failure> {
         match operation {
             JobOperation::SetTtl(_, ttl) => {
                 if let Some(ttl) = ttl {
@@ -92,7 +91,7 @@ impl Service {
                     }
                     self.check_ttl_action(&[path.to_string()], ttl.action)?;
                 }
-                Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl)).into()))
+                Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
             JobOperation::DeleteExpired(_) if self.state(|state| state.is_expired(path)) => {
                 self.prepare_delete(path, true).await.map(Some)
@@ -134,7 +133,7 @@ impl Service {
         }
     }
 
-    async fn prepare_delete_moved(&self, moved: &Moved, from: &NamespacePath) -> Result<Option<Prepared>, Failure> {
+    async fn prepare_delete_moved(&self, moved: &Moved, from: &NamespacePath) -> Result<Option<Change>, Failure> {
         let kept = |status, why: &str| Err(Failure::new(status, format!("{from} was not removed: {why}")));
         let copy = self.resolve_uncached(&NamespacePath::parse(&moved.to)?).await?;
         // Asked before the source is resolved: with its lock held, only a writer that is already there can replace it.

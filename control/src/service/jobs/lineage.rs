@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::service::Service;
-use crate::service::namespace::batch::Prepared;
 use crate::service::namespace::resolve::{MemoryFile, PathEntry};
 use crate::state::{Change, LineageChange};
 
@@ -37,7 +36,7 @@ impl Service {
         })
     }
 
-    pub(crate) async fn prepare_lineage(&self, operation: &LineageOperation) -> Result<Prepared, Failure> {
+    pub(crate) async fn prepare_lineage(&self, operation: &LineageOperation) -> Result<Change, Failure> {
         let change = match operation.clone() {
             LineageOperation::Create(spec) => {
                 self.check_new_record(&spec.normalized()?).await?;
@@ -48,7 +47,7 @@ impl Service {
             LineageOperation::Report(id, run, report) => LineageChange::Report(id, run, report),
             LineageOperation::Get(_) | LineageOperation::List(_) => unreachable!("the batch executes reads elsewhere"),
         };
-        Ok(Change::Lineage(Box::new(change)).into())
+        Ok(Change::Lineage(Box::new(change)))
     }
 
     /// Refuses a record whose first run would fail.

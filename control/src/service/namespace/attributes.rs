@@ -2,7 +2,6 @@
 
 use citius_wire::{Attributes, Failure, FileInfo, NamespacePath};
 
-use super::batch::Prepared;
 use super::resolve::PathEntry;
 use crate::service::Service;
 use crate::state::{Change, State};
@@ -14,7 +13,7 @@ impl Service {
         &self,
         path: &NamespacePath,
         attributes: &Attributes,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Change, Failure> {
         attributes.check()?;
         let resolved = self.resolve_existing_or_written(path).await?;
         let content_modified_ms = match resolved.entry {
@@ -24,7 +23,7 @@ impl Service {
             PathEntry::StoredFile(file) => file.modified_ms,
         };
         let (path, attributes) = (path.as_str().to_owned(), Box::new(attributes.clone()));
-        Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms }.into())
+        Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
     }
 
     /// Adds their attributes to the entries of a directory, whose path is relative to its mount.

@@ -10,8 +10,7 @@
 
 use std::sync::Arc;
 
-use citius_understore::{SmallFile, Staged, StorePath};
-use citius_wire::{Batch, BatchReply, ClientId, Failure, MountId, NamespacePath, Operation, Outcome, Serial, Status};
+use citius_wire::{Batch, BatchReply, ClientId, Failure, NamespacePath, Operation, Outcome, Serial, Status};
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
 
@@ -19,16 +18,13 @@ use super::batch_cache::BatchCache;
 use super::join::join_bounded;
 use super::locks::{LockRequest, LockScope, ancestors};
 use crate::service::jobs::checks;
-use crate::service::mounts::table::Mounted;
 use crate::service::{FaultPoint, Service};
-use crate::state::{Action, Caller, Change, Command, IntentId, Reply};
+use crate::state::{Caller, Change, Command, IntentId, Reply};
 
 /// Largest number of operations in a group.
 const GROUP_OPERATIONS_MAX: usize = 1024;
 /// Operations of a group that wait for under-stores at the same time.
 const CONCURRENT_MAX: usize = 32;
-/// Small files that an under-store stages with one call. Several calls run concurrently, because each waits for its disk.
-const STAGED_TOGETHER_MAX: usize = 64;
 
 /// The kind of operations in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,32 +53,6 @@ struct Item {
     lock_requests: Result<Vec<LockRequest>, Failure>,
 }
 
-/// An operation that is ready to be logged.
-pub(crate) struct Prepared {
-    pub(crate) change: Change,
-    /// The small file that the change will publish.
-    pub(crate) small_file: Option<PreparedFile>,
-}
-
-/// The small files of one mount in a group, with their positions in it.
-struct FilesOfMount {
-    mounted: Arc<Mounted>,
-    positions: Vec<usize>,
-    files: Vec<SmallFile>,
-}
-
-/// A small file to stage, in the under-store of a mount.
-pub(crate) struct PreparedFile {
-    pub(crate) mounted: Arc<Mounted>,
-    pub(crate) file: SmallFile,
-}
-
-impl From<Change> for Prepared {
-    fn from(change: Change) -> Self {
-        Self { change, small_file: None }
-    }
-}
-
 type Outcomes = Vec<Result<Outcome, Failure>>;
 
 impl Class {
@@ -92,7 +62,6 @@ impl Class {
             Operation::PublishDone { .. } => Self::Publication,
             Operation::PublishIntent { file, .. } if service.is_attempt(*file) => Self::Publication,
             Operation::Create { .. }
-            | Operation::Put { .. }
             | Operation::Mkdir { .. }
             | Operation::Delete { .. }
             | Operation::SetAttributes { .. }
@@ -181,7 +150,7 @@ impl Service {
     /// As [`Service::execute_changes`], and ends the TTLs of paths that have vanished before or through the changes.
     async fn execute_name_changes(self: &Arc<Self>, group: Vec<Item>) -> Outcomes {
         let created = group.iter().filter_map(|item| match item.operation {
-            Operation::Create { .. } | Operation::Put { .. } | Operation::Mkdir { .. } | Operation::Rename { .. } => {
+            Operation::Create { .. } | Operation::Mkdir { .. } | Operation::Rename { .. } => {
                 item.lock_requests.as_ref().ok()?.last()
             }
             _ => None,
@@ -225,15 +194,12 @@ impl Service {
         };
         // The locks are held, so an earlier attempt at the same operation has ended by now.
         let batch_cache = BatchCache::new(group.len(), self.key_prefix());
-        let mut prepared =
+        let prepared =
             join_bounded(group.len(), CONCURRENT_MAX, |i| self.prepare_or_replay(&group[i], &batch_cache)).await;
-        let small_files = prepared.iter().flatten().filter_map(|prepared| prepared.small_file.as_ref());
-        let _kept_from_sweeps = self.writes.staged_puts.insert(small_files.map(|small| small.file.file_id).collect());
-        let mut staged_files = self.stage_small_files(&mut prepared).await;
         let mut commands = Vec::with_capacity(group.len());
         let proposed: Vec<Result<(), Result<Outcome, Failure>>> = (prepared.into_iter().zip(group))
             .map(|(prepared, item)| {
-                commands.push(Command { caller: Some(item.caller), change: prepared?.change });
+                commands.push(Command { caller: Some(item.caller), change: prepared? });
                 Ok(())
             })
             .collect();
@@ -247,9 +213,6 @@ impl Service {
                 Err(result) => result,
                 Ok(()) => match replies.next().expect("each command has a reply") {
                     (Ok(Reply::Intent(id)), _) => {
-                        if let Some(staged) = staged_files.remove(&i) {
-                            self.namespace.staged_files.lock().insert(id, staged);
-                        }
                         intents.push((i, id));
                         Ok(Outcome::Done)
                     }
@@ -262,13 +225,7 @@ impl Service {
                         self.outcome_of_create(&lock_requests[0].path, create, epoch)
                     }
                     (Ok(reply), _) => self.outcome(reply),
-                    (Err(failure), _) => {
-                        if let Some(mut staged) = staged_files.remove(&i) {
-                            // If this fails, the next sweep removes the temporary file.
-                            let _ = staged.abandon().await;
-                        }
-                        Err(failure)
-                    }
+                    (Err(failure), _) => Err(failure),
                 },
             });
         }
@@ -295,7 +252,7 @@ impl Service {
         &self,
         item: &Item,
         batch_cache: &BatchCache,
-    ) -> Result<Prepared, Result<Outcome, Failure>> {
+    ) -> Result<Change, Result<Outcome, Failure>> {
         let recorded = self.state(|state| match state.answer(item.caller) {
             Ok(Some(Ok(reply))) => Some(Ok(reply.clone())),
             Ok(Some(Err(failure))) => Some(Err(failure.clone())),
@@ -317,60 +274,8 @@ impl Service {
         }
     }
 
-    /// Stages the small files of a group, those of a mount together, and adds their records to the changes. Returns what was
-    /// staged, by position in the group.
-    async fn stage_small_files(
-        &self,
-        prepared: &mut [Result<Prepared, Result<Outcome, Failure>>],
-    ) -> HashMap<usize, Box<dyn Staged>> {
-        let mut by_mount: HashMap<MountId, FilesOfMount> = HashMap::new();
-        for (i, prepared) in prepared.iter_mut().enumerate() {
-            if let Ok(Prepared { small_file: small_file @ Some(_), .. }) = prepared {
-                let PreparedFile { mounted, file } = small_file.take().expect("it was just matched");
-                let empty = |mounted| FilesOfMount { mounted, positions: Vec::new(), files: Vec::new() };
-                let of_mount = by_mount.entry(mounted.id).or_insert_with(|| empty(mounted));
-                of_mount.positions.push(i);
-                of_mount.files.push(file);
-            }
-        }
-        let mut staged_files = HashMap::new();
-        for FilesOfMount { mounted, positions, files } in by_mount.into_values() {
-            let paths: Vec<StorePath> = files.iter().map(|file| file.path.clone()).collect();
-            let staged = match mounted.store() {
-                Ok(store) => {
-                    let parts: Vec<Vec<SmallFile>> = files.chunks(STAGED_TOGETHER_MAX).map(<[_]>::to_vec).collect();
-                    let staged = parts.into_iter().map(|part| store.stage_all(part));
-                    futures::future::join_all(staged).await.into_iter().flatten().collect::<Vec<_>>()
-                }
-                Err(failure) => {
-                    positions.iter().for_each(|i| prepared[*i] = Err(Err(failure.clone())));
-                    continue;
-                }
-            };
-            for ((i, staged), path) in positions.into_iter().zip(staged).zip(paths) {
-                match (staged, &mut prepared[i]) {
-                    (Ok(staged), Ok(Prepared { change, .. })) => {
-                        if let Change::IntentBegin { action: Action::Put { record, .. }, .. } = change {
-                            *record = staged.record().encode();
-                        }
-                        staged_files.insert(i, staged);
-                    }
-                    (Err(error), prepared) => {
-                        let failure = match mounted.namespace_path(path.as_str()) {
-                            Ok(path) => crate::service::failure::of_store("writing", &error, &path),
-                            Err(failure) => failure,
-                        };
-                        *prepared = Err(Err(failure));
-                    }
-                    (Ok(_), Err(_)) => unreachable!("only prepared files are staged"),
-                }
-            }
-        }
-        staged_files
-    }
-
     /// Prepares an operation for the log; `None` if there is nothing to do.
-    async fn prepare(&self, item: &Item, batch_cache: &BatchCache) -> Result<Option<Prepared>, Failure> {
+    async fn prepare(&self, item: &Item, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
         let lock_requests = item.lock_requests.as_ref().map_err(Failure::clone)?;
         let prepared = match &item.operation {
             Operation::Create { path: _, overwrite, parents, write_type, block_bytes } => {
@@ -381,9 +286,6 @@ impl Service {
                     block_bytes: *block_bytes,
                 };
                 self.prepare_create(&lock_requests[0].path, options, batch_cache).await
-            }
-            Operation::Put { path: _, overwrite, parents, content } => {
-                self.prepare_put(&lock_requests[0].path, *overwrite, *parents, content, batch_cache).await
             }
             Operation::Mkdir { path: _, parents } => {
                 let Some(mkdir) = self.prepare_mkdir(&lock_requests[0].path, *parents, batch_cache).await? else {
@@ -413,8 +315,8 @@ impl Service {
             Operation::Lineage(operation) => Box::pin(self.prepare_lineage(operation)).await,
             other => self.prepare_file(other),
         }?;
-        self.check_no_former_requests(&prepared.change)?;
-        self.check_marker_order(item.caller, &prepared.change)?;
+        self.check_no_former_requests(&prepared)?;
+        self.check_marker_order(item.caller, &prepared)?;
         Ok(Some(prepared))
     }
 }
@@ -485,9 +387,7 @@ fn directories_created_by(operation: &Operation, lock_requests: &[LockRequest]) 
     let path = lock_requests.first().map(|request| &request.path);
     match operation {
         Operation::Mkdir { parents, .. } => (path.cloned(), *parents),
-        Operation::Create { parents: true, .. } | Operation::Put { parents: true, .. } => {
-            (path.and_then(NamespacePath::parent), true)
-        }
+        Operation::Create { parents: true, .. } => (path.and_then(NamespacePath::parent), true),
         _ => (None, false),
     }
 }
@@ -495,9 +395,7 @@ fn directories_created_by(operation: &Operation, lock_requests: &[LockRequest]) 
 /// The directory that must exist for an operation.
 fn directory_required_by(operation: &Operation) -> Option<NamespacePath> {
     let path = match operation {
-        Operation::Create { path, parents: false, .. }
-        | Operation::Put { path, parents: false, .. }
-        | Operation::Mkdir { path, parents: false } => path,
+        Operation::Create { path, parents: false, .. } | Operation::Mkdir { path, parents: false } => path,
         Operation::Rename { to, .. } => to,
         Operation::SetAttributes { path, .. }
         | Operation::SetPinned { path, .. }
@@ -518,7 +416,7 @@ fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> 
             vec![request(path, LockScope::Name)?]
         }
         // A new file needs the subtree too: a change below its path could make a directory there.
-        Operation::Create { path, .. } | Operation::Put { path, .. } | Operation::Delete { path, .. } => {
+        Operation::Create { path, .. } | Operation::Delete { path, .. } => {
             vec![request(path, LockScope::Tree)?]
         }
         Operation::Rename { from, to, .. } => {

@@ -4,31 +4,30 @@
 
 use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
 
-use super::batch::Prepared;
 use super::resolve::{PathEntry, not_found};
 use crate::service::Service;
 use crate::state::Change;
 
 impl Service {
-    pub(crate) async fn prepare_set_pinned(&self, path: &NamespacePath, is_pinned: bool) -> Result<Prepared, Failure> {
+    pub(crate) async fn prepare_set_pinned(&self, path: &NamespacePath, is_pinned: bool) -> Result<Change, Failure> {
         if is_pinned && matches!(self.resolve_uncached(path).await?.entry, PathEntry::Missing) {
             return Err(not_found(path));
         }
-        Ok(Change::SetPinned { path: path.as_str().to_owned(), is_pinned }.into())
+        Ok(Change::SetPinned { path: path.as_str().to_owned(), is_pinned })
     }
 
     pub(crate) async fn prepare_set_quota(
         &self,
         path: &NamespacePath,
         quota_bytes: Option<u64>,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Change, Failure> {
         if quota_bytes.is_some()
             && !matches!(self.resolve_existing_or_written(path).await?.entry, PathEntry::Directory { .. })
         {
             let message = format!("{path} is a file: set the quota on a directory");
             return Err(Failure::new(Status::NotADirectory, message));
         }
-        Ok(Change::SetQuota { path: path.as_str().to_owned(), quota_bytes }.into())
+        Ok(Change::SetQuota { path: path.as_str().to_owned(), quota_bytes })
     }
 
     /// All pins and quotas, sorted by path.

@@ -39,12 +39,8 @@ pub(super) mod settings;
 pub(super) mod ttls;
 pub(super) mod waits;
 
-use citius_understore::Staged;
-use hashbrown::HashMap;
-use parking_lot::Mutex;
-
 use crate::metadata_cache::MetadataCache;
-use crate::state::{IntentId, State};
+use crate::state::State;
 
 /// The memory of a leader about the namespace. Its successor starts without it.
 pub(crate) struct Namespace {
@@ -54,8 +50,6 @@ pub(crate) struct Namespace {
     pub(super) lock_waits: waits::LockWaits,
     pub(super) running_intents: waits::RunningIntents,
     pub(super) pending_intents: pending_intents::PendingIntents,
-    /// Small files that are staged, by the intent that will publish them.
-    pub(super) staged_files: Mutex<HashMap<IntentId, Box<dyn Staged>>>,
 }
 
 impl Namespace {
@@ -67,7 +61,6 @@ impl Namespace {
             lock_waits: waits::LockWaits::default(),
             running_intents: waits::RunningIntents::default(),
             pending_intents: pending_intents::PendingIntents::default(),
-            staged_files: Mutex::default(),
         }
     }
 }

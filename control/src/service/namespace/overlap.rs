@@ -12,7 +12,6 @@ use futures::StreamExt;
 use hashbrown::HashMap;
 use tokio::sync::Semaphore;
 
-use super::batch::Prepared;
 use super::resolve::{PathEntry, relative_to_mount};
 use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::service::Service;
@@ -102,9 +101,9 @@ impl Service {
         &self,
         from: &NamespacePath,
         to: &NamespacePath,
-        rename: &Prepared,
+        rename: &Change,
     ) -> Result<(), Failure> {
-        if let Change::IntentBegin { mount, versions: PriorVersions { source, target }, .. } = &rename.change
+        if let Change::IntentBegin { mount, versions: PriorVersions { source, target }, .. } = rename
             && source.is_some()
             && source == target
             && from != to

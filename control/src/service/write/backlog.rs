@@ -60,7 +60,7 @@ impl Service {
                 Ok(Outcome::PersistOrders(Box::new(PersistOrders { start, cancel })))
             }
             Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
-                self.outcome(self.log_publication_step(*file, self.prepare_file(operation)?.change).await?)
+                self.outcome(self.log_publication_step(*file, self.prepare_file(operation)?).await?)
             }
             other => unreachable!("{other:?} does not change the backlog"),
         }

@@ -60,7 +60,6 @@ impl Service {
                 let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;
                 Some(state.path_of(marker))
             }),
-            Change::IntentBegin { action: Action::Put { path, .. }, .. } => marker(path),
             Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, .. } => {
                 let (to, from) = (marker(to)?, NamespacePath::parse(from).ok()?);
                 let is_stored_file =

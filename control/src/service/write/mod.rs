@@ -2,7 +2,6 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `staged_puts` | ids of small files that are being written, which sweeps must not delete |
 //! | `writers` | reports the files that are being written, and the machines of their writers |
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
@@ -16,7 +15,6 @@ pub(super) mod copies;
 pub(super) mod copy_plan;
 pub(super) mod markers;
 pub(super) mod persist_plan;
-pub(super) mod staged_puts;
 pub(super) mod writers;
 pub(super) mod writing;
 
@@ -24,7 +22,6 @@ pub(super) mod writing;
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) client_addresses: writers::ClientAddresses,
-    pub(crate) staged_puts: staged_puts::StagedPuts,
     pub(super) persisting: backlog::Persisting,
     pub(super) waiting_markers: markers::WaitingMarkers,
     pub(super) copying: copies::Copying,

@@ -2,22 +2,20 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use citius_understore::{FileId, SmallFile, VersionToken};
+use citius_understore::VersionToken;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
     Access, Created, Epoch, Failure, FileKey, JobOutcome, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
-    PUT_BYTES_MAX, Place, Right, Status, WriteType,
+    Place, Right, Status, WriteType,
 };
 
 use super::conditions::check_replaceable;
 use crate::metadata_cache::{Found, FoundFile};
-use crate::service::namespace::batch::{Prepared, PreparedFile};
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
 use crate::service::namespace::reading::CAPABILITY_USER;
 use crate::service::namespace::resolve::{PathEntry, ResolvedPath, parse_store_path, relative_to_mount};
 use crate::service::{Service, failure};
-use crate::state::{AbortReason, Action, Change, Create, PriorVersions, Reply, WorkerIncarnation, WrittenFile};
+use crate::state::{AbortReason, Change, Create, Reply, WorkerIncarnation, WrittenFile};
 
 /// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
 /// that were forgotten.
@@ -56,7 +54,7 @@ impl Service {
         path: &NamespacePath,
         options: CreateOptions,
         batch_cache: &BatchCache,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Change, Failure> {
         let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
         if !is_block_bytes(block_bytes) {
             let message = format!("{path}: blocks of {block_bytes} bytes are not whole pages of 2 MiB up to 1 GiB");
@@ -80,7 +78,7 @@ impl Service {
             replaces,
             lease_ms: self.config.lease_ms,
         };
-        Ok(Change::Create(create).into())
+        Ok(Change::Create(create))
     }
 
     /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
@@ -114,30 +112,6 @@ impl Service {
         Ok((resolved, replaces))
     }
 
-    /// Prepares the intent to publish a whole small file. The file is staged with the others of its group.
-    pub(crate) async fn prepare_put(
-        &self,
-        path: &NamespacePath,
-        overwrite: bool,
-        parents: bool,
-        content: &[u8],
-        batch_cache: &BatchCache,
-    ) -> Result<Prepared, Failure> {
-        if content.len() > PUT_BYTES_MAX {
-            let message = format!("{path} has {} bytes; only {PUT_BYTES_MAX} can be written at once", content.len());
-            return Err(Failure::new(Status::InvalidArgument, message));
-        }
-        let (resolved, source) = self.resolve_target(path, overwrite, parents, batch_cache).await?;
-        let store_path = parse_store_path(&resolved.mounted, path)?;
-        let file_id = FileId(batch_cache.new_file_key()?.0);
-        let file = SmallFile { path: store_path, file_id, content: Bytes::copy_from_slice(content) };
-        let action = Action::Put { path: path.as_str().to_owned(), overwrite, record: Vec::new() };
-        let versions = PriorVersions { source, target: None };
-        let change = Change::IntentBegin { mount: resolved.mounted.id, action, versions };
-        let small_file = Some(PreparedFile { mounted: resolved.mounted, file });
-        Ok(Prepared { change, small_file })
-    }
-
     /// Checks that the parent directory of a new file exists, or creates it if `parents` is set.
     async fn ensure_parent(
         &self,
@@ -165,18 +139,18 @@ impl Service {
     }
 
     /// Prepares an operation on a file being written.
-    pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Prepared, Failure> {
+    pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
         Ok(match operation.clone() {
-            Operation::Renew { file } => Change::Renew { file, lease_ms: self.config.lease_ms }.into(),
-            Operation::Complete { file, length } => Change::Complete { file, length }.into(),
-            Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer }.into(),
-            Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None }.into(),
+            Operation::Renew { file } => Change::Renew { file, lease_ms: self.config.lease_ms },
+            Operation::Complete { file, length } => Change::Complete { file, length },
+            Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
+            Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
             Operation::PublishIntent { file, length, record, worker, incarnation } => {
                 let publisher = WorkerIncarnation { worker, incarnation };
-                Change::PublishIntent { file, length, record, publisher }.into()
+                Change::PublishIntent { file, length, record, publisher }
             }
-            Operation::PublishDone { file, token } => Change::PublishDone { file, token }.into(),
-            Operation::PublishFailed { file } => Change::PublishFailed { file }.into(),
+            Operation::PublishDone { file, token } => Change::PublishDone { file, token },
+            Operation::PublishFailed { file } => Change::PublishFailed { file },
             other => {
                 let message = format!("this master does not support {other:?}: it runs an older release");
                 return Err(Failure::new(Status::Unsupported, message));

@@ -592,7 +592,6 @@ pub(crate) fn operations() -> Vec<Operation> {
         Operation::Complete { file, length: 5 },
         Operation::Abort { file },
         Operation::Mkdir { path: path(), parents: true },
-        Operation::Put { path: path(), overwrite: true, parents: false, content: b"content".to_vec() },
         Operation::Delete { path: path(), recursive: true },
         Operation::Rename { from: path(), to: "/data/c".into(), overwrite: false },
         Operation::MountAdd {

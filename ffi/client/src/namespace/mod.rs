@@ -346,7 +346,6 @@ pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
         | Operation::Open { path, .. }
         | Operation::Lease { path, .. }
         | Operation::Create { path, .. }
-        | Operation::Put { path, .. }
         | Operation::Mkdir { path, .. }
         | Operation::Delete { path, .. }
         | Operation::Rename { from: path, .. }
@@ -378,8 +377,6 @@ fn operation_bytes(operation: &Operation) -> usize {
         }
         Operation::StageStarted { record, .. } | Operation::PublishIntent { record, .. } => record.len(),
         Operation::PublishDone { token, .. } => token.len(),
-        // The content is not repeated in the reply.
-        Operation::Put { path, content, .. } => path.len() + content.len().div_ceil(2),
         other => path_of(other).map_or(0, str::len),
     };
     OPERATION_BYTES + 2 * text

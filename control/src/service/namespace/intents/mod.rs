@@ -20,12 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_rpc::{Backoff, Tokio};
-use citius_understore::{Condition, Error as StoreError, Fence, Lease, Staged, StorePath, UnderStore, VersionToken};
-use citius_wire::{Failure, MountId, NamespacePath, Status};
-use hashbrown::HashMap;
-use parking_lot::Mutex;
+use citius_understore::{Error as StoreError, Fence, Lease, StorePath, UnderStore};
+use citius_wire::{Failure, NamespacePath, Status};
 
-use self::store_change::{ChangedScope, StoreChange, StoreResult, mkdir_all, settle_failed_put};
+use self::store_change::{ChangedScope, StoreChange, mkdir_all};
 use super::join::join_bounded;
 use super::locks::{LockGuard, LockRequest, LockScope};
 use crate::service::mounts::table::Mounted;
@@ -43,18 +41,10 @@ const FAILURES_MAX: u32 = 24;
 /// retries.
 const STORE_ERROR_WEIGHT: u32 = 3;
 
-/// The staged files of one mount, with the intents to publish them.
-#[derive(Default)]
-struct StagedOfMount {
-    ids: Vec<IntentId>,
-    files: Vec<(Box<dyn Staged>, Condition)>,
-}
-
 /// How far an intent is.
+#[derive(Clone, Copy)]
 enum Progress {
     New,
-    /// The store has been asked, with this result.
-    Acted(StoreResult),
     /// An earlier attempt may have done it, or a part of it.
     Interrupted,
     /// An earlier leader may have done it, or a part of it, and its requests may still be in transit.
@@ -83,16 +73,9 @@ impl Service {
         if self.crashes_at(FaultPoint::IntentLogged) {
             return crash(ids.len(), guard);
         }
-        let (published, mut fences) = self.publish_small_files(&ids).await;
-        let fences: Vec<Fence> = ids.iter().map(|id| fences.remove(id).unwrap_or_else(|| self.fence())).collect();
-        let attempts: Vec<Attempt> = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
-            let progress = match published.lock().remove(&ids[i]) {
-                Some(result) => Progress::Acted(result),
-                None => Progress::New,
-            };
-            self.execute(ids[i], progress, &fences[i])
-        })
-        .await;
+        let fences: Vec<Fence> = ids.iter().map(|_| self.fence()).collect();
+        let attempts =
+            join_bounded(ids.len(), CONCURRENT_MAX, |i| self.execute(ids[i], Progress::New, &fences[i])).await;
         if self.crashes_at(FaultPoint::IntentActed) {
             return crash(ids.len(), guard);
         }
@@ -115,7 +98,7 @@ impl Service {
         if !retried.is_empty() {
             let service = Arc::clone(self);
             self.runtime.spawn(async move {
-                let settle = |i: usize| service.settle(retried[i].0, || Progress::Interrupted, &retried[i].1);
+                let settle = |i: usize| service.settle(retried[i].0, Progress::Interrupted, &retried[i].1);
                 join_bounded(retried.len(), CONCURRENT_MAX, settle).await;
                 drop(guard);
             });
@@ -134,15 +117,15 @@ impl Service {
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
         let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
         let guard = self.namespace.locks.lock(&requests).await;
-        self.settle(id, || Progress::Inherited, &self.fence()).await;
+        self.settle(id, Progress::Inherited, &self.fence()).await;
         drop(guard);
     }
 
     /// Waits until the store tells what became of an interrupted intent, and logs that. The caller holds its locks.
-    async fn settle(&self, id: IntentId, progress: fn() -> Progress, fence: &Fence) {
+    async fn settle(&self, id: IntentId, progress: Progress, fence: &Fence) {
         let mut backoff = RETRY_BACKOFF;
         while !self.has_ended() {
-            match self.execute(id, progress(), fence).await {
+            match self.execute(id, progress, fence).await {
                 Attempt::Finished(result) => {
                     if let Err(failure) = &result {
                         tracing::warn!(%failure, "gave up on an intent; its partial changes stay in the under-store");
@@ -190,40 +173,6 @@ impl Service {
         Command { caller: None, change: Change::IntentDone { intent, result } }
     }
 
-    /// Publishes the small files of these intents, those of a mount together. Returns the results, and the fences of the
-    /// requests.
-    async fn publish_small_files(
-        &self,
-        ids: &[IntentId],
-    ) -> (Mutex<HashMap<IntentId, StoreResult>>, HashMap<IntentId, Fence>) {
-        let mut by_mount: HashMap<MountId, StagedOfMount> = HashMap::new();
-        for id in ids {
-            let Some(staged) = self.namespace.staged_files.lock().remove(id) else { continue };
-            let Some(intent) = self.state(|state| state.intent(*id).cloned()) else { continue };
-            let replaces = intent.versions.source.and_then(|token| VersionToken::new(&token).ok());
-            let condition = replaces.map_or(Condition::MustNotExist, Condition::Replaces);
-            let of_mount = by_mount.entry(intent.mount).or_default();
-            of_mount.ids.push(*id);
-            of_mount.files.push((staged, condition));
-        }
-        let (mut results, mut fences) = (HashMap::new(), HashMap::new());
-        for (mount, StagedOfMount { ids, mut files }) in by_mount {
-            // Without a store the intents are concluded later.
-            let Some(store) = self.mounts.get(mount).and_then(|mounted| mounted.open().cloned()) else { continue };
-            let fence = self.fence();
-            let Some(published) = fence.run(store.publish_all(&mut files)).await else { break };
-            for ((id, published), (staged, _)) in ids.into_iter().zip(published).zip(files) {
-                let result = match published {
-                    Ok(_) => Ok(ChangedScope::Name),
-                    Err(error) => settle_failed_put(&*store, staged, error, &fence).await,
-                };
-                results.insert(id, result);
-                fences.insert(id, fence.clone());
-            }
-        }
-        (Mutex::new(results), fences)
-    }
-
     /// Carries out an intent in its under-store, once. After an interruption, finds out what has happened instead; see
     /// [`StoreChange::conclude`].
     async fn execute(&self, id: IntentId, progress: Progress, fence: &Fence) -> Attempt {
@@ -245,7 +194,6 @@ impl Service {
         let attempt = async {
             match progress {
                 Progress::New => return change.act().await,
-                Progress::Acted(result) => return result,
                 Progress::Interrupted => {}
                 Progress::Inherited => self.expect_inherited_requests(fence, &*store),
             }

@@ -6,7 +6,6 @@ use citius_understore::Error as StoreError;
 use citius_wire::{Failure, MountId, NamespacePath, Status};
 use futures::StreamExt;
 
-use crate::service::namespace::batch::Prepared;
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
 use crate::service::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
 use crate::service::write::conditions::check_replaceable;
@@ -20,7 +19,7 @@ impl Service {
         path: &NamespacePath,
         parents: bool,
         batch_cache: &BatchCache,
-    ) -> Result<Option<Prepared>, Failure> {
+    ) -> Result<Option<Change>, Failure> {
         let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
         match resolved.entry {
             PathEntry::Missing => {}
@@ -40,7 +39,7 @@ impl Service {
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
     }
 
-    pub(crate) async fn prepare_delete(&self, path: &NamespacePath, recursive: bool) -> Result<Prepared, Failure> {
+    pub(crate) async fn prepare_delete(&self, path: &NamespacePath, recursive: bool) -> Result<Change, Failure> {
         self.prepare_delete_of(&self.resolve_existing_or_written(path).await?, path, recursive).await
     }
 
@@ -49,7 +48,7 @@ impl Service {
         resolved: &ResolvedPath,
         path: &NamespacePath,
         recursive: bool,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Change, Failure> {
         if !recursive && matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
             self.check_empty(resolved, path).await?;
         }
@@ -65,7 +64,7 @@ impl Service {
         to: &NamespacePath,
         overwrite: bool,
         batch_cache: &BatchCache,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Change, Failure> {
         let source = self.resolve_uncached(from).await?;
         let is_directory = match source.entry {
             PathEntry::Missing => return Err(not_found(from)),
@@ -141,6 +140,6 @@ impl Service {
     }
 }
 
-fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Prepared {
-    Change::IntentBegin { mount, action, versions }.into()
+fn begin_intent(mount: MountId, action: Action, versions: PriorVersions) -> Change {
+    Change::IntentBegin { mount, action, versions }
 }

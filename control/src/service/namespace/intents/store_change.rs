@@ -1,7 +1,7 @@
 //! The requests of an intent to its under-store, and how to find out what they have done after an interruption.
 
 use citius_understore::{
-    Condition, Depth, Error as StoreError, Fence, Kind, Settled, Staged, StagedRecord, Stat, StorePath, UnderStore,
+    Condition, Depth, Error as StoreError, Kind, Settled, StagedRecord, Stat, StorePath, UnderStore,
 };
 
 use crate::state::{Action, Intent};
@@ -21,26 +21,8 @@ pub(super) enum ChangedScope {
 
 pub(super) type StoreResult = citius_understore::Result<ChangedScope>;
 
-/// Handles the error of a small file that was perhaps not published: removes the temporary file, or finds out what happened.
-pub(super) async fn settle_failed_put(
-    store: &dyn UnderStore,
-    mut staged: Box<dyn Staged>,
-    error: StoreError,
-    fence: &Fence,
-) -> StoreResult {
-    if error.refuses_publication() {
-        // If this fails, the next sweep removes the temporary file.
-        let _ = staged.abandon().await;
-        return Err(error);
-    }
-    fence.wait_until_quiet(store).await?;
-    match store.settle(&staged.record().not_published_since(0)).await? {
-        Settled::Published(_) => Ok(ChangedScope::Name),
-        Settled::Absent => Err(error),
-    }
-}
-
 /// Finds out whether a small file was published, and makes sure that this stays true. No request for it may be in flight.
+/// Only the logs of earlier builds have such intents: workers publish all files now.
 async fn settle_put(store: &dyn UnderStore, record: &[u8]) -> StoreResult {
     match store.settle(&StagedRecord::decode(record)?.not_published_since(0)).await? {
         Settled::Published(_) => Ok(ChangedScope::Name),
