@@ -34,6 +34,8 @@ use crate::service::Service;
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
 /// A receive buffer that has grown beyond this size is replaced once it is empty.
 const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
+/// The first size of a receive buffer. Most of a cluster's connections are idle, or send one short request at a time.
+const BUFFER_BYTES_MIN: usize = 2 << 10;
 
 /// Serves a connection until it ends. Closes it early if a newer connection takes its slot during the handshake.
 pub(crate) async fn serve(
@@ -41,7 +43,7 @@ pub(crate) async fn serve(
     shared: &Arc<Shared>,
     HelloSlot { slot, evicted }: HelloSlot,
 ) -> io::Result<()> {
-    let mut buffer = FrameBuffer::new(READ_BYTES);
+    let mut buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
     let mut services = shared.member.watch_service();
     let service = services.borrow_and_update().clone();
     let admitted = tokio::select! {
@@ -100,7 +102,7 @@ async fn serve_as_leader(
             NextStep::WaitForInput => {}
         }
         if longest_frame > BUFFER_BYTES_MAX && buffer.buffered() == 0 {
-            buffer = FrameBuffer::new(READ_BYTES);
+            buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
             buffer.limit_frames(REQUEST_BYTES_MAX);
             longest_frame = 0;
         }
@@ -119,6 +121,8 @@ async fn serve_as_leader(
                     return Ok(());
                 }
                 buffer.filled(count);
+                // A peer that pipelines gets longer reads.
+                buffer.grow_to((2 * count).min(READ_BYTES));
                 idle_timer.record_activity();
             }
             () = idle_timer.wait_until_idle(), if dispatcher.deferred == 0 => return Ok(()),

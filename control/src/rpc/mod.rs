@@ -30,7 +30,7 @@ use citius_wire::{Failure, Operation, Role, Status};
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one write of replies to a peer may take.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes per read.
+/// Bytes per read of a busy connection.
 pub(crate) const READ_BYTES: usize = 64 << 10;
 /// Replies are written once they reach this size, even if more requests can be answered.
 pub(crate) const REPLY_BYTES_TARGET: usize = 256 << 10;

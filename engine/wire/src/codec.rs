@@ -276,6 +276,11 @@ impl FrameBuffer {
         assert!(self.end <= self.bytes.len());
     }
 
+    /// Enlarges the buffer, unless it has this capacity already.
+    pub fn grow_to(&mut self, capacity: usize) {
+        self.bytes.resize(self.bytes.len().max(capacity.min(self.frame_bytes_max)), 0);
+    }
+
     /// Number of received bytes that are not yet taken.
     pub fn buffered(&self) -> usize {
         self.end - self.start
