@@ -10,6 +10,7 @@ import sys
 
 import fsspec
 import pandas
+import pyarrow.fs
 import pyarrow.parquet
 import pytest
 
@@ -208,3 +209,16 @@ def test_end_of_the_interpreter_discards(fs, path, end):
     assert ended.stderr.count("was discarded") == 1, ended.stderr
     assert content(fs, path) == b"old"
     fs.pipe_file(path, b"the path is free")
+
+
+@pytest.mark.parametrize("options", [{"buffer_size": 100}, {"compression": "gzip"}, {"buffer_size": 100, "compression": "gzip"}], ids=str)
+def test_collected_stream_of_arrow_is_discarded(fs, path, options):
+    """Its C++ destructor closes the file, which once published a part of it."""
+    arrow = pyarrow.fs.PyFileSystem(pyarrow.fs.FSSpecHandler(fs))
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        arrow.open_output_stream(path, **options).write(b"half")
+    assert content(fs, path) == b"old"
+    stream = arrow.open_output_stream(path, **options)
+    stream.write(b"new")
+    stream.close()
+    assert content(fs, path) == b"new"

@@ -12,6 +12,7 @@ import sys
 from types import FrameType
 
 from citius.callers import callers
+from citius.destructors import is_in_arrow_destructor
 
 # In `async with`, the wait for `__aexit__` is at most this many instructions after its call.
 AWAIT_INSTRUCTIONS_MAX = 3
@@ -50,7 +51,7 @@ class Opening:
 
     def reason_of_close(self) -> Reason:
         """Why the calling code closes the file."""
-        if self._is_collected():
+        if self._is_collected() or is_in_arrow_destructor():
             return Reason.COLLECTED
         error = sys.exception()
         return Reason.DELIBERATE if error is None or self._knows(error) else _reason_during(error)
@@ -78,7 +79,7 @@ def reason_of_upload() -> Reason:
             names, rest, _, values = inspect.getargvalues(frame)
             kind = values[rest][0] if rest else values[names[1]]
             return Reason.DELIBERATE if kind is None else Reason.FAILED_BLOCK
-    if _is_in_finalizer():
+    if _is_in_finalizer() or is_in_arrow_destructor():
         return Reason.COLLECTED
     error = sys.exception()
     return Reason.DELIBERATE if error is None else _reason_during(error)
