@@ -86,7 +86,7 @@ fn remove_directory(attempt: &Attempt, root: usize, dir: &str) -> Result<bool, E
     Ok(is_empty && delete_source(attempt, root, dir, None).inspect_err(|error| attempt.fail(error)).is_ok())
 }
 
-/// Warns of a move between two mounts of one bucket or server, where a user would expect properties to be kept.
+/// Warns of a move between two mounts of one bucket that may be unable to read each other.
 fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
     let mounts = attempt.client.mounts()?;
     let mount_of = |path: &str| {
@@ -95,15 +95,13 @@ fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
             .filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')))
             .max_by_key(|mount| mount.path.len())
     };
-    let store_of = |uri: &str| uri.split('/').nth(2).filter(|name| !name.is_empty()).map(str::to_owned);
     let Some((from, to)) = mount_of(&attempt.job.paths[0]).zip(mount_of(&attempt.job.targets[0])) else {
         return Ok(None);
     };
-    let is_one_store = store_of(&from.uri).is_some_and(|store| Some(store) == store_of(&to.uri));
-    Ok(is_one_store.then(|| {
+    Ok((from.shares_bucket_with(to) && from.options != to.options).then(|| {
         format!(
-            "{} and {} are two mounts, so objects lose their encryption key, storage class and other properties: move within \
-             one mount to keep them",
+            "{} and {} have different options: if the second cannot read the objects of the first, they lose their encryption \
+             key, storage class and other properties",
             from.path, to.path
         )
     }))

@@ -15,6 +15,7 @@ mod publication;
 mod publish;
 mod replicas;
 mod round_robin;
+mod shared_bucket;
 mod storage;
 mod view;
 

@@ -33,6 +33,7 @@ const COPYING: &str = "copying";
 /// A version of a file in an under-store.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CopySource {
+    pub(crate) mount: MountId,
     pub(crate) path: StorePath,
     pub(crate) token: VersionToken,
     pub(crate) length: u64,
@@ -111,7 +112,8 @@ impl<'a> Publication<'a> {
 
     /// Has the under-store fill the file with a copy of another one, and waits until it has.
     pub(super) async fn copy(&mut self, source: &CopySource) -> Result<(), StepError> {
-        let begun = self.begin().await?.copy(&source.path, &source.token, source.length).await;
+        let from = if source.mount == self.mount { source.path.clone() } else { self.begin_beside(source).await? };
+        let begun = self.begin().await?.copy(&from, &source.token, source.length).await;
         // Before the long wait for the copy.
         let logged = self.log_upload().await;
         begun.map_err(|error| self.copy_error(&error)).and(logged)?;
@@ -125,7 +127,7 @@ impl<'a> Publication<'a> {
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
         self.log_upload().await?;
         // This worker may have lost the right to write there meanwhile.
-        self.target().await.map(|_| record)
+        self.relative_to_mount(record).await
     }
 
     /// Logs that the file is about to appear. The log may have the intent even if this fails.
@@ -192,12 +194,39 @@ impl<'a> Publication<'a> {
         Ok((store, StorePath::parse(self.path).map_err(|error| self.store_error(WRITING, &error))?))
     }
 
+    /// Starts the staged write in an under-store that also contains a source of another mount. Returns the source's path there.
+    async fn begin_beside(&mut self, source: &CopySource) -> Result<StorePath, StepError> {
+        let text = format!("{} and its copy are not in the same under-store", source.path);
+        let apart = || StepError::Store(Failure::new(Status::Unsupported, text.clone()));
+        self.abandon().await;
+        let (_, to) = self.target().await?;
+        self.node.store(source.mount).await.map_err(StepError::Store)?;
+        let bucket = self.node.view().shared_bucket([source.mount, self.mount]).ok_or_else(apart)?;
+        let [from, to] = bucket.paths(&source.path, &to).map_err(|_| apart())?;
+        if !bucket.has_same_options {
+            match bucket.store.stat(&from).await {
+                Ok(stat) if stat.token == source.token => {}
+                Err(error) if error.is_transient() => return Err(self.copy_error(&error)),
+                _ => return Err(apart()),
+            }
+        }
+        let staged = bucket.store.stage(&to, FileId(self.id.0), None).await;
+        self.staged = Some((Arc::clone(&bucket.store), staged.map_err(|error| self.store_error(WRITING, &error))?));
+        Ok(from)
+    }
+
+    /// A record as the under-store of the mount needs it, which settles the write.
+    async fn relative_to_mount(&self, record: StagedRecord) -> Result<StagedRecord, StepError> {
+        self.target().await.map(|(_, path)| StagedRecord { path, ..record })
+    }
+
     /// Logs an upload as soon as it has an id.
     async fn log_upload(&mut self) -> Result<(), StepError> {
         let Some((_, staged)) = self.staged.as_ref().filter(|_| !self.is_upload_logged) else { return Ok(()) };
         let record = staged.record();
         if matches!(record.body, StagedBody::Upload { .. }) {
-            let started = Operation::StageStarted { file: self.id, record: self.export(record) };
+            let record = self.export(self.relative_to_mount(record).await?);
+            let started = Operation::StageStarted { file: self.id, record };
             self.node.master.report(started, self.id, MASTER_TIMEOUT).await.map_err(StepError::Master)?;
             self.is_upload_logged = true;
         }

@@ -4,12 +4,16 @@
 //! that it got last, so serving requests needs no lock.
 
 use super::access::Access;
+use super::shared_bucket::SharedBucket;
 use citius_understore::{MountSpec, Registry, Traffic, UnderStore};
 use citius_wire::{
     CacheRule, ClusterId, ClusterView, Failure, FileKey, MacKey, MountId, MountSecret, Ring, Status, WorkerId,
 };
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// By the mounts of source and target.
+type SharedBuckets = HashMap<[MountId; 2], Option<Arc<SharedBucket>>>;
 
 /// A mount with its under-store, or the reason why that could not be opened.
 #[derive(Clone)]
@@ -33,6 +37,7 @@ pub(crate) struct View {
     /// Pins and quotas.
     pub(crate) rules: Vec<CacheRule>,
     mounts: HashMap<MountId, Mounted>,
+    shared_buckets: Arc<Mutex<SharedBuckets>>,
     under_stores: Registry,
 }
 
@@ -62,6 +67,7 @@ impl View {
             keys: cluster.keys,
             rules: cluster.rules,
             mounts,
+            shared_buckets: Arc::default(),
             under_stores: self.under_stores,
         }
     }
@@ -105,6 +111,13 @@ impl View {
             Failure::new(Status::NotFound, format!("mount {mount} is unknown: it may have been removed"))
         })?;
         mounted.store.as_ref().map_err(|why| Failure::new(Status::UnderStore, why.clone()))
+    }
+
+    /// The bucket that contains two mounts, if there is one.
+    pub(super) fn shared_bucket(&self, mounts @ [from, to]: [MountId; 2]) -> Option<Arc<SharedBucket>> {
+        let (from, to, target) = (self.mounts.get(&from)?, self.mounts.get(&to)?, self.store(to).ok()?);
+        let open = || SharedBucket::open(self.under_stores, [&from.secret, &to.secret], &**target).map(Arc::new);
+        self.shared_buckets.lock().unwrap_or_else(PoisonError::into_inner).entry(mounts).or_insert_with(open).clone()
     }
 
     /// The rules, with the share of each quota that falls to a worker: the same as its share of the blocks.

@@ -583,11 +583,11 @@ impl Shard {
     /// `Unsupported` if the source is in another under-store or in none, or if the store cannot copy; otherwise as
     /// [`Shard::stage`].
     pub(crate) async fn stage_copy(&self, file: &AttachedFile, source: AttachedFile) -> Result<(), Failure> {
-        let Some(token) = source.token.filter(|_| source.right.mount == file.right.mount) else {
-            let words = format!("{} and its copy are not in the same under-store", source.right.path);
+        let Some(token) = source.token else {
+            let words = format!("{} is in no under-store", source.right.path);
             return Err(Failure::new(Status::Unsupported, words));
         };
-        let source = CopySource { path: source.path, token, length: source.right.length };
+        let source = CopySource { mount: source.right.mount, path: source.path, token, length: source.right.length };
         let _timer = Timer::start("copy", || subject_of(&file.right));
         self.publisher_step(file, |done| Step::Copy { source, done }).await
     }

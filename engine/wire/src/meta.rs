@@ -621,6 +621,14 @@ pub struct MountInfo {
     pub traffic: Box<MountTraffic>,
 }
 
+impl MountInfo {
+    /// Whether the URIs of both mounts name the same bucket or server.
+    pub fn shares_bucket_with(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|it| it.uri.split_once("://").and_then(|it| it.1.split('/').next()));
+        one == other && one.is_some_and(|name| !name.is_empty())
+    }
+}
+
 /// The cluster, as `citius cluster` shows it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ClusterInfo {

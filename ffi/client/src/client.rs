@@ -41,8 +41,8 @@ pub(crate) struct ClientInner {
     pub(crate) rings: Rings,
     pub(crate) questions: Questions,
     pub(crate) stale_versions: StaleVersions,
-    /// Mounts whose under-stores refused to copy a file by themselves.
-    pub(crate) mounts_without_copy: Mutex<BTreeSet<MountId>>,
+    /// Mounts of a source and a target, between which no under-store copies files by itself.
+    pub(crate) mounts_without_copy: Mutex<BTreeSet<[MountId; 2]>>,
     pub(crate) stats: Stats,
     pub(crate) blocks: BlockCache,
     /// Each unfinished block holds a clone, so that they can be counted.

@@ -28,7 +28,7 @@ use crate::write::put::put;
 use crate::write::replication;
 use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::is_block_bytes;
-use citius_wire::{Created, FileKey, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status, WriteType};
+use citius_wire::{Created, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status, WriteType};
 use core::fmt;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -179,7 +179,7 @@ impl AsyncClient {
     ///
     /// # Errors
     /// `Unsupported` if the under-store cannot copy the file: the paths are in
-    /// different mounts, the file is unpersisted, or the under-store has no copy operation. Nothing was
+    /// different under-stores, the file is unpersisted, or the under-store has no copy operation. Nothing was
     /// written then; read and write the file instead. `Aborted` if the copy was cancelled. Otherwise as
     /// [`AsyncFile::read_at`], [`AsyncClient::create`] and [`AsyncWriter::close`].
     pub async fn copy_in_store(
@@ -205,26 +205,33 @@ impl AsyncClient {
     ) -> Result<Written, Error> {
         let info = &source.info;
         let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
-        let is_refused =
-            *refused.lock() == Some(source.key()) || self.0.mounts_without_copy.lock().contains(&info.mount);
-        let is_in_mount = match to.parent().filter(|_| is_stored && !is_refused) {
-            // If the directory does not exist, creating the file reports it.
-            Some(dir) => self.stat(dir.as_str()).await.is_ok_and(|dir| dir.mount == info.mount),
-            None => false,
-        };
-        if !is_in_mount {
-            return Err(Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it"));
+        let unsupported = || Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it");
+        let dir = to.parent().filter(|_| is_stored && *refused.lock() != Some(source.key())).ok_or_else(unsupported)?;
+        // If the directory does not exist, creating the file reports it.
+        let mounts = [info.mount, self.stat(dir.as_str()).await.map_err(|_| unsupported())?.mount];
+        if self.0.mounts_without_copy.lock().contains(&mounts) || !self.share_a_store(mounts).await? {
+            self.0.mounts_without_copy.lock().insert(mounts);
+            return Err(unsupported());
         }
         let mut writer = self.create(to.as_str(), options).await?;
         Box::pin(writer.copy(source, should_continue)).await;
         let copied = writer.close().await;
         match copied.as_ref().map_err(Error::status) {
-            Err(Status::Unsupported) => drop(self.0.mounts_without_copy.lock().insert(info.mount)),
+            Err(Status::Unsupported) => drop(self.0.mounts_without_copy.lock().insert(mounts)),
             // If the store repeats this for the version that the master sees, another attempt is useless.
             Err(Status::VersionChanged) => *refused.lock() = Some(source.key()),
             _ => {}
         }
         copied
+    }
+
+    async fn share_a_store(&self, [from, to]: [MountId; 2]) -> Result<bool, Error> {
+        if from == to {
+            return Ok(true);
+        }
+        let mounts = self.mounts().await?;
+        let find = |id| mounts.iter().find(|it| it.mount == id);
+        Ok(find(from).zip(find(to)).is_some_and(|(from, to)| from.shares_bucket_with(to)))
     }
 }
 

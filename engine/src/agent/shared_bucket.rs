@@ -1,0 +1,62 @@
+//! Copies between two mounts of one bucket, which must keep the properties of an object as a copy within a mount does.
+//!
+//! An under-store reaches only its own prefix. So the bucket is opened once more, at the common prefix of both mounts and with the
+//! options of the target.
+
+use citius_understore::{MountSpec, Registry, Result, StorePath, UnderStore};
+use citius_wire::MountSecret;
+use std::sync::Arc;
+
+/// An under-store that contains a source mount and a target mount.
+pub(super) struct SharedBucket {
+    pub(super) store: Arc<dyn UnderStore>,
+    /// With other options, the same name may be a bucket on another server, or the target's keys may not read the source.
+    pub(super) has_same_options: bool,
+    /// The paths of both mounts in `store`: empty, or ending with a slash.
+    prefixes: [String; 2],
+}
+
+impl SharedBucket {
+    /// `None` unless both URIs name one bucket of an object store. Its requests count as those of `target`.
+    pub(super) fn open(registry: Registry, [from, to]: [&MountSecret; 2], target: &dyn UnderStore) -> Option<Self> {
+        let (uri, prefixes) = split(&from.uri, &to.uri).filter(|_| !target.capabilities().real_directories)?;
+        let spec = MountSpec { uri, options: to.options.iter().cloned().collect(), read_only: to.read_only };
+        let store = registry.reopen(&spec, Some(target.traffic())).ok()?;
+        let has_same_options = spec.options == from.options.iter().cloned().collect() && from.uri.starts_with(&spec.uri);
+        Some(Self { store, has_same_options, prefixes })
+    }
+
+    /// Converts the paths of a source and a target, each relative to its mount.
+    pub(super) fn paths(&self, from: &StorePath, to: &StorePath) -> Result<[StorePath; 2]> {
+        let join = |prefix: &str, path: &StorePath| StorePath::parse(&[prefix, path.as_str()].concat());
+        Ok([join(&self.prefixes[0], from)?, join(&self.prefixes[1], to)?])
+    }
+}
+
+/// The longest URI that contains two others, with the scheme of the second, and their paths in it.
+fn split(from: &str, to: &str) -> Option<(String, [String; 2])> {
+    // Only a backend knows what these mean in its URIs.
+    if [from, to].iter().any(|uri| uri.contains(['%', '?', '#'])) {
+        return None;
+    }
+    let ((_, from), (scheme, to)) = from.split_once("://").zip(to.split_once("://"))?;
+    let [from, to] = [from, to].map(|it| it.trim_end_matches('/').split('/').collect::<Vec<_>>());
+    let shared = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
+    let prefix = |names: &[&str]| names[shared..].iter().flat_map(|name| [name, "/"]).collect();
+    (shared > 0).then(|| (format!("{scheme}://{}", to[..shared].join("/")), [prefix(&from), prefix(&to)]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_names_are_shared() {
+        let parts = |uri: &str, from: &str, to: &str| Some((uri.to_owned(), [from.to_owned(), to.to_owned()]));
+        assert_eq!(split("s3://b/x/raw", "s3://b/x/raw2/y/"), parts("s3://b/x", "raw/", "raw2/y/"));
+        assert_eq!(split("s3://b", "s3a://b/x"), parts("s3a://b", "", "x/"));
+        assert_eq!(split("s3://b/x", "s3://b2/x"), None);
+        assert_eq!(split("/b/x", "s3://b/x"), None);
+        assert_eq!(split("s3://b/x", "s3://b/a%20b"), None);
+    }
+}
