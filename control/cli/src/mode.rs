@@ -31,7 +31,7 @@ enum Permissions {
 /// The mode of a path. One that was never set allows everything, as in Hadoop.
 pub(crate) fn mode_of(info: &FileInfo) -> u32 {
     let default = if info.kind == EntryKind::Directory { 0o777 } else { 0o666 };
-    info.attributes.as_ref().and_then(|attributes| attributes.mode).unwrap_or(default)
+    info.attributes.as_ref().and_then(|attributes| attributes.mode).map_or(default, |mode| mode & 0o7777)
 }
 
 /// Such as `drwxr-xr-t`.

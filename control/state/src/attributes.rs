@@ -1,4 +1,4 @@
-//! Attributes that users have set: owner, group, mode and times, by mount and path.
+//! Attributes that users have set: owner, group, mode, times and extended attributes, by mount and path.
 //!
 //! Most under-stores cannot keep them, so the log does. Only paths with a set attribute have an entry. An entry moves with a
 //! rename, ends with a delete, and survives new content, except for its modification time.
@@ -7,12 +7,18 @@ use super::State;
 use super::command::Reply;
 use super::cow::CowMap;
 use super::write::claimed_failure;
-use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status};
+use citius_wire::{
+    Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status,
+};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Limit for paths with attributes. They take about 1 GB then.
 const ATTRIBUTED_PATHS_MAX: usize = if cfg!(test) { 8 } else { 1 << 22 };
+/// Limit for the extended attributes of all paths.
+const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BYTES_MAX } else { 256 << 20 };
+/// How far the clock of an under-store may be ahead. Some round up to whole seconds.
+const CLOCK_SKEW_MS_MAX: u64 = 2000;
 
 /// The attributes of one path.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -20,73 +26,127 @@ pub(super) struct AttributeEntry {
     pub(super) attributes: Attributes,
     /// The real modification time when a user set another. If it changes, another program has changed the content.
     content_modified_ms: u64,
+    /// Snapshots have it in a section of its own.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(super) details: Details,
+}
+
+/// What most entries lack.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Details {
+    /// Sorted by name.
+    extended: Vec<(String, Vec<u8>)>,
+    /// A time of day until which Citius itself may have stored or copied the content, which changes its real modification time.
+    stored_ms: Option<u64>,
+    /// Whether the next content is the target of a new symbolic link. Other content replaces a link by a file.
+    awaits_target: bool,
+}
+
+impl Details {
+    pub(super) fn bytes(&self) -> usize {
+        self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+}
+
+impl AttributeEntry {
+    fn is_empty(&self) -> bool {
+        self.attributes.is_empty() && self.details.extended.is_empty()
+    }
+
+    fn stored_at(&mut self, time_ms: Option<u64>) {
+        self.details.stored_ms = self.attributes.modified_ms.and(time_ms.or(self.details.stored_ms));
+    }
 }
 
 /// All attributes. Paths are relative to their mounts. No mount has an empty map, and no entry is empty.
 #[derive(Clone, Default)]
-pub(super) struct AttributeTable(BTreeMap<MountId, CowMap<AttributeEntry>>);
+pub(super) struct AttributeTable {
+    by_mount: BTreeMap<MountId, CowMap<AttributeEntry>>,
+    extended_bytes: usize,
+}
 
 impl AttributeTable {
     pub(super) fn iter(&self) -> impl Iterator<Item = (MountId, &String, &AttributeEntry)> {
-        self.0.iter().flat_map(|(mount, entries)| entries.iter().map(|(path, entry)| (*mount, path, entry)))
+        self.by_mount.iter().flat_map(|(mount, entries)| entries.iter().map(|(path, entry)| (*mount, path, entry)))
     }
 
+    /// Adds the entry of a path that has none.
     pub(super) fn insert(&mut self, mount: MountId, path: String, entry: AttributeEntry) {
-        if !entry.attributes.is_empty() {
-            self.0.entry(mount).or_default().insert(path, entry);
+        if !entry.is_empty() {
+            self.extended_bytes += entry.details.bytes();
+            self.by_mount.entry(mount).or_default().insert(path, entry);
         }
     }
 
     pub(super) fn remove(&mut self, mount: MountId, path: &str) -> Option<AttributeEntry> {
-        let entries = self.0.get_mut(&mount)?;
+        let entries = self.by_mount.get_mut(&mount)?;
         let entry = entries.remove(path);
         if entries.is_empty() {
-            self.0.remove(&mount);
+            self.by_mount.remove(&mount);
         }
-        entry
+        entry.inspect(|entry| self.extended_bytes -= entry.details.bytes())
+    }
+
+    /// Changes the entry of a path, or an empty one.
+    fn change(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
+        let mut entry = self.remove(mount, path).unwrap_or_default();
+        change(&mut entry);
+        if !entry.is_empty() {
+            self.insert(mount, path.to_owned(), entry);
+        }
     }
 
     pub(super) fn remove_mount(&mut self, mount: MountId) {
-        self.0.remove(&mount);
+        self.extended_bytes -= self.by_mount.remove(&mount).map_or(0, |entries| extended_bytes(entries.iter()));
     }
 
     /// Removes and returns the entries at and below a path, which is not the root of the mount.
     pub(super) fn remove_tree(&mut self, mount: MountId, path: &str) -> Vec<(String, AttributeEntry)> {
-        let Some(entries) = self.0.get_mut(&mount) else { return Vec::new() };
+        let Some(entries) = self.by_mount.get_mut(&mount) else { return Vec::new() };
         // `0` is the character after `/`.
         let mut removed = entries.remove_range(&format!("{path}/")..&format!("{path}0"));
+        self.extended_bytes -= extended_bytes(removed.iter());
         removed.extend(self.remove(mount, path).map(|entry| (path.to_owned(), entry)));
         removed
     }
 
-    /// Replaces the entries at and below `to` by those of `from`.
-    pub(super) fn rename(&mut self, mount: MountId, from: &str, to: &str) {
+    /// Replaces the entries at and below `to` by those of `from`. `copied_ms` is the time of day, if the store may have copied.
+    pub(super) fn rename(&mut self, mount: MountId, from: &str, to: &str, copied_ms: Option<u64>) {
         self.remove_tree(mount, to);
-        for (path, entry) in self.remove_tree(mount, from) {
+        for (path, mut entry) in self.remove_tree(mount, from) {
+            entry.stored_at(copied_ms);
             self.insert(mount, format!("{to}{}", &path[from.len()..]), entry);
         }
     }
 
     /// Unsets the modification time of a file that has new content.
     pub(super) fn content_changed(&mut self, mount: MountId, path: &str) {
-        if let Some(mut entry) = self.remove(mount, path) {
-            entry.attributes.modified_ms = None;
-            self.insert(mount, path.to_owned(), entry);
-        }
+        self.change(mount, path, |AttributeEntry { attributes, details, .. }| {
+            (attributes.modified_ms, details.stored_ms) = (None, None);
+            if !core::mem::take(&mut details.awaits_target) {
+                attributes.mode.take_if(|mode| *mode == SYMLINK_MODE);
+            }
+        });
+    }
+
+    /// Keeps the modification time of a file that has been persisted.
+    pub(super) fn content_stored(&mut self, mount: MountId, path: &str, time_ms: u64) {
+        self.change(mount, path, |entry| entry.stored_at(Some(time_ms)));
     }
 
     pub(super) fn validate(&self) {
         assert!(self.len() <= ATTRIBUTED_PATHS_MAX);
-        assert!(self.0.values().all(|entries| !entries.is_empty()));
-        assert!(self.iter().all(|(.., entry)| !entry.attributes.is_empty() && entry.attributes.check().is_ok()));
+        assert!(self.by_mount.values().all(|entries| !entries.is_empty()));
+        assert!(self.iter().all(|(.., entry)| !entry.is_empty() && entry.attributes.check().is_ok()));
+        assert_eq!(self.extended_bytes, extended_bytes(self.by_mount.values().flat_map(CowMap::iter)));
     }
 
     fn get(&self, mount: MountId, path: &str) -> Option<&AttributeEntry> {
-        self.0.get(&mount)?.get(path)
+        self.by_mount.get(&mount)?.get(path)
     }
 
     fn len(&self) -> usize {
-        self.0.values().map(CowMap::len).sum()
+        self.by_mount.values().map(CowMap::len).sum()
     }
 }
 
@@ -94,17 +154,23 @@ impl State {
     /// Whether any path of a mount has attributes.
     #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {
-        self.attributes.0.contains_key(&mount)
+        self.attributes.by_mount.contains_key(&mount)
     }
 
     /// The attributes of a path, whose real modification time is `content_modified_ms`. Allocates if there are any.
     pub fn attributes(&self, mount: MountId, store_path: &str, content_modified_ms: u64) -> Option<Box<Attributes>> {
-        let entry = self.attributes.get(mount, store_path)?;
+        let entry = self.attributes.get(mount, store_path).filter(|entry| !entry.attributes.is_empty())?;
         let mut attributes = Box::new(entry.attributes.clone());
-        if !is_same_time(entry.content_modified_ms, content_modified_ms) {
+        let is_own = entry.details.stored_ms.is_some_and(|time_ms| content_modified_ms <= time_ms + CLOCK_SKEW_MS_MAX);
+        if !is_own && !is_same_time(entry.content_modified_ms, content_modified_ms) {
             attributes.modified_ms = None;
         }
         Some(attributes)
+    }
+
+    /// The extended attributes of a path, sorted by name.
+    pub fn extended_attributes(&self, mount: MountId, store_path: &str) -> &[(String, Vec<u8>)] {
+        self.attributes.get(mount, store_path).map_or(&[], |entry| &entry.details.extended)
     }
 
     pub(super) fn set_attributes(
@@ -113,27 +179,68 @@ impl State {
         mount: MountId,
         change: &Attributes,
         content_modified_ms: u64,
+        now_ms: u64,
     ) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
         change.check()?;
-        if self.find_writable(&path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some()) {
-            return Err(claimed_failure(&path));
+        let store_path = self.check_attributes_of(&path, mount)?;
+        let is_written = self.namespace.find(&path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
+        // For a file that it has just published, the master knows only its own time.
+        let stored_ms = self.remote_time_ms(mount, now_ms);
+        self.attributes.change(mount, store_path, |entry| {
+            let mode = entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE && !is_written).or(change.mode);
+            entry.attributes = Attributes { mode, ..change.clone() }.or(core::mem::take(&mut entry.attributes));
+            entry.details.awaits_target |= is_written && change.mode == Some(SYMLINK_MODE);
+            if change.modified_ms.is_some() {
+                (entry.content_modified_ms, entry.details.stored_ms) = (content_modified_ms, stored_ms);
+            }
+        });
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn set_extended_attribute(&mut self, mount: MountId, change: &ExtendedChange) -> Result<Reply, Failure> {
+        let path = NamespacePath::parse(&change.path)?;
+        let store_path = self.check_attributes_of(&path, mount)?;
+        let mut details = self.attributes.get(mount, store_path).map(|entry| entry.details.clone()).unwrap_or_default();
+        let room = ALL_EXTENDED_BYTES_MAX - (self.attributes.extended_bytes - details.bytes());
+        details.extended.retain(|(name, _)| *name != change.name);
+        details.extended.extend(change.value.clone().map(|value| (change.name.clone(), value)));
+        details.extended.sort();
+        if details.bytes() > room.min(EXTENDED_BYTES_MAX) {
+            let text = format!(
+                "no room for this extended attribute of {path}: a path may have {EXTENDED_BYTES_MAX} bytes of them, and all \
+                 paths {ALL_EXTENDED_BYTES_MAX}"
+            );
+            return Err(Failure::new(Status::NoSpace, text));
         }
-        let store_path = self.store_path(mount, &path);
+        self.attributes.change(mount, store_path, |entry| entry.details = details);
+        Ok(Reply::Done)
+    }
+
+    /// The time of day, unless the mount is of a folder, which has exact times and keeps them through renames.
+    pub(super) fn remote_time_ms(&self, mount: MountId, now_ms: u64) -> Option<u64> {
+        let uri = &self.mount(mount)?.uri;
+        (!uri.starts_with('/') && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))
+    }
+
+    /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
+    fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
+        if self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some()) {
+            return Err(claimed_failure(path));
+        }
+        let store_path = self.store_path(mount, path);
         if self.attributes.get(mount, store_path).is_none() && self.attributes.len() == ATTRIBUTED_PATHS_MAX {
             let text = format!(
                 "cannot set attributes of {path}: {ATTRIBUTED_PATHS_MAX} paths have some, which is the limit; delete some of them"
             );
             return Err(Failure::new(Status::NoSpace, text));
         }
-        let mut entry = self.attributes.remove(mount, store_path).unwrap_or_default();
-        entry.attributes = change.clone().or(entry.attributes);
-        if change.modified_ms.is_some() {
-            entry.content_modified_ms = content_modified_ms;
-        }
-        self.attributes.insert(mount, store_path.to_owned(), entry);
-        Ok(Reply::Done)
+        Ok(store_path)
     }
+}
+
+fn extended_bytes<'a>(entries: impl Iterator<Item = &'a (String, AttributeEntry)>) -> usize {
+    entries.map(|(_, entry)| entry.details.bytes()).sum()
 }
 
 /// Some object stores report milliseconds in listings, but whole seconds for a single object.

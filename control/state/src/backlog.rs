@@ -244,6 +244,7 @@ impl State {
         &mut self,
         key: FileKey,
         token: &[u8],
+        now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         let PersistAttempt { id, has_intent: true, .. } = *self.backlog.attempt_mut(key) else {
@@ -252,7 +253,10 @@ impl State {
         };
         self.backlog.take_attempt(key);
         let file = self.files.remove(self.files.find(key).expect("the backlog holds files"));
-        let to = FileKey::of_version(file.mount, self.store_path(file.mount, &self.path_of(file)), token);
+        let path = self.path_of(file);
+        let store_path = self.store_path(file.mount, &path);
+        let to = FileKey::of_version(file.mount, store_path, token);
+        self.attributes.content_stored(file.mount, store_path, self.time_of_day_ms(now_ms));
         // For a writer that overwrites the file, this version is no foreign change.
         if let Some(writer) = self.namespace.links(file.inode).writer {
             self.files.change(writer, |_, write| write.replaces = Some(token.into()));

@@ -16,8 +16,8 @@ use super::intents::IntentId;
 use super::jobs::JobChange;
 use super::lineage::LineageChange;
 use citius_wire::{
-    Attributes, ClientId, ClusterId, Epoch, Failure, FileKey, Incarnation, JobId, LineageId, MacKey, Member, MountId,
-    Place, Ring, Secret, Serial, Status, WorkerId, WriteType,
+    Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, LineageId,
+    LockChange, MacKey, Member, MountId, Place, Ring, Secret, Serial, Status, WorkerId, WriteType,
 };
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -241,6 +241,15 @@ pub enum Change {
     },
     /// Drains or removes a worker, or gives a file other workers.
     Workers(Box<WorkerChange>),
+    /// Returns [`Reply::Done`].
+    SetExtendedAttribute {
+        /// The mount of the path, as the proposer resolved it.
+        mount: MountId,
+        /// The change.
+        change: Box<ExtendedChange>,
+    },
+    /// Changes or renews advisory locks. Returns [`Reply::Done`].
+    SetLocks(Box<LockChange>),
 }
 
 /// The parameters of a new write.

@@ -11,7 +11,8 @@
 //! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
-//! | `attributes` | owner, mode and times that users set |
+//! | `attributes` | owner, mode, times and extended attributes that users set |
+//! | `locks` | advisory locks on files |
 //! | `cache_rules` | pins and quotas |
 //! | `jobs`, `ttls` | jobs with their tasks; times to live, which start jobs |
 //! | `lineage/` | commands from which lost files are recomputed; checkpointing |
@@ -53,6 +54,7 @@ mod intents;
 mod jobs;
 mod key_index;
 mod lineage;
+mod locks;
 mod markers;
 mod mounts;
 mod name_changes;
@@ -130,6 +132,7 @@ pub struct State {
     write_outcomes: WriteOutcomes,
     intents: Intents,
     attributes: AttributeTable,
+    locks: locks::LockTable,
     rules: RuleTable,
     jobs: Jobs,
     ttls: TtlTable,
@@ -161,6 +164,7 @@ impl State {
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
             attributes: AttributeTable::default(),
+            locks: locks::LockTable::default(),
             rules: RuleTable::default(),
             jobs: Jobs::default(),
             ttls: TtlTable::default(),
@@ -210,14 +214,8 @@ impl State {
             Change::MountRemove { path } => self.mount_remove(path, out)?,
             Change::MountSet { path, options } => self.mount_set(path, options, out)?,
             Change::Register { member, backing, memory_bytes } => {
-                let worker = Worker {
-                    member: member.clone(),
-                    backing: backing.clone(),
-                    memory_bytes: *memory_bytes,
-                    live: true,
-                    changed_ms: now_ms,
-                };
-                self.register(worker, out)?
+                let (member, backing, memory_bytes) = (member.clone(), backing.clone(), *memory_bytes);
+                self.register(Worker { member, backing, memory_bytes, live: true, changed_ms: now_ms }, out)?
             }
             Change::WorkerGone { worker, incarnation } => {
                 self.worker_gone(WorkerIncarnation { worker: *worker, incarnation: *incarnation }, now_ms, out)
@@ -231,7 +229,7 @@ impl State {
             Change::PublishIntent { file, length, record, publisher } => {
                 self.publish_intent(*file, *length, record, *publisher, out)?
             }
-            Change::PublishDone { file, token } => self.publish_done(*file, token, out)?,
+            Change::PublishDone { file, token } => self.publish_done(*file, token, now_ms, out)?,
             Change::PublishFailed { file } => self.publish_failed(*file, out)?,
             Change::PersistRequest { path } => self.persist_request(path, now_ms)?,
             Change::PersistBegin { file, attempt, publisher } => self.persist_begin(*file, *attempt, *publisher)?,
@@ -245,10 +243,12 @@ impl State {
                 let begun = Begun { mount: *mount, caller: command.caller, versions, now_ms };
                 self.intent_begin(&begun, action, out)?
             }
-            Change::IntentDone { intent, result } => self.intent_done(*intent, result, out),
+            Change::IntentDone { intent, result } => self.intent_done(*intent, result, now_ms, out),
             Change::SetAttributes { path, mount, attributes, content_modified_ms } => {
-                self.set_attributes(path, *mount, attributes, *content_modified_ms)?
+                self.set_attributes(path, *mount, attributes, *content_modified_ms, now_ms)?
             }
+            Change::SetExtendedAttribute { mount, change } => self.set_extended_attribute(*mount, change)?,
+            Change::SetLocks(change) => self.locks.change(change, now_ms)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
             Change::FinishRecovery => self.finish_recovery(),
@@ -276,6 +276,7 @@ impl State {
         self.write_outcomes.validate();
         self.intents.validate();
         self.attributes.validate();
+        self.locks.validate();
         self.rules.validate();
         self.jobs.validate();
         self.lineage.validate();

@@ -284,6 +284,7 @@ impl State {
         &mut self,
         id: IntentId,
         result: &Result<(), Failure>,
+        now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Reply {
         // The previous leader may have logged it too.
@@ -321,12 +322,14 @@ impl State {
             self.update_rules(&intent, effects);
             self.update_ttls(&intent);
             self.lineage.names_changed(&intent.action, &paths);
+            self.locks.names_changed(&intent.action);
             match intent.action {
                 Action::Mkdir { .. } => {}
                 Action::Put { .. } => self.attributes.content_changed(intent.mount, &intent.store_path),
                 Action::Delete { .. } => drop(self.attributes.remove_tree(intent.mount, &intent.store_path)),
                 Action::Rename { .. } => {
-                    self.attributes.rename(intent.mount, &intent.store_path, &intent.store_path_to)
+                    let copied_ms = self.remote_time_ms(intent.mount, now_ms);
+                    self.attributes.rename(intent.mount, &intent.store_path, &intent.store_path_to, copied_ms)
                 }
             }
         }

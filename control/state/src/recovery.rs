@@ -94,7 +94,7 @@ impl State {
         let changes = self.intents().flat_map(|intent| intent.action.paths()).map(str::to_owned).collect();
         let interrupted = Err(Failure::new(Status::Aborted, "the masters were recovered: look at the paths"));
         for id in self.intents().map(|intent| intent.id).collect::<Vec<_>>() {
-            self.intent_done(id, &interrupted, effects);
+            self.intent_done(id, &interrupted, now_ms, effects);
         }
         let ttls: Vec<_> = self.ttls(None).filter(|ttl| ttl.action == TtlAction::Delete).collect();
         self.abandon_first_runs();

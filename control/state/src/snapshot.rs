@@ -13,7 +13,7 @@
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
-use super::attributes::AttributeEntry;
+use super::attributes::{AttributeEntry, AttributeTable, Details};
 use super::backlog::BacklogEntry;
 use super::cache_rules::Rule;
 use super::command::{MountOptions, PriorVersions, Reply};
@@ -23,6 +23,7 @@ use super::frozen::Frozen;
 use super::intents::{Intent, IntentId, Intents};
 use super::jobs::JobRecord;
 use super::lineage::Record;
+use super::locks::{HeldLocks, LockKey, LockTable};
 use super::mounts::{Mount, Mounts};
 use super::recovery::Recovery;
 use super::sessions::{Answer, Session};
@@ -31,6 +32,7 @@ use super::workers::{Worker, Workers};
 use super::{Identity, State};
 use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, WorkerId};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
@@ -89,6 +91,10 @@ enum Section {
     Recovery(Box<Recovery>),
     /// Workers that drain; since version 7.
     Draining(Vec<WorkerId>),
+    /// Since version 7.
+    AttributeDetails(Vec<(MountId, String, Details)>),
+    /// Since version 7.
+    Locks(Vec<(LockKey, HeldLocks)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -199,10 +205,8 @@ impl State {
         let records = self.lineage.by_id.clone().into_values().map(Arc::unwrap_or_clone);
         to.defer(move |to| write_all(to, records, Record::stored_bytes, Section::Lineage));
         let attributes = self.attributes.clone();
-        to.defer(move |to| {
-            let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
-            write_all(to, entries, |(_, path, _)| path.len(), Section::Attributes)
-        });
+        to.defer(move |to| write_attributes(to, &attributes));
+        write_all(to, self.locks.0.clone().into_iter(), |(_, held)| held.bytes(), Section::Locks)?;
         let sessions: Vec<_> = self.sessions.iter().map(|(client, session)| (*client, Arc::clone(session))).collect();
         to.defer(move |to| write_all(to, session_records(&sessions), SessionRecord::bytes, Section::Sessions));
         write_section(to, &Section::End)
@@ -262,6 +266,14 @@ impl NamelessState {
     }
 }
 
+fn write_attributes(to: &mut dyn Write, attributes: &AttributeTable) -> io::Result<()> {
+    let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
+    write_all(to, entries, |(_, path, _)| path.len(), Section::Attributes)?;
+    let detailed = attributes.iter().filter(|(.., entry)| entry.details != Details::default());
+    let details = detailed.map(|(mount, path, entry)| (mount, path.clone(), entry.details.clone()));
+    write_all(to, details, |(_, path, details)| path.len() + details.bytes(), Section::AttributeDetails)
+}
+
 fn write_conditions(to: &mut dyn Write, Conditions { by_file, conflicts }: Conditions) -> io::Result<()> {
     let token_bytes = |(_, condition): &(_, PersistCondition)| match condition {
         PersistCondition::Version(token) => token.len(),
@@ -300,6 +312,8 @@ struct Contents {
     intents: Vec<Intent>,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     attributes: Vec<(MountId, String, AttributeEntry)>,
+    details: BTreeMap<(MountId, String), Details>,
+    locks: LockTable,
     rules: Vec<(MountId, String, Rule)>,
     jobs: Vec<JobRecord>,
     lineage: super::lineage::Records,
@@ -335,6 +349,10 @@ impl Contents {
             Section::Intents(items) => self.intents.extend(items),
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
             Section::Attributes(items) => self.attributes.extend(items),
+            Section::AttributeDetails(items) => {
+                self.details.extend(items.into_iter().map(|(mount, path, details)| ((mount, path), details)))
+            }
+            Section::Locks(items) => self.locks.0.extend(items),
             Section::Rules(items) => self.rules.extend(items),
             Section::Jobs(items) => self.jobs.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
@@ -346,7 +364,7 @@ impl Contents {
         Ok(true)
     }
 
-    fn build(self) -> io::Result<State> {
+    fn build(mut self) -> io::Result<State> {
         let mut state = State::new();
         let scalars = self.scalars.ok_or_else(|| invalid("its scalar section is missing"))?;
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
@@ -354,6 +372,7 @@ impl Contents {
         state.time_of_day_offset_ms = self.time_of_day_offset_ms;
         state.lineage = self.lineage;
         state.conditions = self.conditions;
+        state.locks = self.locks;
         state.recovery = self.recovery;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
@@ -384,7 +403,8 @@ impl Contents {
             }
             state.write_outcomes.record(key, outcome);
         }
-        for (mount, path, entry) in self.attributes {
+        for (mount, path, mut entry) in self.attributes {
+            entry.details = self.details.remove(&(mount, path.clone())).unwrap_or_default();
             state.mount(mount).ok_or_else(|| invalid("attributes belong to no mount"))?;
             state.attributes.insert(mount, path, entry);
         }

@@ -300,11 +300,12 @@ impl State {
         &mut self,
         key: FileKey,
         token: &[u8],
+        now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         check_token(token)?;
         if let Some((file, _)) = self.backlog.attempt(key) {
-            return self.persist_done(file, token, effects);
+            return self.persist_done(file, token, now_ms, effects);
         }
         if let (None, Some(WriteOutcome::Persisted(to))) = (self.files.find(key), self.write_outcomes.get(key)) {
             return Ok(Reply::Persisted(to));

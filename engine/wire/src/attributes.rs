@@ -10,6 +10,22 @@ const MODE_MAX: u32 = 0o7777;
 /// The end of the year 9999. Programs cannot print later times.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
+/// The mode of a file that POSIX mounts show as a symbolic link to its content: `S_IFLNK | 0o777`.
+pub const SYMLINK_MODE: u32 = 0o120_777;
+/// Bytes of all names and values of the extended attributes of a path.
+pub const EXTENDED_BYTES_MAX: usize = 64 << 10;
+
+/// A change of one extended attribute.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct ExtendedChange {
+    /// The file or directory.
+    pub path: String,
+    /// The name, such as `user.origin`.
+    pub name: String,
+    /// `None` removes it.
+    pub value: Option<Vec<u8>>,
+}
+
 /// Attributes of a file or directory. `None` means that the attribute was never set; in a change, that it stays as it is.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
@@ -17,7 +33,7 @@ pub struct Attributes {
     pub owner: Option<String>,
     /// Name of the group.
     pub group: Option<String>,
-    /// Permission bits as for chmod(2), at most `0o7777`.
+    /// Permission bits as for chmod(2), at most `0o7777`; or [`SYMLINK_MODE`].
     pub mode: Option<u32>,
     /// Modification time in milliseconds since 1970. It is unset when the content changes.
     pub modified_ms: Option<u64>,
@@ -56,7 +72,7 @@ impl Attributes {
                 "owner and group must have 1 to {OWNER_BYTES_MAX} bytes and no control characters"
             ));
         }
-        if let Some(mode) = self.mode.filter(|mode| *mode > MODE_MAX) {
+        if let Some(mode) = self.mode.filter(|mode| *mode > MODE_MAX && *mode != SYMLINK_MODE) {
             return invalid(format!("the mode {mode:#o} is invalid: the largest is {MODE_MAX:#o}"));
         }
         if let Some(time_ms) = self.modified_ms.max(self.accessed_ms).filter(|time_ms| *time_ms > TIME_MS_MAX) {

@@ -20,6 +20,7 @@
 //! | `data` | messages between a client and a shard |
 //! | `meta` | messages between a client and a master |
 //! | `leases` | metadata leases, under which clients cache |
+//! | `locks` | advisory locks on files |
 //! | `stat` | a shortcut for the frames of a single `stat` |
 //! | `cluster` | messages between a worker and a master, and the counters of a shard |
 //! | `access` | whether a worker can use the under-store of a mount |
@@ -52,6 +53,7 @@ mod ids;
 mod jobs;
 mod leases;
 mod lineage;
+mod locks;
 mod masters;
 mod meta;
 mod path;
@@ -66,7 +68,7 @@ mod workers;
 
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
 pub use added::Added;
-pub use attributes::Attributes;
+pub use attributes::{Attributes, EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE};
 pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
 pub use cache::{
     CACHE_RULES_MAX, CacheRule, CacheRuleInfo, CacheUsage, DeviceUsage, MEMORY_TIER, ReadType, RuleUsage, TierUsage,
@@ -104,6 +106,7 @@ pub use lineage::{
     LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,
     LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,
 };
+pub use locks::{FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile};
 pub use masters::{
     ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTERS_MAX, MasterHealth, MasterInfo,
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,

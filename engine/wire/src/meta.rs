@@ -5,7 +5,7 @@
 //! client and serial, so a retry after a lost reply returns the result of the first attempt.
 
 use crate::access::{AccessReport, FolderComparison, FolderId};
-use crate::attributes::Attributes;
+use crate::attributes::{Attributes, ExtendedChange};
 use crate::backlog::{BacklogInfo, PersistOrders, PersistReport};
 use crate::cache::{CacheRuleInfo, DeviceUsage, ReadType};
 use crate::capability::{Redacted, WriteType};
@@ -17,6 +17,7 @@ use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Plac
 use crate::jobs::{JobOperation, JobOutcome};
 use crate::leases::{LeaseGrant, RecallPoll, Recalls};
 use crate::lineage::{LineageInfo, LineageOperation};
+use crate::locks::{FileLocks, LockChange, LockedFile};
 use crate::masters::{MastersOperation, MastersOutcome};
 use crate::ring::Ring;
 use crate::secret::Secret;
@@ -293,6 +294,19 @@ pub enum Operation {
     },
     /// Returns [`Outcome::Recalls`], or fails with `NotFound` if the session has ended.
     PollRecalls(RecallPoll),
+    /// Returns [`Outcome::ExtendedAttributes`].
+    ExtendedAttributes {
+        /// The path. One that does not exist has none.
+        path: String,
+    },
+    /// Returns [`Outcome::Done`].
+    SetExtendedAttribute(Box<ExtendedChange>),
+    /// Returns [`Outcome::Locks`].
+    Locks(Box<LockedFile>),
+    /// Returns [`Outcome::Done`], or fails with `FileBusy` if another holder has a conflicting lock.
+    SetLocks(Box<LockChange>),
+    /// Aborts the writes of a client that has died, so that their paths are free at once. Returns [`Outcome::Done`].
+    AbortWrites(ClientId),
 }
 
 impl Operation {
@@ -310,6 +324,9 @@ impl Operation {
                 | Self::Open { .. }
                 | Self::Lease { .. }
                 | Self::PollRecalls(_)
+                | Self::ExtendedAttributes { .. }
+                | Self::Locks(_)
+                | Self::AbortWrites(_)
                 | Self::MountList
                 | Self::CacheRules
                 | Self::MountCheck { .. }
@@ -370,6 +387,11 @@ impl fmt::Debug for Operation {
             Self::Open { path, .. } => ("Open", path),
             Self::Lease { path, .. } => ("Lease", path),
             Self::PollRecalls(poll) => ("PollRecalls", poll),
+            Self::ExtendedAttributes { path } => ("ExtendedAttributes", path),
+            Self::SetExtendedAttribute(change) => ("SetExtendedAttribute", &change.path),
+            Self::Locks(file) => ("Locks", &file.path),
+            Self::SetLocks(change) => ("SetLocks", &change.file.path),
+            Self::AbortWrites(client) => ("AbortWrites", client),
             Self::Create { path, .. } => ("Create", path),
             Self::Renew { file } => ("Renew", file),
             Self::Complete { file, .. } => ("Complete", file),
@@ -467,6 +489,10 @@ pub enum Outcome {
     Lease(Option<LeaseGrant>),
     /// Recalled metadata leases.
     Recalls(Recalls),
+    /// Names and values, sorted by name.
+    ExtendedAttributes(Vec<(String, Vec<u8>)>),
+    /// Advisory locks.
+    Locks(Box<FileLocks>),
 }
 
 /// The type of a directory entry.

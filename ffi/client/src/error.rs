@@ -31,7 +31,8 @@ impl Error {
         Self::new(Status::Internal, format!("a defect of Citius stopped the call, please report it: {text}"))
     }
 
-    pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
+    /// An error of a layer above the client.
+    pub fn new(status: Status, message: impl Into<String>) -> Self {
         Self(Arc::new(Detail { status, message: message.into(), path: None, address: None, source: None }))
     }
 
@@ -48,7 +49,8 @@ impl Error {
     }
 
     /// Adds the path concerned, unless the error already names one.
-    pub(crate) fn with_path(mut self, path: impl fmt::Display) -> Self {
+    #[must_use]
+    pub fn with_path(mut self, path: impl fmt::Display) -> Self {
         let detail = Arc::make_mut(&mut self.0);
         detail.path.get_or_insert_with(|| path.to_string());
         self

@@ -48,7 +48,7 @@ mod write;
 
 pub use blocking::{
     Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer, interruptible,
-    is_interrupted,
+    is_interrupted, wait,
 };
 pub use client::AsyncClient;
 pub use cluster::wait::WaitObserver;

@@ -1,6 +1,6 @@
 //! Owner, mode and times: setting them, and adding them to the replies of `stat`, `open` and listings.
 
-use citius_wire::{Attributes, Failure, FileInfo, NamespacePath};
+use citius_wire::{Attributes, Failure, FileInfo, NamespacePath, Outcome};
 
 use super::resolve::PathEntry;
 use crate::service::Service;
@@ -24,6 +24,13 @@ impl Service {
         };
         let (path, attributes) = (path.as_str().to_owned(), Box::new(attributes.clone()));
         Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
+    }
+
+    pub(super) fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        self.state(|state| {
+            let found = state.resolve(path)?;
+            Ok(Outcome::ExtendedAttributes(state.extended_attributes(found.mount.id, found.store_path).to_vec()))
+        })
     }
 
     /// Adds their attributes to the entries of a directory, whose path is relative to its mount.

@@ -65,6 +65,7 @@ impl Class {
             | Operation::Mkdir { .. }
             | Operation::Delete { .. }
             | Operation::SetAttributes { .. }
+            | Operation::SetExtendedAttribute(_)
             | Operation::SetPinned { .. }
             | Operation::SetQuota { .. }
             | Operation::Rename { .. } => Self::Name,
@@ -303,6 +304,11 @@ impl Service {
             Operation::SetAttributes { path: _, attributes } => {
                 self.prepare_set_attributes(&lock_requests[0].path, attributes).await
             }
+            Operation::SetExtendedAttribute(change) => {
+                let resolved = self.resolve_existing_or_written(&lock_requests[0].path).await?;
+                Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: change.clone() })
+            }
+            Operation::SetLocks(change) => Ok(Change::SetLocks(change.clone())),
             Operation::SetPinned { path: _, is_pinned } => {
                 self.prepare_set_pinned(&lock_requests[0].path, *is_pinned).await
             }
@@ -415,6 +421,7 @@ fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> 
         | Operation::SetQuota { path, .. } => {
             vec![request(path, LockScope::Name)?]
         }
+        Operation::SetExtendedAttribute(change) => vec![request(&change.path, LockScope::Name)?],
         // A new file needs the subtree too: a change below its path could make a directory there.
         Operation::Create { path, .. } | Operation::Delete { path, .. } => {
             vec![request(path, LockScope::Tree)?]

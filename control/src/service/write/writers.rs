@@ -1,13 +1,14 @@
-//! Reports the files that are being written, and the machines of their writers.
+//! Reports the files that are being written and the machines of their writers, and aborts those of a dead client.
 
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 
-use citius_wire::{ClientId, NamespacePath, WRITERS_LISTED_MAX, WriterInfo};
+use citius_wire::{ClientId, Failure, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo};
 use lru::LruCache;
 use parking_lot::Mutex;
 
 use crate::service::Service;
+use crate::state::{AbortReason, Change, Command};
 
 const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
 
@@ -31,6 +32,17 @@ impl ClientAddresses {
 }
 
 impl Service {
+    /// Files that are being published already are left to their workers.
+    pub(crate) async fn abort_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
+        let commands: Vec<_> = self.state(|state| {
+            let own = state.being_written().filter(|file| state.write_of(*file).is_some_and(|it| it.client == client));
+            let abort = |file| Command { caller: None, change: Change::Abort { file, reason: AbortReason::Writer } };
+            own.filter(|file| !file.is_unsettled()).map(|file| abort(file.key)).collect()
+        });
+        let mut failures = self.propose_all(&commands).await.into_iter().filter_map(Result::err);
+        failures.find(|failure| failure.status.is_retryable()).map_or(Ok(Outcome::Done), Err)
+    }
+
     /// The files that are being written at or below a path, by path.
     pub(crate) fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
         let mut writers: Vec<_> = self.state(|state| {

@@ -1,6 +1,7 @@
 //! Tests of owner, mode and times.
 
 use super::*;
+use citius_wire::{EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE};
 
 /// The paths that have a mode, relative to their mounts.
 fn modes(fixture: &Fixture) -> Vec<(&str, u32)> {
@@ -75,4 +76,49 @@ fn a_full_table_takes_changes_but_no_new_paths_until_a_mount_is_removed() {
     fixture.done(Change::MountRemove { path: "/data".to_owned() });
     fixture.done(chmod("/more", 1));
     assert_eq!(modes(&fixture), [("more", 1)]);
+}
+
+#[test]
+fn extended_attributes_are_bounded_and_survive_a_rename_and_a_restart() {
+    let set = |path: &str, bytes: Option<usize>| {
+        let change = ExtendedChange { path: path.into(), name: "n".into(), value: bytes.map(|count| vec![1; count]) };
+        Change::SetExtendedAttribute { mount: ROOT, change: Box::new(change) }
+    };
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.refused(set("/a", Some(EXTENDED_BYTES_MAX))), Status::NoSpace);
+    for at in ["/a", "/b", "/b"] {
+        fixture.done(set(at, Some(EXTENDED_BYTES_MAX - 1)));
+    }
+    assert_eq!(fixture.refused(set("/d/c", Some(1))), Status::NoSpace);
+    fixture.done(set("/a", None));
+    fixture.done(set("/d/c", Some(1)));
+    let (renamed, _) = fixture.begun(rename("/d", "/e", false));
+    fixture.finish(renamed, Ok(()));
+    fixture.restart();
+    assert_eq!(fixture.state.extended_attributes(ROOT, "e/c"), [("n".to_owned(), vec![1])]);
+}
+
+#[test]
+fn a_symbolic_link_ignores_chmod_and_ends_with_other_content() {
+    let mut fixture = Fixture::new();
+    fixture.done(Change::Create(create(key(1), "/link", WriteType::MustCache)));
+    fixture.done(chmod("/link", SYMLINK_MODE));
+    fixture.done(Change::Complete { file: key(1), length: 1 });
+    fixture.done(chmod("/link", 0o600));
+    assert_eq!(modes(&fixture), [("link", SYMLINK_MODE)]);
+    fixture.done(Change::Create(overwrite(key(2), "/link", WriteType::MustCache, None)));
+    fixture.done(Change::Complete { file: key(2), length: 1 });
+    assert_eq!(modes(&fixture), []);
+}
+
+/// rsync sets the time and then renames. The copy in the bucket has a new time, which once looked like another program's change.
+#[test]
+fn a_time_survives_a_rename_in_an_object_store() {
+    let mut fixture = Fixture::new();
+    fixture.done(set_attributes("/data/f", Attributes { modified_ms: Some(7), ..Attributes::default() }));
+    fixture.now_ms += 60_000;
+    let (renamed, _) = fixture.begun(rename("/data/f", "/data/g", false));
+    fixture.finish(renamed, Ok(()));
+    let shown = |later_ms| fixture.state.attributes(DATA, "g", fixture.now_ms + later_ms).unwrap().modified_ms;
+    assert_eq!([0, 2000, 2001].map(shown), [Some(7), Some(7), None]);
 }

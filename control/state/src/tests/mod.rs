@@ -11,6 +11,7 @@ mod copies;
 mod edge;
 mod jobs;
 mod lineage;
+mod locks;
 mod names;
 mod random;
 mod recovery;
@@ -192,6 +193,11 @@ impl Fixture {
             assert!(snapshot_without_sessions(&self.state) == before, "a refusal changes nothing");
         }
         result
+    }
+
+    /// Replaces the state by its snapshot.
+    fn restart(&mut self) {
+        self.state = State::restore(&mut &snapshot_of(&self.state)[..]).unwrap();
     }
 
     /// Applies a change as Alice. It must succeed. Returns its effects.

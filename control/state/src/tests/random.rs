@@ -488,6 +488,8 @@ fn name_of(change: &Change) -> &'static str {
         Change::Lineage(_) => "Lineage",
         Change::SetTimeOfDay { .. } => "SetTimeOfDay",
         Change::SetQuota { .. } => "SetQuota",
+        Change::SetExtendedAttribute { .. } => "SetExtendedAttribute",
+        Change::SetLocks(_) => "SetLocks",
         Change::Job(change) if matches!(**change, JobChange::Finish(..)) => "TaskFinish",
         Change::Job(_) => "Job",
         Change::Register { .. } => "Register",

@@ -170,6 +170,7 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Batch>("batch.jobs", Ok(jobs::reply()), &[]);
     members_and_writers(s);
     leases(s);
+    posix(s);
     let operations = vec![
         Operation::WallClock { worker: WorkerId(1), time_ms: NOW_MS },
         Operation::WaitReason { path: "/a".into() },
@@ -692,4 +693,23 @@ fn leases(s: &mut Samples) {
         Ok(Outcome::Recalls(Recalls { count: 3, directories: Some(vec!["/a".into()]) })),
     ];
     s.answer::<Batch>("batch.leases", Ok(BatchReply { results }), &[]);
+}
+
+fn posix(s: &mut Samples) {
+    let lock = Lock { owner: 1, first: 2, last: 3, pid: 4, is_exclusive: true, is_flock: false };
+    let file = LockedFile { holder: ClientId([5; 16]), number: 6, path: "/a".into() };
+    let change = ExtendedChange { path: "/a".into(), name: "user.b".into(), value: Some(vec![7]) };
+    let operations = vec![
+        Operation::ExtendedAttributes { path: "/a".into() },
+        Operation::SetExtendedAttribute(Box::new(change)),
+        Operation::AbortWrites(file.holder),
+        Operation::Locks(Box::new(file.clone())),
+        Operation::SetLocks(Box::new(LockChange { file, locks: vec![lock], is_held: true })),
+    ];
+    s.ask("batch.posix", &Batch { first: Serial(1), operations }, &[]);
+    let results = vec![
+        Ok(Outcome::ExtendedAttributes(vec![("user.b".into(), vec![7])])),
+        Ok(Outcome::Locks(Box::new(FileLocks { own: vec![lock], others: Vec::new() }))),
+    ];
+    s.answer::<Batch>("batch.posix", Ok(BatchReply { results }), &[]);
 }

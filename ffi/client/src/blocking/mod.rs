@@ -18,11 +18,11 @@ pub use writer::Writer;
 use crate::error::Error;
 use citius_wire::Status;
 
-/// Runs a call until it ends.
+/// Runs a call of the async interface on this thread until it ends.
 ///
 /// # Errors
 /// `TimedOut` if the thread is interrupted, which cancels the call.
-fn wait<T>(call: impl Future<Output = T>) -> Result<T, Error> {
+pub fn wait<T>(call: impl Future<Output = T>) -> Result<T, Error> {
     let output = if interrupt::was_interrupted() { None } else { citius_rpc::block_on_until(call, is_interrupted) };
     output.ok_or_else(|| Error::new(Status::TimedOut, "the call was interrupted; a change may still take effect"))
 }

@@ -35,6 +35,12 @@ impl Writer {
     }
 }
 
+impl From<AsyncWriter> for Writer {
+    fn from(writer: AsyncWriter) -> Self {
+        Self(writer)
+    }
+}
+
 impl io::Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.append(bytes)?;

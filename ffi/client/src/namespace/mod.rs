@@ -3,6 +3,7 @@
 pub(crate) mod cache;
 mod leases;
 pub(crate) mod listing;
+mod posix;
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::master::{FailedCall, error_at};

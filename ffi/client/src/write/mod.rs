@@ -1,9 +1,9 @@
 //! A file being written: its blocks, their copies, its lease, and its publication in the under-store.
 
 mod block_writer;
-mod draft;
 pub(crate) mod lease;
 mod publisher;
 mod put;
 mod replication;
+mod unfinished;
 pub(crate) mod writer;

@@ -21,14 +21,16 @@ use crate::namespace::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::version::Version;
 use crate::write::block_writer::{BlockWriter, Target};
-use crate::write::draft::{self, Draft};
 use crate::write::lease::Lease;
 use crate::write::publisher::Publisher;
 use crate::write::put::put;
 use crate::write::replication;
+use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::is_block_bytes;
-use citius_wire::{Created, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status, WriteType};
+use citius_wire::{
+    Created, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status, WriteType,
+};
 use core::fmt;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -86,7 +88,7 @@ pub struct AsyncWriter {
     /// Set during each step, so that it stays set if one is cancelled. Nobody knows then which bytes were written.
     is_interrupted: bool,
     /// After `copies`: the worker must not receive data once the master has discarded the file.
-    draft: Draft,
+    unfinished: Unfinished,
 }
 
 impl AsyncClient {
@@ -110,10 +112,10 @@ impl AsyncClient {
         let mut backlog = Retry::new(client.wait_deadline(), &client);
         let outcome = loop {
             if options.write_type != WriteType::AsyncThrough {
-                break draft::create(&client, operation, Status::is_retryable).await;
+                break unfinished::create(&client, operation, Status::is_retryable).await;
             }
             // Each attempt has a new serial, because the master accepts only the recent ones of a client.
-            match draft::create(&client, operation.clone(), |it| it.is_retryable() && it != Status::Busy).await {
+            match unfinished::create(&client, operation.clone(), |it| it.is_retryable() && it != Status::Busy).await {
                 Err(full) if full.status() == Status::Busy && full.address().is_none() => {
                     backlog.wait(full.with_path(&path)).await?
                 }
@@ -124,7 +126,7 @@ impl AsyncClient {
             Outcome::Created(created) if is_block_bytes(created.block_bytes) => *created,
             _ => return Err(client.protocol_error("its reply does not hold a created file").with_path(&path)),
         };
-        let mut draft = Draft::new(&client, created.file);
+        let mut unfinished = Unfinished::new(&client, created.file);
         let prepared = client.routes_of_epoch(created.epoch, client.deadline()).await.and_then(|routes| {
             let lease = Duration::from_millis(u64::from(created.lease_ms));
             Ok((routes, client.leases.start(&client, created.file, lease)?))
@@ -137,7 +139,7 @@ impl AsyncClient {
                 return Err(Error::new(Status::Aborted, message).with_path(&path));
             }
             Err(error) => {
-                draft.discard().await;
+                unfinished.discard().await;
                 return Err(error.with_path(&path));
             }
         };
@@ -155,7 +157,7 @@ impl AsyncClient {
             length: 0,
             failed: None,
             is_interrupted: false,
-            draft,
+            unfinished,
         })
     }
 
@@ -291,7 +293,7 @@ impl AsyncWriter {
         self.is_interrupted = true;
         let result = Box::pin(self.finish()).await;
         let version = self.record_failure(result).await?;
-        self.draft.keep();
+        self.unfinished.keep();
         Ok(Written { path: self.path.to_string(), length: self.length, version, write_type: self.created.write_type })
     }
 
@@ -303,7 +305,7 @@ impl AsyncWriter {
     /// Discards the file, unless it is complete.
     pub(crate) async fn discard(&mut self) {
         self.copies.clear();
-        self.draft.discard().await;
+        self.unfinished.discard().await;
     }
 
     /// Has the under-store copy `source`. Nothing else can be written to the file; closing it reports a failure.

@@ -219,6 +219,8 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::Init { .. }
         | Change::SetPinned { .. }
         | Change::SetQuota { .. }
+        | Change::SetExtendedAttribute { .. }
+        | Change::SetLocks(_)
         | Change::Job(_)
         | Change::SetTimeOfDay { .. }
         | Change::FinishRecovery => Vec::new(),

@@ -10,13 +10,13 @@ use citius_wire::{FileKey, Operation, Outcome, Serial, Status};
 use futures::channel::oneshot;
 use std::sync::Arc;
 
-/// Discards its file when it is dropped, unless [`Draft::keep`] was called.
-pub(super) struct Draft {
+/// Discards its file when it is dropped, unless [`Unfinished::keep`] was called.
+pub(super) struct Unfinished {
     client: Arc<ClientInner>,
     file: Option<FileKey>,
 }
 
-impl Draft {
+impl Unfinished {
     pub(super) fn new(client: &Arc<ClientInner>, file: FileKey) -> Self {
         Self { client: Arc::clone(client), file: Some(file) }
     }
@@ -42,7 +42,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for Unfinished {
     fn drop(&mut self) {
         self.start_discarding();
     }
@@ -77,7 +77,7 @@ impl Drop for UnansweredCreate<'_> {
             if let Ok(Outcome::Created(created)) =
                 client.execute_retrying(serial, create, client.deadline(), |_| false).await
             {
-                drop(Draft::new(&client, created.file));
+                drop(Unfinished::new(&client, created.file));
             }
         };
         drop(self.client.config.runtime.spawn(Box::pin(discard)));

@@ -1,0 +1,115 @@
+//! Advisory locks. `citius_wire` describes the protocol.
+//!
+//! They are in the log, so a new leader needs no grace period in which holders claim them again.
+//!
+//! Invariant: no two holders have locks on one path that exclude each other.
+
+use super::State;
+use super::command::{Action, Reply};
+use citius_wire::{
+    ClientId, Failure, FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile, NamespacePath, Status,
+    is_at_or_below,
+};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Limit for pairs of a holder and a file. Each change of locks or names visits all of them.
+const LOCKED_FILES_MAX: usize = if cfg!(test) { 4 } else { 16 << 10 };
+
+/// A holder, and its number of a file.
+pub(super) type LockKey = (ClientId, u64);
+
+/// The locks of one holder on one file.
+#[derive(Archive, Serialize, Deserialize, Clone)]
+pub(super) struct HeldLocks {
+    /// `None` once the file is deleted or replaced by a rename.
+    path: Option<String>,
+    locks: Vec<Lock>,
+    until_ms: u64,
+}
+
+impl HeldLocks {
+    pub(super) fn bytes(&self) -> usize {
+        self.path.as_ref().map_or(0, String::len) + size_of_val(&self.locks[..])
+    }
+
+    fn excludes(&self, locks: &[Lock]) -> bool {
+        self.locks.iter().any(|held| locks.iter().any(|lock| lock.excludes(held)))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct LockTable(pub(super) BTreeMap<LockKey, HeldLocks>);
+
+impl LockTable {
+    pub(super) fn change(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
+        let LockChange { file, locks, is_held } = change;
+        let (key, name) = ((file.holder, file.number), NamespacePath::parse(&file.path)?);
+        let is_known = self.0.contains_key(&key);
+        if *is_held && !is_known {
+            let text = format!("the locks on {name} are lost, because they were not renewed in time: open it again");
+            return Err(Failure::new(Status::Aborted, text));
+        }
+        if locks.is_empty() {
+            self.0.remove(&key);
+            return Ok(Reply::Done);
+        }
+        let path = if *is_held { self.0[&key].path.clone() } else { Some(name.to_string()) };
+        let rivals: Vec<_> = self.others(key, path.as_deref()).filter(|(_, held)| held.excludes(locks)).collect();
+        if rivals.iter().any(|(_, held)| now_ms < held.until_ms) {
+            return Err(Failure::new(Status::FileBusy, format!("{name} is locked by another mount: try again later")));
+        }
+        let mut ended: Vec<_> = rivals.into_iter().map(|(key, _)| *key).collect();
+        let is_full = !is_known && self.0.len() == LOCKED_FILES_MAX;
+        if is_full {
+            ended.extend(self.0.iter().filter(|(_, held)| held.until_ms <= now_ms).map(|(key, _)| *key));
+        }
+        if locks.len() > LOCKS_MAX || is_full && ended.is_empty() {
+            let text = format!("cannot lock {name}: the limits are {LOCKED_FILES_MAX} files of {LOCKS_MAX} locks each");
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        ended.iter().for_each(|key| drop(self.0.remove(key)));
+        self.0.insert(key, HeldLocks { path, locks: locks.clone(), until_ms: now_ms + LOCK_LEASE.as_millis() as u64 });
+        Ok(Reply::Done)
+    }
+
+    /// Lets locks stay with their files.
+    pub(super) fn names_changed(&mut self, action: &Action) {
+        let (moved, gone) = match action {
+            Action::Delete { path, .. } => (None, path),
+            Action::Rename { from, to, .. } => (Some(from), to),
+            Action::Mkdir { .. } | Action::Put { .. } => return,
+        };
+        for held in self.0.values_mut() {
+            held.path = held.path.take().and_then(|path| match moved {
+                Some(from) if is_at_or_below(&path, from) => Some(format!("{gone}{}", &path[from.len()..])),
+                _ => Some(path).filter(|path| !is_at_or_below(path, gone)),
+            });
+        }
+    }
+
+    pub(super) fn validate(&self) {
+        assert!(self.0.len() <= LOCKED_FILES_MAX);
+        for (key, held) in &self.0 {
+            assert!(!self.others(*key, held.path.as_deref()).any(|(_, other)| other.excludes(&held.locks)));
+        }
+    }
+
+    fn others(&self, own: LockKey, path: Option<&str>) -> impl Iterator<Item = (&LockKey, &HeldLocks)> {
+        self.0.iter().filter(move |(key, held)| **key != own && path.is_some() && held.path.as_deref() == path)
+    }
+}
+
+impl State {
+    /// The advisory locks on a file.
+    pub fn locks(&self, file: &LockedFile, now_ms: u64) -> FileLocks {
+        let key = (file.holder, file.number);
+        let own = self.locks.0.get(&key);
+        let others = self.locks.others(key, own.map_or(Some(&file.path), |held| held.path.as_deref()));
+        let others = others.filter(|(_, held)| now_ms < held.until_ms).flat_map(|(_, held)| &held.locks);
+        FileLocks {
+            own: own.map(|held| held.locks.clone()).unwrap_or_default(),
+            others: others.take(LOCKS_MAX).copied().collect(),
+        }
+    }
+}

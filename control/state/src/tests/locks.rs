@@ -1,0 +1,62 @@
+//! Tests of advisory locks.
+
+use super::*;
+use citius_wire::{LOCK_LEASE, Lock, LockChange, LockedFile};
+
+const WRITE: Lock = Lock { owner: 1, first: 0, last: 9, pid: 1, is_exclusive: true, is_flock: false };
+const READ: Lock = Lock { is_exclusive: false, ..WRITE };
+const LOCK_MS: u64 = LOCK_LEASE.as_millis() as u64;
+
+fn set(holder: u8, path: &str, locks: &[Lock], is_held: bool) -> Change {
+    let file = LockedFile { holder: ClientId([holder; 16]), number: 7, path: path.to_owned() };
+    Change::SetLocks(Box::new(LockChange { file, locks: locks.to_vec(), is_held }))
+}
+
+#[test]
+fn only_overlapping_locks_of_one_kind_conflict_also_after_a_restart() {
+    let mut fixture = Fixture::new();
+    fixture.done(set(1, "/f", &[READ], false));
+    fixture.restart();
+    assert_eq!(fixture.refused(set(2, "/f", &[Lock { first: 9, ..WRITE }], false)), Status::FileBusy);
+    fixture.done(set(2, "/f", &[READ, Lock { first: 10, last: 10, ..WRITE }, Lock { is_flock: true, ..WRITE }], false));
+    fixture.done(set(1, "/f", &[], true));
+    fixture.done(set(2, "/f", &[WRITE], true));
+}
+
+#[test]
+fn a_silent_holder_loses_its_locks_only_to_a_rival_and_is_told() {
+    let mut fixture = Fixture::new();
+    fixture.done(set(1, "/f", &[WRITE], false));
+    fixture.now_ms += 10 * LOCK_MS;
+    fixture.done(set(1, "/f", &[WRITE], true));
+    fixture.now_ms += LOCK_MS - 1;
+    assert_eq!(fixture.refused(set(2, "/f", &[READ], false)), Status::FileBusy);
+    fixture.now_ms += 1;
+    fixture.done(set(2, "/f", &[READ], false));
+    fixture.done(set(2, "/f", &[], true));
+    assert_eq!(fixture.refused(set(1, "/f", &[WRITE], true)), Status::Aborted);
+}
+
+#[test]
+fn locks_stay_with_a_renamed_or_deleted_file() {
+    let mut fixture = Fixture::new();
+    fixture.done(set(1, "/d/f", &[WRITE], false));
+    let (renamed, _) = fixture.begun(rename("/d", "/e", false));
+    fixture.finish(renamed, Ok(()));
+    fixture.done(set(2, "/d/f", &[WRITE], false));
+    fixture.done(set(1, "/d/f", &[WRITE], true));
+    assert_eq!(fixture.refused(set(3, "/e/f", &[WRITE], false)), Status::FileBusy);
+    let (deleted, _) = fixture.begun(delete("/e", true));
+    fixture.finish(deleted, Ok(()));
+    fixture.done(set(3, "/e/f", &[WRITE], false));
+    fixture.done(set(1, "/d/f", &[WRITE], true));
+}
+
+#[test]
+fn a_full_table_drops_only_ended_leases() {
+    let mut fixture = Fixture::new();
+    (1..=4).for_each(|holder| drop(fixture.done(set(holder, "/f", &[READ], false))));
+    assert_eq!(fixture.refused(set(5, "/g", &[READ], false)), Status::NoSpace);
+    fixture.now_ms += LOCK_MS;
+    fixture.done(set(5, "/g", &[READ], false));
+}

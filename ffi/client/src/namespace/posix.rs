@@ -1,0 +1,69 @@
+//! What a POSIX mount needs of the master besides files: extended attributes, advisory locks, and a clean start after a crash.
+
+use super::parse_path;
+use crate::client::AsyncClient;
+use crate::error::Error;
+use citius_wire::{
+    ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileLocks, LOCKS_MAX, LockChange, LockedFile, NamespacePath,
+    Operation, Outcome, Status,
+};
+
+impl AsyncClient {
+    /// The names and values of the extended attributes of a path, sorted by name. A path that does not exist has none.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn extended_attributes(&self, path: &str) -> Result<Vec<(String, Vec<u8>)>, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::ExtendedAttributes { path: path.to_string() }, &path).await? {
+            Outcome::ExtendedAttributes(attributes) => Ok(attributes),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Sets an extended attribute, or removes it if `value` is `None`. It is kept like owner and mode.
+    ///
+    /// # Errors
+    /// `NoSpace` if the path would have more than 64 KiB of them. Otherwise as [`AsyncClient::set_attributes`].
+    pub async fn set_extended_attribute(&self, path: &str, name: &str, value: Option<&[u8]>) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        if name.len() + value.map_or(0, <[u8]>::len) > EXTENDED_BYTES_MAX {
+            let text = format!("an extended attribute may have {EXTENDED_BYTES_MAX} bytes");
+            return Err(Error::new(Status::NoSpace, text).with_path(path));
+        }
+        let change = ExtendedChange { path: path.to_string(), name: name.to_owned(), value: value.map(Vec::from) };
+        self.execute_expecting_done(Operation::SetExtendedAttribute(Box::new(change)), &path).await
+    }
+
+    /// The advisory locks on a file.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn locks(&self, file: LockedFile) -> Result<FileLocks, Error> {
+        let path = parse_path(&file.path)?;
+        match self.execute(Operation::Locks(Box::new(file)), &path).await? {
+            Outcome::Locks(locks) => Ok(*locks),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Replaces or renews the advisory locks of a holder on a file. It does not wait for other holders.
+    ///
+    /// # Errors
+    /// `FileBusy` if another holder has a conflicting lock, `Aborted` if earlier locks were lost, `NoSpace` for too many locks.
+    pub async fn set_locks(&self, change: LockChange) -> Result<(), Error> {
+        let path = parse_path(&change.file.path)?;
+        if change.locks.len() > LOCKS_MAX {
+            return Err(Error::new(Status::NoSpace, format!("a file may have {LOCKS_MAX} locks")).with_path(path));
+        }
+        self.execute_expecting_done(Operation::SetLocks(Box::new(change)), &path).await
+    }
+
+    /// Discards the unfinished files of a client that has died. Their paths would be busy until its leases end.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn abort_writes_of(&self, client: ClientId) -> Result<(), Error> {
+        self.execute_expecting_done(Operation::AbortWrites(client), &NamespacePath::root()).await
+    }
+}
