@@ -1,14 +1,17 @@
-"""Starts the servers of a measurement on free ports of 127.0.0.1, and stops them at the end of a `with` block."""
+"""Starts the servers of a measurement or a test on free ports of 127.0.0.1, and stops them at the end of a `with` block."""
 
 import contextlib
+import multiprocessing
 import os
+import select
 import socket
+import socketserver
 import subprocess
 import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -37,8 +40,8 @@ class Citius:
         """Runs a command of the `citius` program."""
         subprocess.run([self.program, "--home", self.home, "--quiet", *arguments], check=True, stdout=subprocess.DEVNULL)
 
-    def mount(self, path: str, bucket: Bucket, **more_options: str) -> None:
-        """Mounts a bucket that nobody else changes, so its metadata stays cached."""
+    def mount(self, path: str, bucket: Bucket, sync_interval: str | None = "1h", **more_options: str) -> None:
+        """Mounts a bucket. Its metadata stays cached, unless `sync_interval` is None for the default."""
         options = {
             "aws_endpoint": bucket.endpoint,
             "aws_region": bucket.region,
@@ -48,7 +51,8 @@ class Citius:
             **more_options,
         }
         flags = [f"--option={name}={value}" for name, value in options.items()]
-        self.run("mount", "add", path, f"s3://{bucket.name}", "--sync-interval=1h", *flags)
+        flags += [f"--sync-interval={sync_interval}"] if sync_interval else []
+        self.run("mount", "add", path, f"s3://{bucket.name}", *flags)
 
 
 @contextlib.contextmanager
@@ -92,6 +96,34 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
     with _running(command, data / "log", create_bucket):
         yield bucket
+
+
+@contextlib.contextmanager
+def delayed(bucket: Bucket, seconds: float) -> Iterator[Bucket]:
+    """The bucket behind a proxy that delays the start of each response."""
+
+    def relay(client: socket.socket, *_: object) -> None:
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", int(bucket.endpoint.split(":")[2]))) as store:
+            for end in client, store:
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            previous = None
+            while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
+                if source is store and previous is client:
+                    time.sleep(seconds)
+                (client if source is store else store).sendall(data)
+                previous = source
+
+    class Proxy(socketserver.ThreadingTCPServer):
+        daemon_threads, request_queue_size = True, 128
+
+    with Proxy(("127.0.0.1", 0), relay) as proxy:
+        # A thread could not run while this process holds the interpreter's lock for a page fault in a mount.
+        process = multiprocessing.get_context("fork").Process(target=proxy.serve_forever, daemon=True)
+        process.start()
+        try:
+            yield replace(bucket, endpoint=f"http://127.0.0.1:{proxy.server_address[1]}")
+        finally:
+            process.kill()
 
 
 def _free_ports(count: int) -> list[int]:

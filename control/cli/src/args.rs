@@ -2,6 +2,7 @@
 
 mod attributes;
 mod cache_control;
+mod fuse;
 mod jobs;
 mod lineage;
 mod masters;
@@ -12,6 +13,7 @@ mod workers;
 
 pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
+pub(crate) use fuse::{FuseArgs, FuseServerArgs, from_fstab};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
@@ -106,6 +108,16 @@ pub(crate) enum Command {
     /// It needs the address of a master (--master) and the token of that master (--token-file). Each worker needs a home
     /// directory of its own.
     Worker(WorkerArgs),
+    /// Mount the namespace as a folder, for any program.
+    ///
+    /// A file that is closed on one host is seen by the next open on any host. Ctrl-C or SIGTERM unmounts. SIGHUP continues
+    /// with an upgraded program while files stay open. See docs/mount.md.
+    Fuse(FuseArgs),
+    /// Answer the calls of a mounted folder.
+    ///
+    /// `citius fuse` starts this process by itself, and again whenever it ends.
+    #[command(hide = true)]
+    FuseServer(FuseServerArgs),
     /// Run three masters and two workers on this machine, to try failures.
     ///
     /// Each is a process that you can kill; it comes back after 10 seconds. Other commands find the cluster by its home.
@@ -382,6 +394,17 @@ pub(crate) enum WriteTypeFlag {
     MustCache,
     /// On two workers, or on the disk of the only one; written to the under-store in the background.
     AsyncThrough,
+}
+
+impl From<WriteTypeFlag> for citius_client::WriteType {
+    fn from(flag: WriteTypeFlag) -> Self {
+        match flag {
+            WriteTypeFlag::CacheThrough => Self::CacheThrough,
+            WriteTypeFlag::Through => Self::Through,
+            WriteTypeFlag::MustCache => Self::MustCache,
+            WriteTypeFlag::AsyncThrough => Self::AsyncThrough,
+        }
+    }
 }
 
 #[derive(Args, Debug)]

@@ -5,7 +5,7 @@
 //! | `args` | every command and flag, with its help text |
 //! | `settings` | the configuration file, and the source of each value |
 //! | `home` | the directory with all state of a process |
-//! | `serve/` | `local`, `master`, `worker`: creates and connects the services |
+//! | `serve/` | `local`, `master`, `worker`, `fuse`: creates and connects the services |
 //! | `command/` | the other commands, one file for each or for a few related ones |
 //! | `mode` | permission bits, as `chmod` changes and `ls` shows them |
 //! | `signals` | SIGINT and SIGTERM |
@@ -41,7 +41,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const LOG_FILTER_DEFAULT: &str = "warn,glommio=error,openraft=off,hdfs_native=off,rustls_platform_verifier=off";
 
 fn main() -> ExitCode {
-    let arguments: Vec<_> = std::env::args_os().collect();
+    let arguments = args::from_fstab(std::env::args_os().collect());
     // Arguments that cannot be parsed may still include --json.
     let has_json = arguments.iter().any(|argument| argument == "--json");
     let (mut cli, matches, settings) = match parse(&arguments, has_json) {
@@ -74,6 +74,8 @@ fn main() -> ExitCode {
         (Command::Worker(args), _) => serve::run_worker(&cli.global, args, settings),
         (Command::Playground(args), Some((_, matches))) => serve::playground::run(&cli.global, args, matches),
         (Command::Supervise(args), _) => serve::runners::supervise(args),
+        (Command::Fuse(args), _) => serve::fuse::run(&cli.global, args, &arguments),
+        (Command::FuseServer(args), _) => serve::fuse::run_server(&cli.global, args),
         (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
         _ => command::run(&mut cli),
     };

@@ -3,7 +3,8 @@
 use crate::arguments::{SizedStruct, array, check, free, give, object, read_options, take, text};
 use crate::client::CitiusClient;
 use crate::error::{Failure, call};
-use citius_client::{CreateOptions, WriteType, Writer};
+use citius_client::{CreateOptions, WriteType};
+use citius_vfs::{BlockingDraft, OpenMode, SpoolSpace};
 use core::ffi::{c_char, c_int, c_void};
 use std::sync::{Mutex, PoisonError};
 
@@ -17,8 +18,8 @@ pub const CITIUS_WRITE_MUST_CACHE: u32 = 3;
 /// under-store in the background.
 pub const CITIUS_WRITE_ASYNC_THROUGH: u32 = 4;
 
-/// A file being written, from start to end. No reader sees it before it is closed.
-pub struct CitiusWriter(Mutex<Writer>);
+/// A file being written. No reader sees the changes before it is closed or synced.
+pub struct CitiusWriter(Mutex<BlockingDraft>);
 
 /// Options of citius_create(). Fields that are 0 have defaults.
 #[repr(C)]
@@ -41,7 +42,7 @@ unsafe impl SizedStruct for CitiusCreateOptions {
     const BYTES_MIN: usize = size_of::<Self>();
 }
 
-/// Creates a file for writing. options may be NULL.
+/// Creates a file for writing from start to end. options may be NULL.
 ///
 /// Errors: -EEXIST, -ENOENT if the parent directory does not exist, -EBUSY if another writer has the path, -EROFS.
 ///
@@ -54,6 +55,37 @@ pub unsafe extern "C" fn citius_create(
     options: *const CitiusCreateOptions,
     writer: *mut *mut CitiusWriter,
 ) -> c_int {
+    // SAFETY: The caller's promise is the same.
+    unsafe { open(client, path, options, writer, false) }
+}
+
+/// Opens a file to append to it, write anywhere in it or truncate it. It is created if it is missing, and emptied if overwrite is
+/// set. The changes wait in TMPDIR. options may be NULL.
+///
+/// Errors: as citius_create().
+///
+/// # Safety
+/// Pointers must be valid or NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn citius_edit(
+    client: *const CitiusClient,
+    path: *const c_char,
+    options: *const CitiusCreateOptions,
+    writer: *mut *mut CitiusWriter,
+) -> c_int {
+    // SAFETY: The caller's promise is the same.
+    unsafe { open(client, path, options, writer, true) }
+}
+
+/// # Safety
+/// Pointers must be valid or NULL.
+unsafe fn open(
+    client: *const CitiusClient,
+    path: *const c_char,
+    options: *const CitiusCreateOptions,
+    writer: *mut *mut CitiusWriter,
+    is_edit: bool,
+) -> c_int {
     call(|| {
         // SAFETY: The caller passes valid pointers or NULL.
         let (client, path, options) =
@@ -65,7 +97,9 @@ pub unsafe extern "C" fn citius_create(
             write_type: write_type(options.write_type)?,
             block_bytes: options.block_bytes,
         };
-        let created = client.0.create(path, options)?;
+        let mode = if is_edit && !options.overwrite { OpenMode::ExistingOrCreate } else { OpenMode::Create };
+        let space = if is_edit { SpoolSpace::temporary() } else { SpoolSpace::none() };
+        let created = BlockingDraft::open(&client.0, path, mode, options, space)?;
         // SAFETY: The caller passes a valid pointer.
         unsafe { give(writer, CitiusWriter(Mutex::new(created))) };
         Ok(0)
@@ -95,15 +129,63 @@ pub unsafe extern "C" fn citius_write(writer: *mut CitiusWriter, buffer: *const 
     call(|| {
         // SAFETY: The caller passes valid pointers or NULL.
         let (writer, buffer) = unsafe { (object(writer, "writer")?, array(buffer.cast::<u8>(), length, "buffer")?) };
-        writer.0.lock().map_err(stopped)?.append(buffer)?;
+        writer.0.lock().map_err(stopped)?.write(buffer, None)?;
         Ok(length as i64)
+    })
+}
+
+/// As citius_write(), at an offset in bytes. A gap reads as zeros. Only a writer of citius_edit() can go back.
+///
+/// # Safety
+/// As `citius_write`.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn citius_pwrite(
+    writer: *mut CitiusWriter,
+    buffer: *const c_void,
+    length: usize,
+    offset: u64,
+) -> i64 {
+    call(|| {
+        // SAFETY: The caller passes valid pointers or NULL.
+        let (writer, buffer) = unsafe { (object(writer, "writer")?, array(buffer.cast::<u8>(), length, "buffer")?) };
+        writer.0.lock().map_err(stopped)?.write(buffer, Some(offset))?;
+        Ok(length as i64)
+    })
+}
+
+/// Cuts a file of citius_edit() to a length in bytes, or extends it with zeros.
+///
+/// Errors: as citius_write().
+///
+/// # Safety
+/// `writer` must be a handle that was not freed, or NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn citius_writer_truncate(writer: *mut CitiusWriter, length: u64) -> c_int {
+    call(|| {
+        // SAFETY: The caller's promise is the same.
+        unsafe { object(writer, "writer") }?.0.lock().map_err(stopped)?.set_length(length)?;
+        Ok(0)
+    })
+}
+
+/// As citius_writer_close(), but the writer stays open. Each call after a change writes the whole file anew.
+///
+/// # Safety
+/// `writer` must be a handle that was not freed, or NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn citius_writer_sync(writer: *mut CitiusWriter) -> c_int {
+    call(|| {
+        // SAFETY: The caller's promise is the same.
+        unsafe { object(writer, "writer") }?.0.lock().map_err(stopped)?.publish()?;
+        Ok(0)
     })
 }
 
 /// Completes a file and frees the writer, also if it fails. When this returns 0, the data is where the write type requires
 /// it, and readers see the file.
 ///
-/// Errors: as citius_write(). The file is then not acknowledged.
+/// Errors: as citius_write(); -EBUSY if another client has changed a file that this one has not only appended to. The file is
+/// then not acknowledged.
 ///
 /// # Safety
 /// `writer` must be a handle that was not freed, or NULL.
@@ -112,7 +194,7 @@ pub unsafe extern "C" fn citius_writer_close(writer: *mut CitiusWriter) -> c_int
     call(|| {
         // SAFETY: The caller's promise is the same.
         let writer = unsafe { take(writer, "writer") }?;
-        writer.0.into_inner().map_err(stopped)?.close()?;
+        writer.0.into_inner().map_err(stopped)?.publish()?;
         Ok(0)
     })
 }

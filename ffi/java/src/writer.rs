@@ -3,7 +3,8 @@
 use crate::client::optional_text;
 use crate::error::{Exception, Failure, call, placing};
 use crate::handles;
-use citius_client::{Client, CreateOptions, Error, WriteType, Writer};
+use citius_client::{Client, CreateOptions, Error, WriteType};
+use citius_vfs::{BlockingDraft, OpenMode, SpoolSpace};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 const PIECE_BYTES: usize = 1 << 20;
 
 /// `None` once it was closed.
-type SharedWriter = Mutex<Option<Writer>>;
+type SharedWriter = Mutex<Option<BlockingDraft>>;
 
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn create<'local>(
@@ -25,16 +26,37 @@ pub fn create<'local>(
     write_type: JString<'local>,
 ) -> i64 {
     call(env, &class, |env| {
-        let write_type = optional_text(env, &write_type)?
-            .map(|name| name.parse::<WriteType>())
-            .transpose()
-            .map_err(Error::from)?
-            .unwrap_or_default();
-        let options = CreateOptions { overwrite, parents, write_type, ..CreateOptions::default() };
-        let created = handles::get::<Client>(client)?.create(&path.try_to_string(env)?, options);
-        let writer = created.map_err(placing)?;
-        Ok(handles::keep(SharedWriter::new(Some(writer))))
+        let options = CreateOptions { overwrite, parents, ..options(optional_text(env, &write_type)?)? };
+        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let created = BlockingDraft::open(&client, &path, OpenMode::Create, options, SpoolSpace::none());
+        Ok(handles::keep(SharedWriter::new(Some(created.map_err(placing)?))))
     })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn edit<'local>(
+    env: EnvUnowned<'local>,
+    class: JClass<'local>,
+    client: i64,
+    path: JString<'local>,
+    write_type: JString<'local>,
+) -> i64 {
+    call(env, &class, |env| {
+        let options = options(optional_text(env, &write_type)?)?;
+        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let opened = BlockingDraft::open(&client, &path, OpenMode::Existing, options, SpoolSpace::temporary())?;
+        Ok(handles::keep(SharedWriter::new(Some(opened))))
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn truncate<'local>(env: EnvUnowned<'local>, class: JClass<'local>, writer: i64, length: i64) {
+    call(env, &class, |_| with_draft(writer, |draft| draft.set_length(length.cast_unsigned())))
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn publish<'local>(env: EnvUnowned<'local>, class: JClass<'local>, writer: i64) {
+    call(env, &class, |_| with_draft(writer, BlockingDraft::publish))
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
@@ -57,7 +79,7 @@ pub fn write<'local>(
             source.get_region(env, offset, piece)?;
             // SAFETY: Every byte is valid as either type, and the slice has the same address and length.
             let bytes = unsafe { core::slice::from_raw_parts(piece.as_ptr().cast::<u8>(), piece.len()) };
-            writer.append(bytes)?;
+            writer.write(bytes, None)?;
             offset += piece.len() as i32;
             left -= piece.len();
         }
@@ -70,10 +92,19 @@ pub fn complete<'local>(env: EnvUnowned<'local>, class: JClass<'local>, writer: 
     call(env, &class, |_| {
         let shared = handles::get::<SharedWriter>(writer)?;
         handles::release(writer);
-        let writer = shared.lock().take().ok_or_else(closed)?;
-        writer.close()?;
+        let mut writer = shared.lock().take().ok_or_else(closed)?;
+        writer.publish()?;
         Ok(())
     })
+}
+
+fn options(write_type: Option<String>) -> Result<CreateOptions, Error> {
+    let write_type = write_type.map(|name| name.parse::<WriteType>()).transpose()?.unwrap_or_default();
+    Ok(CreateOptions { write_type, ..CreateOptions::default() })
+}
+
+fn with_draft(writer: i64, change: impl FnOnce(&mut BlockingDraft) -> Result<(), Error>) -> Result<(), Failure> {
+    Ok(change(handles::get::<SharedWriter>(writer)?.lock().as_mut().ok_or_else(closed)?)?)
 }
 
 fn closed() -> Failure {

@@ -12,6 +12,7 @@ use citius_client::{
     Attributes, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageSpec,
     Location, Status, Token, WaitObserver, Walk, WalkError, WriteType,
 };
+use citius_vfs::{BlockingDraft, OpenMode, SpoolSpace};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -242,11 +243,17 @@ impl Client {
         Reader::open(py, Arc::clone(&self.0), path.to_string())
     }
 
-    /// Creates a file, and its parent directories.
-    #[pyo3(signature = (path, overwrite, write_type=None))]
-    fn create(&self, py: Python<'_>, path: PathText, overwrite: bool, write_type: Option<&str>) -> PyResult<Writer> {
-        let options = create_options(overwrite, write_type)?;
-        self.call(py, |client| client.create(&path, options)).map(Writer::new)
+    /// Opens a file for writing, in a mode of Python's `open`. Creates missing parent directories.
+    #[pyo3(signature = (path, mode, write_type=None))]
+    fn open_writer(&self, py: Python<'_>, path: PathText, mode: &str, write_type: Option<&str>) -> PyResult<Writer> {
+        let options = create_options(!mode.starts_with('x'), write_type)?;
+        let space = if mode.contains(['a', '+']) { SpoolSpace::temporary() } else { SpoolSpace::none() };
+        let mode = match mode.chars().next() {
+            Some('a') => OpenMode::ExistingOrCreate,
+            Some('r') => OpenMode::Existing,
+            _ => OpenMode::Create,
+        };
+        self.call(py, |client| BlockingDraft::open(client, &path, mode, options, space)).map(Writer::new)
     }
 }
 

@@ -4,6 +4,7 @@ use crate::buffer::Buffer;
 use crate::call::{call, os_error};
 use crate::process::ProcessOwned;
 use citius_client::{Error, is_interrupted};
+use citius_vfs::BlockingDraft;
 use parking_lot::ReentrantMutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -14,9 +15,9 @@ use std::time::Duration;
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The writer, or its failure. `None` after it was closed or discarded.
-type State = Option<Result<citius_client::Writer, Error>>;
+type State = Option<Result<BlockingDraft, Error>>;
 
-/// Writes a file from start to end. Readers see it when it is closed.
+/// Writes a file. Readers see the changes when it is closed.
 #[pyclass(frozen, module = "citius._citius")]
 pub(crate) struct Writer {
     /// Locked only by threads that are detached from the interpreter, because writes block. A forked process does not touch the
@@ -26,7 +27,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Makes a writer accessible to Python.
-    pub(crate) fn new(writer: citius_client::Writer) -> Self {
+    pub(crate) fn new(writer: BlockingDraft) -> Self {
         Self { state: ProcessOwned::new(ReentrantMutex::new(RefCell::new(Some(Ok(writer))))) }
     }
 
@@ -51,36 +52,60 @@ impl Writer {
             .map(Some)
             .ok_or_else(|| PyRuntimeError::new_err("a signal handler cannot use the file whose call it interrupts"))
     }
+
+    /// Runs `action` on the open file. Its failure is final.
+    fn with_draft<T: Send>(
+        &self,
+        py: Python<'_>,
+        action: impl FnOnce(&mut BlockingDraft) -> Result<T, Error> + Send,
+    ) -> PyResult<T> {
+        let result = self.with_state(py, |state| {
+            let Some(draft) = state else { return Ok(None) };
+            let result = action(draft.as_mut().map_err(|error| error.clone())?);
+            // Discards the file within this call. After Ctrl-C, a later one would wait for a silent master again.
+            result.map(Some).inspect_err(|error| *draft = Err(error.clone()))
+        })?;
+        let result =
+            result.ok_or_else(|| os_error(libc::EBADF, "the file is being written by the parent of this process"))?;
+        result.ok_or_else(|| PyValueError::new_err("write to closed file"))
+    }
 }
 
 #[pymethods]
 impl Writer {
-    /// Appends all bytes of a buffer, and returns their number.
-    fn write(&self, py: Python<'_>, buffer: &Bound<'_, PyAny>) -> PyResult<usize> {
+    /// Writes all bytes of a buffer at an offset, or at the end, and returns their number.
+    #[pyo3(signature = (buffer, offset=None))]
+    fn write(&self, py: Python<'_>, buffer: &Bound<'_, PyAny>, offset: Option<u64>) -> PyResult<usize> {
         let buffer = Buffer::new(buffer)?;
         let bytes = buffer.bytes();
-        let is_open = self.with_state(py, |state| {
-            let Some(writer) = state else { return Ok(false) };
-            let appended = writer.as_mut().map_err(|error| error.clone())?.append(bytes);
-            // Discards the file within this call. After Ctrl-C, a later one would wait for a silent master again.
-            appended.map(|()| true).inspect_err(|error| *writer = Err(error.clone()))
-        })?;
-        match is_open {
-            Some(true) => Ok(bytes.len()),
-            Some(false) => Err(PyValueError::new_err("write to closed file")),
-            None => Err(os_error(libc::EBADF, "the file is being written by the parent of this process")),
-        }
+        self.with_draft(py, |draft| draft.write(bytes, offset)).map(|()| bytes.len())
+    }
+
+    /// Reads the content with all changes into a buffer, and returns the number of bytes.
+    fn read_into(&self, py: Python<'_>, buffer: &Bound<'_, PyAny>, offset: u64) -> PyResult<usize> {
+        let mut buffer = Buffer::new(buffer)?;
+        let bytes = buffer.bytes_mut()?;
+        self.with_draft(py, |draft| draft.read_at(bytes, offset))
+    }
+
+    /// Length in bytes, with all changes.
+    fn size(&self, py: Python<'_>) -> PyResult<u64> {
+        self.with_draft(py, |draft| Ok(draft.length()))
+    }
+
+    /// Cuts the file, or extends it with zeros.
+    fn truncate(&self, py: Python<'_>, size: u64) -> PyResult<()> {
+        self.with_draft(py, |draft| draft.set_length(size))
     }
 
     /// Completes the file. Does nothing if it was closed or discarded before, or if the parent process is writing it.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.with_state(py, |state| state.take().map(|writer| writer?.close()).transpose()).map(drop)
+        self.with_state(py, |state| state.take().map(|writer| writer?.publish()).transpose()).map(drop)
     }
 
     /// Discards the file, in the cases in which `close` would complete it. Returns whether it did.
     fn discard(&self, py: Python<'_>) -> PyResult<bool> {
-        let discard =
-            |state: &mut State| Ok(state.take().and_then(Result::ok).map(citius_client::Writer::abort).is_some());
+        let discard = |state: &mut State| Ok(state.take().and_then(Result::ok).is_some());
         Ok(self.with_state(py, discard)?.unwrap_or(false))
     }
 }

@@ -139,7 +139,7 @@ def test_misuse_raises_what_python_files_raise(client, folder):
             file.write(memoryview(b"12345")[::2])
     with pytest.raises(ValueError, match="closed file"):
         file.write(b"1")
-    for mode in ["ab", "r+b", "r", ""]:
+    for mode in ["rwb", "a", "r", ""]:
         with pytest.raises(ValueError, match="use 'rb'"):
             client.open(path, mode)
 
@@ -211,3 +211,35 @@ def test_file_that_is_replaced_before_its_first_read(server, client, folder):
     assert unread.read() == b"new and longer"
     with pytest.raises(OSError):
         measured.read()
+
+
+@pytest.mark.parametrize("mode", ["r+b", "w+b", "a+b"])
+def test_changes_anywhere_match_a_local_file(client, folder, tmp_path, mode):
+    chance, path = random.Random(mode), f"{folder}/x"
+    old = chance.randbytes(3 << 20)
+    put(client, path, old)
+    (tmp_path / "x").write_bytes(old)
+    with client.open(path, mode) as file, open(tmp_path / "x", mode, buffering=0) as local:
+        # So long that it is streamed, and the later changes must take it back.
+        steps = [("write", chance.randbytes(5 << 20))]
+        for _ in range(100):
+            size = chance.randrange(1, 1 << chance.randrange(1, 24))
+            steps.append(chance.choice([("seek", size), ("read", size), ("truncate", size), ("write", chance.randbytes(size % 99_999 + 1))]))
+        for name, argument in steps:
+            assert getattr(file, name)(argument) == getattr(local, name)(argument), name
+        assert client.open(path).read() == old
+    assert client.open(path).read() == (tmp_path / "x").read_bytes()
+
+
+def test_concurrent_appends_are_all_kept_and_a_concurrent_edit_is_refused(client, folder):
+    path = f"{folder}/x"
+    with client.open(path, "ab") as file:
+        file.write(b"1")
+    files = [client.open(path, mode) for mode in ["ab", "ab", "r+b"]]
+    for file, data in zip(files, [b"2", b"3", b"4"]):
+        file.write(data)
+    files[0].close()
+    files[1].close()
+    with pytest.raises(OSError, match="another client has changed"):
+        files[2].close()
+    assert client.open(path).read() == b"123"

@@ -30,6 +30,9 @@ pub(crate) struct LocalArgs {
     pub(crate) listen: MasterFlags,
     #[command(flatten)]
     pub(crate) worker: WorkerFlags,
+    /// Also mount the namespace as a folder at this empty directory. `citius fuse` has more settings.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) fuse: Option<PathBuf>,
     /// Keep all state in a temporary directory, and remove it at exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,

@@ -7,7 +7,7 @@ use super::local_mounts::is_into_itself;
 use super::pattern::Matches;
 use super::pool::{self, Summary, TaskSender};
 use super::progress::Progress;
-use crate::args::{CpArgs, GlobalArgs, WriteTypeFlag};
+use crate::args::{CpArgs, GlobalArgs};
 use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
@@ -121,7 +121,7 @@ fn plan(
 ) -> Result<(JobSpec, Vec<Result<Source, CliError>>), CliError> {
     let mut spec = JobSpec {
         overwrite: args.force,
-        write_type: write_type(args),
+        write_type: args.write_type.map(WriteType::from),
         read_type: args.read.read_type,
         parallelism: args.jobs,
         ttl: args.ttl.get(),
@@ -500,16 +500,7 @@ fn temporary_path(to: &Path) -> PathBuf {
 fn create_options(args: &CpArgs) -> CreateOptions {
     CreateOptions {
         overwrite: args.force,
-        write_type: write_type(args).unwrap_or_default(),
+        write_type: args.write_type.map(WriteType::from).unwrap_or_default(),
         ..CreateOptions::default()
     }
-}
-
-fn write_type(args: &CpArgs) -> Option<WriteType> {
-    args.write_type.map(|flag| match flag {
-        WriteTypeFlag::CacheThrough => WriteType::CacheThrough,
-        WriteTypeFlag::Through => WriteType::Through,
-        WriteTypeFlag::MustCache => WriteType::MustCache,
-        WriteTypeFlag::AsyncThrough => WriteType::AsyncThrough,
-    })
 }

@@ -75,6 +75,8 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         | Command::Master(_)
         | Command::Worker(_)
         | Command::Playground(_)
+        | Command::Fuse(_)
+        | Command::FuseServer(_)
         | Command::Keeper(_)
         | Command::Supervise(_) => {
             unreachable!("main runs these")

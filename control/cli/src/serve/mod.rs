@@ -7,6 +7,7 @@
 
 mod cores;
 mod executor;
+pub(crate) mod fuse;
 pub(crate) mod mounts;
 mod pins;
 pub(crate) mod playground;

@@ -1,6 +1,6 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
-use super::{Cores, announce_ready, executor, host_name, incarnation, mounts, run_on, tiers, warm_restart, web};
+use super::{Cores, announce_ready, executor, fuse, host_name, incarnation, mounts, run_on, tiers, warm_restart, web};
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
 use crate::home::Home;
@@ -68,12 +68,21 @@ pub(crate) fn run_local(
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
         let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token)?;
+        let mut mount = match &args.fuse {
+            Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint, dir).await?),
+            None => None,
+        };
         let mut stop = announce_ready(&home, &endpoint)?;
         if !global.quiet {
             print_ready(&home, global, &master, Some(&worker), &mounts, args.ephemeral, started);
             web::print_link(&client, &token, &mounts, true);
         }
-        let is_released = wait_for_stop(&worker, &mut stop).await;
+        let is_released = fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop)).await;
+        if let Some(keeper) = mount
+            && let Err(error) = fuse::unmount(keeper, &mut stop).await
+        {
+            error.report(global.json);
+        }
         drop(executor);
         if args.ephemeral && !drain_backlog(&master, &mut stop).await {
             shut_down(worker.stop()).await;

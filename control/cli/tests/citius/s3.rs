@@ -118,6 +118,23 @@ fn cp_within_a_bucket_uses_server_side_copy() {
     assert!(prefix.get("copy").unwrap() == large);
 }
 
+/// Only the store's own copy keeps the encryption key and the storage class. Such a move once read and wrote the object.
+#[test]
+fn mv_between_two_mounts_of_a_bucket_uses_server_side_copy() {
+    let prefixes = ["two/raw", "two/clean", "other"].map(Prefix::new);
+    prefixes[0].put("d/f", noise(5000, 1));
+    let local = prefixes[0].local();
+    prefixes[1].mount_at(&local, "/clean", "0");
+    prefixes[2].mount_through(prefixes[2].endpoint(), &local, "/other", &["--option", "hedge=on"]);
+    local.run(&["mv", "/data/d", "/clean/e"]);
+    local.run(&["cp", "/clean/e/f", "/other/g"]);
+    assert!(!prefixes[0].has("d/f") && prefixes[2].get("g").unwrap() == noise(5000, 1));
+    for mount in ["/data", "/clean", "/other"] {
+        local.requests(mount);
+        assert_eq!(local.under_store(mount)["read_bytes"], 0, "{mount}");
+    }
+}
+
 /// Waits until the mount lists exactly these names. SeaweedFS lists an empty directory until a background task removes
 /// it.
 fn wait_listing(local: &Process, names: &[&str]) {

@@ -121,3 +121,21 @@ fn second_writer_and_old_readers_are_told() {
     assert_eq!(c!(citius_writer_close(writer)), -libc::ECANCELED, "{}", last_error());
     c!(citius_disconnect(client));
 }
+
+#[test]
+fn edits_are_published_by_a_sync_and_not_by_an_abort() {
+    let server = Server::start();
+    let (client, mut writer) = (server.connect(), null_mut());
+    let stored = || std::fs::read(server.stored("x")).unwrap();
+    std::fs::write(server.stored("x"), "12345").unwrap();
+    assert_eq!(c!(citius_edit(client, text("/data/x").as_ptr(), null(), &raw mut writer)), 0, "{}", last_error());
+    assert_eq!(c!(citius_writer_truncate(writer, 3)), 0);
+    write(writer, b"end");
+    assert_eq!(c!(citius_pwrite(writer, c"_".as_ptr().cast(), 1, 1)), 1);
+    assert_eq!(stored(), b"12345");
+    assert_eq!(c!(citius_writer_sync(writer)), 0, "{}", last_error());
+    write(writer, b"lost");
+    c!(citius_writer_abort(writer));
+    assert_eq!(stored(), b"1_3end");
+    c!(citius_disconnect(client));
+}

@@ -96,8 +96,8 @@ class Client:
     def open_reader(self, path: StrPath) -> Reader:
         """Opens a file for reading."""
 
-    def create(self, path: StrPath, overwrite: bool, write_type: str | None = None) -> Writer:
-        """Creates a file, and its missing parent directories."""
+    def open_writer(self, path: StrPath, mode: str, write_type: str | None = None) -> Writer:
+        """Opens a file for writing, in a mode of Python's `open`. Creates missing parent directories."""
 
 @final
 class FileInfo:
@@ -207,10 +207,19 @@ class Reader:
 
 @final
 class Writer:
-    """Writes a file from start to end. Readers see it when it is closed."""
+    """Writes a file. Readers see the changes when it is closed."""
 
-    def write(self, buffer: Buffer) -> int:
-        """Appends all bytes of a buffer, and returns their number."""
+    def write(self, buffer: Buffer, offset: int | None = None) -> int:
+        """Writes all bytes of a buffer at an offset, or at the end, and returns their number."""
+
+    def read_into(self, buffer: Buffer, offset: int) -> int:
+        """Reads the content with all changes into a buffer, and returns the number of bytes."""
+
+    def size(self) -> int:
+        """Length in bytes, with all changes."""
+
+    def truncate(self, size: int) -> None:
+        """Cuts the file, or extends it with zeros."""
 
     def close(self) -> None:
         """Completes the file. Does nothing if it was closed or discarded before, or if the parent process is writing it."""

@@ -36,7 +36,8 @@ class Client(_citius.Client):
         return f"<citius.Client of {self.address}>"
 
     def open(self, path: str | os.PathLike[str], mode: str = "rb", *, write_type: str | None = None) -> File:
-        """Opens a file to read it ("rb"), to write it ("wb"), or to write it unless it exists ("xb").
+        """Opens a file to read it ("rb"), to write it ("wb"), to write it unless it exists ("xb"), or to append ("ab"). With "+" it
+        can be read, written anywhere and truncated.
 
         Writing creates missing parent directories. Readers see the file when it is closed. `write_type` says where it is then:
         "cache-through" (the default), "through", "async-through" or "must-cache".

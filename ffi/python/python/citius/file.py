@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import warnings
 
 from citius import _citius
@@ -25,7 +26,7 @@ def report_discarded(name: str, reason: Reason) -> None:
 
 
 class File(io.RawIOBase):
-    """A file open for reading or for writing, without a buffer.
+    """A file open for reading, for writing or for both, without a buffer.
 
     A file open for reading stays at the version that it has read first, even if the file is replaced. Use `io.BufferedReader` to
     read a few bytes at a time.
@@ -54,14 +55,14 @@ class File(io.RawIOBase):
         self.mode = mode
         self._position = 0
         self._autocommit = autocommit
-        match mode:
-            case "rb":
-                self._reader = client.open_reader(path)
-            case "wb" | "xb":
-                self._opening = Opening()
-                self._writer = client.create(path, overwrite=mode == "wb", write_type=write_type)
-            case _:
-                raise ValueError(f"cannot open {path} in mode {mode!r}: use 'rb', 'wb' or 'xb'")
+        if mode == "rb":
+            self._reader = client.open_reader(path)
+        elif re.fullmatch(r"[rwxa](b|b\+|\+b)", mode):
+            self._opening = Opening()
+            self._writer = client.open_writer(path, mode, write_type)
+            self._position = self._writer.size() if "a" in mode else 0
+        else:
+            raise ValueError(f"cannot open {path} in mode {mode!r}: use 'rb', 'wb', 'xb' or 'ab', with '+' to read and write")
 
     def __repr__(self) -> str:
         return f"<citius.File {self.name} in mode {self.mode!r}>"
@@ -80,18 +81,19 @@ class File(io.RawIOBase):
         self._reason = Reason.COLLECTED
 
     def readable(self) -> bool:
-        return self._reader is not None
+        return self._reader is not None or "+" in self.mode
 
     def writable(self) -> bool:
         return self._writer is not None
 
     def seekable(self) -> bool:
-        return self._reader is not None
+        # A text wrapper asks for the position of a seekable file, and then appends no second byte order mark.
+        return self.readable() or "a" in self.mode
 
     @property
     def size(self) -> int:
         """Length in bytes; for a file being written, the number of bytes so far."""
-        return self._position if self._writer is not None else self._open_reader().size()
+        return self._position if self.mode in ("wb", "xb") else self._content().size()
 
     def info(self) -> _citius.FileInfo:
         """Metadata of the version that is read."""
@@ -108,7 +110,10 @@ class File(io.RawIOBase):
         return self._open_reader().map()
 
     def readinto(self, buffer) -> int:
-        count = self._open_reader().read_into(buffer, self._position)
+        self._check_open()
+        if not self.readable():
+            raise io.UnsupportedOperation("the file is open for writing")
+        count = self._content().read_into(buffer, self._position)
         self._position += count
         return count
 
@@ -125,14 +130,14 @@ class File(io.RawIOBase):
         return self._position
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        reader = self._open_reader()
+        content = self._content()
         match whence:
             case os.SEEK_SET:
                 position = offset
             case os.SEEK_CUR:
                 position = self._position + offset
             case os.SEEK_END:
-                position = reader.size() + offset
+                position = content.size() + offset
             case _:
                 raise ValueError(f"invalid whence {whence}: use 0, 1 or 2")
         if position < 0:
@@ -141,13 +146,18 @@ class File(io.RawIOBase):
         return position
 
     def write(self, data) -> int:
-        """Appends all of `data`, and returns its length in bytes."""
-        self._check_open()
-        if self._writer is None:
-            raise io.UnsupportedOperation("the file is open for reading")
-        count = self._writer.write(data)
-        self._position += count
+        """Writes all of `data`, and returns its length in bytes."""
+        writer, appends = self._open_writer(), "a" in self.mode
+        count = writer.write(data, None if appends else self._position)
+        self._position = writer.size() if appends else self._position + count
         return count
+
+    def truncate(self, size: int | None = None) -> int:
+        if not self.seekable():
+            raise io.UnsupportedOperation("the file is written from start to end: open it with '+'")
+        size = self._position if size is None else size
+        self._open_writer().truncate(size)
+        return size
 
     def close(self) -> None:
         """Closes the file. One that was written is complete in its under-store, and visible, when this returns from a deliberate close."""
@@ -184,9 +194,22 @@ class File(io.RawIOBase):
         self.close()
 
     def _read(self, size: int) -> bytes:
+        if self._writer is not None:
+            buffer = bytearray(max(0, min(size, self.size - self._position)))
+            self.readinto(buffer)
+            return bytes(buffer)
         (data,) = self._open_reader().read_ranges([(self._position, size)])
         self._position += len(data)
         return data
+
+    def _content(self) -> _citius.Reader | _citius.Writer:
+        return self._open_writer() if self.writable() and self.seekable() else self._open_reader()
+
+    def _open_writer(self) -> _citius.Writer:
+        self._check_open()
+        if self._writer is None:
+            raise io.UnsupportedOperation("the file is open for reading")
+        return self._writer
 
     def _open_reader(self) -> _citius.Reader:
         self._check_open()

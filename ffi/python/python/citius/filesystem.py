@@ -157,7 +157,7 @@ class CitiusFileSystem(AbstractFileSystem):
 
     def _open(self, path, mode="rb", block_size=None, autocommit=True, cache_options=None, **kwargs):
         file = File(self.client, path, mode, autocommit=autocommit, write_type=self.write_type)
-        return BufferedFile(file) if file.readable() else file
+        return file if file.writable() else BufferedFile(file)
 
     def cat_file(self, path, start=None, end=None, **kwargs):
         reader = self.client.open_reader(self._strip_protocol(path))

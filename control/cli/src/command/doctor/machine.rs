@@ -58,6 +58,15 @@ pub(super) fn diagnose(machine: &Machine) -> Vec<Finding> {
     findings
 }
 
+pub(super) fn fuse(access: std::io::Result<()>) -> Finding {
+    match access {
+        Ok(()) => Finding::new("fuse", "`citius fuse` can mount, and serves files through the page cache"),
+        Err(error) => {
+            Finding::new("fuse", "FUSE is not available").problem(Note, "`citius fuse` fails", error.to_string())
+        }
+    }
+}
+
 impl Machine {
     /// The default of `--memory`.
     fn cache_bytes(&self) -> u64 {

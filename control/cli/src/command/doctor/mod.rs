@@ -16,6 +16,7 @@ use std::io::{self, Write};
 pub(crate) fn run(global: &GlobalArgs, args: &DoctorArgs) -> Result<(), CliError> {
     let home = crate::home_dir(global).ok();
     let mut findings = machine::diagnose(&probe::machine(home.as_deref()));
+    findings.push(machine::fuse(citius_fuse::check_access()));
     findings.extend(cluster::diagnose(&probe::cluster(global, home.as_deref())));
 
     let mut out = io::stdout().lock();

@@ -114,6 +114,8 @@ public class CitiusFileSystem extends FileSystem {
         // The inherited method also checks the arguments.
         return super.hasPathCapability(path, capability)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.ETAGS_AVAILABLE)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_APPEND)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_TRUNCATE)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.ABORTABLE_STREAM);
     }
 
@@ -141,8 +143,8 @@ public class CitiusFileSystem extends FileSystem {
     @Override
     public FSDataOutputStream createNonRecursive(Path path, FsPermission permission, EnumSet<CreateFlag> flags,
             int bufferSize, short replication, long blockSize, Progressable progress) throws IOException {
-        if (flags.contains(CreateFlag.APPEND)) {
-            throw cannotAppend();
+        if (flags.contains(CreateFlag.APPEND) && (!flags.contains(CreateFlag.CREATE) || exists(path))) {
+            return append(path, bufferSize, progress);
         }
         return create(path, permission, flags.contains(CreateFlag.OVERWRITE), false);
     }
@@ -154,16 +156,31 @@ public class CitiusFileSystem extends FileSystem {
         if (isChosen(permission, FILE_PERMISSION)) {
             out.setMode(masked(permission).toShort());
         }
-        return new HadoopOutputStream(out, statistics);
+        return new HadoopOutputStream(out, statistics, 0, false);
     }
 
     @Override
-    public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) {
-        throw cannotAppend();
+    public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) throws IOException {
+        long length = getFileStatus(path).getLen();
+        statistics.incrementWriteOps(1);
+        return new HadoopOutputStream(CitiusOutputStream.append(client, nameOf(path), writeType), statistics, length, true);
     }
 
-    private static UnsupportedOperationException cannotAppend() {
-        return new UnsupportedOperationException("Citius cannot append to files: write a new file instead");
+    @Override
+    public boolean truncate(Path path, long length) throws IOException {
+        long before = getFileStatus(path).getLen();
+        if (length < 0 || length > before) {
+            throw new IllegalArgumentException("cannot truncate " + path + " of " + before + " bytes to " + length);
+        }
+        statistics.incrementWriteOps(1);
+        long writer = Native.edit(client, nameOf(path), writeType);
+        try {
+            Native.truncate(writer, length);
+            Native.complete(writer);
+        } finally {
+            Native.release(writer);
+        }
+        return true;
     }
 
     // --- namespace

@@ -8,12 +8,7 @@ import java.time.Duration;
 import java.util.Objects;
 import java.util.UUID;
 
-/**
- * Writes a file, which readers see once it is closed. A stream that the program does not close discards its file.
- *
- * <p>There is no way to make a part of it durable or visible before that. The stream therefore has neither the capability
- * hflush nor hsync; Hadoop then turns calls of them into {@link #flush}, which does nothing.
- */
+/** Writes a file, which readers see once it is closed or published. A stream that the program does not close discards the rest. */
 final class CitiusOutputStream extends OutputStream {
     private static final int BUFFER_BYTES = 64 << 10;
     /** How long an overwrite waits for another writer of the path. */
@@ -68,6 +63,18 @@ final class CitiusOutputStream extends OutputStream {
         } while (System.nanoTime() - start < BUSY_TIMEOUT.toNanos());
         String hidden = path.substring(0, path.lastIndexOf('/')) + "/.overwrite." + UUID.randomUUID();
         return new CitiusOutputStream(client, Native.create(client, hidden, false, parents, writeType), path, hidden);
+    }
+
+    /** Opens an existing file, to append to it. */
+    static CitiusOutputStream append(long client, String path, String writeType) throws IOException {
+        return new CitiusOutputStream(client, Native.edit(client, path, writeType), path, path);
+    }
+
+    /** Makes all bytes so far durable and visible, by writing the whole file anew. */
+    synchronized void publish() throws IOException {
+        checkOpen();
+        writeBuffer();
+        Native.publish(writer);
     }
 
     @Override

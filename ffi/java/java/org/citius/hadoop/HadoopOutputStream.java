@@ -11,22 +11,41 @@ import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 /** Adds the interfaces of Hadoop to a {@link CitiusOutputStream}, which Flink also uses, without Hadoop. */
 final class HadoopOutputStream extends FSDataOutputStream {
     private final CitiusOutputStream file;
+    private final long start;
+    /** Only a stream that appends is. Spark flushes its new event log all the time, and each time would cost the whole file. */
+    private final boolean isSyncable;
 
-    HadoopOutputStream(CitiusOutputStream file, FileSystem.Statistics statistics) {
-        super(file, statistics);
+    HadoopOutputStream(CitiusOutputStream file, FileSystem.Statistics statistics, long start, boolean isSyncable) {
+        super(file, statistics, start);
         this.file = file;
+        this.start = start;
+        this.isSyncable = isSyncable;
+    }
+
+    @Override
+    public void hflush() throws IOException {
+        hsync();
+    }
+
+    @Override
+    public void hsync() throws IOException {
+        flush();
+        if (isSyncable) {
+            file.publish();
+        }
     }
 
     @Override
     public boolean hasCapability(String capability) {
         return capability.equalsIgnoreCase(StreamCapabilities.ABORTABLE_STREAM)
+                || isSyncable && (capability.equalsIgnoreCase("hflush") || capability.equalsIgnoreCase("hsync"))
                 || capability.equalsIgnoreCase(StreamCapabilities.IOSTATISTICS);
     }
 
     @Override
     public IOStatistics getIOStatistics() {
         return IOStatisticsBinding.dynamicIOStatistics()
-                .withLongFunctionCounter(StreamStatisticNames.STREAM_WRITE_BYTES, name -> getPos())
+                .withLongFunctionCounter(StreamStatisticNames.STREAM_WRITE_BYTES, name -> getPos() - start)
                 .build();
     }
 

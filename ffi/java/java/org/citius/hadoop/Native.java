@@ -131,6 +131,15 @@ final class Native {
     static native long create(long client, String path, boolean overwrite, boolean parents, String writeType)
             throws IOException;
 
+    /** Opens an existing file for writing. */
+    static native long edit(long client, String path, String writeType) throws IOException;
+
+    /** Cuts such a file. */
+    static native void truncate(long writer, long length) throws IOException;
+
+    /** Lets readers see the changes of a file, which stays open. */
+    static native void publish(long writer) throws IOException;
+
     /** Appends bytes to a file. */
     static native void write(long writer, byte[] source, int offset, int length) throws IOException;
 

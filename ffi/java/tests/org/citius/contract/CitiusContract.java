@@ -20,6 +20,7 @@ public class CitiusContract extends AbstractFSContract {
         ContractOptions.REJECTS_SEEK_PAST_EOF,
         ContractOptions.RENAME_RETURNS_FALSE_IF_DEST_EXISTS,
         ContractOptions.RENAME_RETURNS_FALSE_IF_SOURCE_MISSING,
+        ContractOptions.SUPPORTS_APPEND,
         ContractOptions.SUPPORTS_ATOMIC_RENAME,
         ContractOptions.SUPPORTS_BLOCK_LOCALITY,
         ContractOptions.SUPPORTS_CONTENT_CHECK,

@@ -1,6 +1,7 @@
 package org.citius.contract;
 
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.contract.AbstractContractAppendTest;
 import org.apache.hadoop.fs.contract.AbstractContractCopyFromLocalTest;
 import org.apache.hadoop.fs.contract.AbstractContractCreateTest;
 import org.apache.hadoop.fs.contract.AbstractContractDeleteTest;
@@ -21,10 +22,17 @@ import org.junit.jupiter.api.Test;
  * Hadoop's contract tests, as far as they apply. They are written for JUnit 4 in the oldest Hadoop, and for JUnit 5 in the
  * newest. The other tests of this package use JUnit 4, which runs with both.
  *
- * <p>Left out, because Citius lacks what they test: Append, Concat, LeaseRecovery, MultipartUploader, PathHandle, SafeMode.
+ * <p>Left out, because Citius lacks what they test: Concat, LeaseRecovery, MultipartUploader, PathHandle, SafeMode.
  */
 public final class ContractTests {
     private ContractTests() {}
+
+    public static class Append extends AbstractContractAppendTest {
+        @Override
+        protected AbstractFSContract createContract(Configuration conf) {
+            return new CitiusContract(conf);
+        }
+    }
 
     public static class CopyFromLocal extends AbstractContractCopyFromLocalTest {
         @Override

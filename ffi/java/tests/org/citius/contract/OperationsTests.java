@@ -20,7 +20,6 @@ import org.junit.jupiter.api.Test;
 public final class OperationsTests {
     private static final URI ROOT = URI.create("citius:///");
 
-    private static final String NO_APPEND = "Citius cannot append to files";
     private static final String NO_PERMISSIONS = "Citius does not enforce permissions";
     private static final String NO_DEFAULT_PERMISSIONS = "Citius does not store default permissions";
     private static final String VISIBLE_WHEN_CLOSED = "a file is visible once it is closed";
@@ -88,24 +87,6 @@ public final class OperationsTests {
         @Override
         protected boolean listCorruptedBlocksSupported() {
             return false;
-        }
-
-        @Override
-        @Test
-        public void testBuilderCreateAppendExistingFile() {
-            throw new AssumptionViolatedException(NO_APPEND);
-        }
-
-        @Override
-        @Test
-        public void testCreateFlagAppendExistingFile() {
-            throw new AssumptionViolatedException(NO_APPEND);
-        }
-
-        @Override
-        @Test
-        public void testCreateFlagCreateAppendExistingFile() {
-            throw new AssumptionViolatedException(NO_APPEND);
         }
 
         @Override

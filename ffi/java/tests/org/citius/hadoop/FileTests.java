@@ -210,6 +210,22 @@ final class FileTests {
     }
 
     @Test
+    void fileIsTruncatedAndAppendedToAndHflushPublishes() throws Exception {
+        Path path = new Path(FOLDER, "appended");
+        write(path, new byte[5]);
+        fs.truncate(path, 2);
+        try (FSDataOutputStream out = fs.append(path)) {
+            out.write(1);
+            assertEquals(2, fs.getFileStatus(path).getLen());
+            out.hflush();
+            assertEquals(3, fs.getFileStatus(path).getLen());
+            out.write(1);
+            assertEquals(4, out.getPos());
+        }
+        assertEquals(4, fs.getFileStatus(path).getLen());
+    }
+
+    @Test
     void namesMayHaveAnyCharacter() throws Exception {
         for (String name : new String[] {"a b", "100%", "%20", "a#b?c", "ärger", "日本", "😀", "a+b=c", "{x}"}) {
             Path path = new Path(FOLDER, name);

@@ -1,0 +1,76 @@
+//! Arguments of `citius fuse`, also in the form that mount(8) passes for a line of /etc/fstab.
+
+use super::{WriteTypeFlag, parse_duration, parse_size};
+use clap::{Args, Parser};
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Options that are meant for mount(8) or systemd, that always hold, or that mount.fuse3 adds by itself.
+const IGNORED_OPTIONS: [&str; 13] = [
+    "rw", "defaults", "_netdev", "nofail", "auto", "noauto", "dev", "nodev", "suid", "nosuid", "exec", "noatime",
+    "relatime",
+];
+
+#[derive(Parser, Debug)]
+#[command(before_help = "Examples:
+  citius fuse ~/citius                             the whole namespace, until Ctrl-C
+  citius fuse /mnt/train --path /lake/train --read-only --background
+  citius fuse /mnt/out --write-type async-through  close does not wait for the under-store")]
+pub(crate) struct FuseArgs {
+    /// Empty directory of this machine to mount at. It is created if it is missing.
+    pub(crate) dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) server: FuseServerArgs,
+    /// Refuse all changes.
+    #[arg(long)]
+    pub(crate) read_only: bool,
+    /// Let other users of this machine use the mount, as far as modes allow. Without root this needs user_allow_other in
+    /// /etc/fuse.conf.
+    #[arg(long)]
+    pub(crate) allow_other: bool,
+    /// Return once the directory is mounted. `umount` or `fusermount3 -u` ends the mount.
+    #[arg(long)]
+    pub(crate) background: bool,
+    /// File that a mount in the background logs to [default: /var/log/citius-fuse.log for root, else ~/.citius-fuse.log].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) log_file: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct FuseServerArgs {
+    /// Directory of the namespace to show.
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    pub(crate) path: String,
+    /// Where a file is when close or fsync returns.
+    #[arg(long, value_enum, default_value = "cache-through")]
+    pub(crate) write_type: WriteTypeFlag,
+    /// Folder for the changes of open files [default: TMPDIR, else /var/tmp].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) spool_dir: Option<PathBuf>,
+    /// Room for these changes, such as 20GiB. Files that are written in order need none [default: half of what is free].
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub(crate) spool_size: Option<u64>,
+    /// Time for which stat may miss a change by another host. An open never does.
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
+    pub(crate) attribute_timeout: Duration,
+}
+
+/// Translates `citius citius://[MASTERS]/PATH DIR -o OPTION,…` to a `fuse` command. Leaves other command lines as they are.
+pub(crate) fn from_fstab(arguments: Vec<OsString>) -> Vec<OsString> {
+    let [program, source, dir, flag, options] = &arguments[..] else { return arguments };
+    let source = source.to_str().and_then(|source| source.strip_prefix("citius://")).filter(|_| flag == "-o");
+    let Some((source, options)) = source.zip(options.to_str()) else { return arguments };
+    let (masters, path) = source.split_once('/').unwrap_or((source, ""));
+    let mut flags = vec!["fuse".to_owned(), "--background".to_owned(), format!("--path=/{path}")];
+    flags.extend((!masters.is_empty()).then(|| format!("--master={masters}")));
+    for option in options.split(',').filter(|option| !IGNORED_OPTIONS.contains(option) && !option.starts_with("x-")) {
+        let (name, value) = option.split_at(option.find('=').unwrap_or(option.len()));
+        flags.push(if name == "ro" {
+            "--read-only".to_owned()
+        } else {
+            format!("--{}{value}", name.replace('_', "-"))
+        });
+    }
+    [program.clone()].into_iter().chain(flags.into_iter().map(OsString::from)).chain([dir.clone()]).collect()
+}

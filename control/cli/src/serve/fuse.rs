@@ -1,0 +1,226 @@
+//! `citius fuse`, which is the keeper of a mount; its server; and the mount of `citius local --fuse`.
+
+use super::{notify_ready, raise_open_files_limit};
+use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs};
+use crate::error::CliError;
+use crate::output::eprint_line;
+use crate::signals::StopSignals;
+use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, WaitObserver, WriteType};
+use citius_fuse::{Keeper, MountOptions, ServerConfig, SpoolSpace, is_mounted};
+use clap::Parser;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Threads that copy for a server.
+const THREADS_MAX: usize = 8;
+/// How often a server tries to reach a master, and a command looks whether its mount in the background is there.
+const START_INTERVAL: Duration = Duration::from_millis(50);
+/// An unmount that takes longer says why.
+const QUIET_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) fn run(global: &GlobalArgs, args: &FuseArgs, arguments: &[OsString]) -> Result<(), CliError> {
+    run_on(1, async {
+        if args.background {
+            return start_in_background(&prepare(global, args).await?, args, arguments).await;
+        }
+        let (mut stop, mut upgrade) = (StopSignals::listen()?, signal(SignalKind::hangup())?);
+        let mut keeper = start(global, args).await?;
+        notify_ready();
+        loop {
+            tokio::select! {
+                unmounted = keeper.run() => return Ok(unmounted?),
+                _ = upgrade.recv() => keeper.retire_server(),
+                () = stop.next() => return unmount(keeper, &mut stop).await,
+            }
+        }
+    })
+}
+
+pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(), CliError> {
+    raise_open_files_limit()?;
+    let config = ServerConfig {
+        root: NamespacePath::parse(&args.path).map_err(citius_client::Error::from)?,
+        write_type: args.write_type.into(),
+        spool: SpoolSpace::new(spool_dir(args), args.spool_size),
+        attribute_timeout: args.attribute_timeout,
+    };
+    run_on(std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX), async {
+        let mut has_warned = false;
+        let client = loop {
+            match connect(global, Config::default()).await {
+                Err(error) if error.is_unavailable() => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!("the mount waits for a master: {}", error.message());
+                    }
+                    tokio::time::sleep(START_INTERVAL).await;
+                }
+                client => break client?,
+            }
+        };
+        Ok(citius_fuse::serve(client, config).await?)
+    })
+}
+
+/// Mounts the cluster of this process with the default settings. It replaces the mount of a predecessor that was killed.
+pub(super) async fn start_local(
+    global: &GlobalArgs,
+    home: &Path,
+    master: &str,
+    dir: &Path,
+) -> Result<Keeper, CliError> {
+    let (master, token_file) = (Some(master.to_owned()), Some(home.join("token")));
+    let (global, dir) = (GlobalArgs { master, token_file, ..global.clone() }, resolve(dir)?);
+    if is_mounted(&dir) {
+        citius_fuse::unmount(&dir)?;
+    }
+    start(&global, &FuseArgs::parse_from([Path::new("fuse"), &dir])).await
+}
+
+/// Keeps a mount until `end`, if there is one. The cluster goes on after an unmount.
+pub(super) async fn keep_until<T>(mount: &mut Option<Keeper>, end: impl Future<Output = T>) -> T {
+    let keep = async {
+        if let Some(keeper) = mount
+            && let Err(error) = keeper.run().await
+        {
+            tracing::error!(%error, "the mount has ended");
+        }
+        *mount = None;
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = end => result,
+        never = keep => never,
+    }
+}
+
+pub(super) async fn unmount(keeper: Keeper, stop: &mut StopSignals) -> Result<(), CliError> {
+    let impatience = async {
+        tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
+        eprint_line!("waiting for programs to close the files that they write; Ctrl-C discards these changes");
+        stop.next_interrupt().await;
+    };
+    tokio::select! {
+        stopped = keeper.stop() => Ok(stopped?),
+        () = impatience => Err(CliError::interrupted()),
+    }
+}
+
+async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Keeper, CliError> {
+    let dir = prepare(global, args).await?;
+    let source = format!("citius://{}", args.server.path);
+    let options = MountOptions { source, is_read_only: args.read_only, allows_others: args.allow_other };
+    let keeper = Keeper::start(&dir, &options, server_command(global, &args.server)?);
+    let keeper = keeper.map_err(|error| refusal(&dir, error))?;
+    if !global.quiet {
+        eprint_line!("{} is mounted at {}", options.source, dir.display());
+    }
+    Ok(keeper)
+}
+
+/// Checks all that can be checked before the mount, and returns its directory.
+async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliError> {
+    let (client, dir, spool) =
+        (connect(global, Config::without_leases()).await?, resolve(&args.dir)?, spool_dir(&args.server));
+    if client.stat(&args.server.path).await?.kind != EntryKind::Directory {
+        return Err(CliError::usage(format!("{} is a file: --path must name a directory", args.server.path)));
+    }
+    if is_mounted(&dir) {
+        if rustix::fs::statvfs(&dir).err() != Some(rustix::io::Errno::NOTCONN) {
+            return Err(refusal(&dir, "Citius is mounted there already; unmount it with `fusermount3 -u`"));
+        }
+        citius_fuse::unmount(&dir)?;
+    }
+    // A mount that contains its own storage would wait for itself.
+    let mounts = client.mounts().await?;
+    let mut folders = mounts.iter().filter_map(|mount| citius_control::mounted_folder(&mount.uri));
+    if let Some(folder) = folders.find(|folder| dir.starts_with(folder)) {
+        return Err(refusal(&dir, format!("it lies in the under-store {}; choose one outside it", folder.display())));
+    }
+    std::fs::create_dir_all(&dir).map_err(|error| refusal(&dir, error))?;
+    if dir.read_dir()?.next().is_some() || resolve(&spool)? == dir {
+        return Err(refusal(&dir, "it is in use; choose an empty directory"));
+    }
+    let no_spool = |error| refusal(&dir, format!("{}: {error}; choose another --spool-dir", spool.display()));
+    tempfile::tempfile_in(&spool).map_err(no_spool)?;
+    Ok(dir)
+}
+
+/// The canonical path, also of a directory that is missing or a dead mount.
+fn resolve(dir: &Path) -> io::Result<PathBuf> {
+    let dir = std::path::absolute(dir)?;
+    match dir.parent().zip(dir.file_name()) {
+        Some((parent, name)) => {
+            let dir = resolve(parent)?.join(name);
+            Ok(if is_mounted(&dir) { dir } else { dir.canonicalize().unwrap_or(dir) })
+        }
+        None => dir.canonicalize(),
+    }
+}
+
+fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Command> {
+    let (mut command, time) =
+        (Command::new(std::env::current_exe()?), |it: Duration| format!("{}ms", it.as_millis()).into());
+    let flags: [(&str, Option<OsString>); _] = [
+        ("--home", global.home.clone().map(Into::into)),
+        ("--master", global.master.clone().map(Into::into)),
+        ("--token-file", global.token_file.clone().map(Into::into)),
+        ("--timeout", global.has_timeout.then(|| time(global.timeout))),
+        ("--path", Some(args.path.clone().into())),
+        ("--write-type", Some(WriteType::from(args.write_type).name().into())),
+        ("--spool-dir", Some(spool_dir(args).into())),
+        ("--spool-size", args.spool_size.map(|bytes| bytes.to_string().into())),
+        ("--attribute-timeout", Some(time(args.attribute_timeout))),
+    ];
+    command
+        .arg("fuse-server")
+        .args(flags.into_iter().filter_map(|(flag, value)| Some([flag.into(), value?])).flatten());
+    Ok(command)
+}
+
+async fn start_in_background(dir: &Path, args: &FuseArgs, arguments: &[OsString]) -> Result<(), CliError> {
+    let of_user =
+        std::env::home_dir().filter(|_| !rustix::process::geteuid().is_root()).map(|it| it.join(".citius-fuse.log"));
+    let path = args.log_file.clone().or(of_user).unwrap_or_else(|| "/var/log/citius-fuse.log".into());
+    let no_log = |error| refusal(dir, format!("{}: {error}; choose another --log-file", path.display()));
+    let mut log = File::options().read(true).append(true).create(true).open(&path).map_err(no_log)?;
+    let start = log.metadata()?.len();
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(arguments[1..].iter().filter(|argument| *argument != "--background")).process_group(0);
+    let mut keeper = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.try_clone()?).spawn()?;
+    while !is_mounted(dir) {
+        if keeper.try_wait()?.is_some() {
+            log.seek(io::SeekFrom::Start(start))?;
+            return Err(CliError::failure(io::read_to_string(log)?.trim()));
+        }
+        tokio::time::sleep(START_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn connect(global: &GlobalArgs, config: Config) -> Result<AsyncClient, CliError> {
+    let (timeout, on_wait) = (global.timeout, Some(WaitObserver::reporting(|line| tracing::warn!("{line}"))));
+    let transfer_timeout = if global.has_timeout { timeout } else { config.transfer_timeout };
+    Ok(AsyncClient::connect(crate::endpoint(global)?, Config { timeout, transfer_timeout, on_wait, ..config }).await?)
+}
+
+/// /tmp is often in memory.
+fn spool_dir(args: &FuseServerArgs) -> PathBuf {
+    args.spool_dir.clone().or(std::env::var_os("TMPDIR").map(Into::into)).unwrap_or_else(|| "/var/tmp".into())
+}
+
+fn refusal(dir: &Path, reason: impl std::fmt::Display) -> CliError {
+    CliError::failure(format!("cannot mount at {}: {reason}", dir.display()))
+}
+
+fn run_on(threads: usize, main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let result = runtime.block_on(main);
+    runtime.shutdown_background();
+    result
+}

@@ -1,0 +1,109 @@
+//! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of failing.
+//!
+//! A server gets the device as its standard input, and the saved nodes as its standard output.
+
+use crate::mount::{MountOptions, device_number, mount, unmount};
+use core::time::Duration;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Keeps a server that crashes at its start from taking a whole core.
+const RESTART_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
+pub struct Keeper {
+    dir: PathBuf,
+    /// Tells this mount from a later one at the same directory.
+    number: Option<String>,
+    device: File,
+    command: Command,
+    server: Child,
+}
+
+impl Keeper {
+    /// Mounts at a canonical path, and starts `command`, which must call [`serve`](crate::serve). Calls wait until it does.
+    ///
+    /// # Errors
+    /// If either fails.
+    pub fn start(dir: &Path, options: &MountOptions, mut command: Command) -> io::Result<Self> {
+        // In a group of its own, so that Ctrl-C reaches only the keeper.
+        command.stdout(memfd_create("citius-nodes", MemfdFlags::CLOEXEC)?).process_group(0);
+        let device = mount(dir, options)?;
+        let server =
+            device.try_clone().and_then(|input| command.stdin(input).spawn()).inspect_err(|_| drop(unmount(dir)))?;
+        Ok(Self { dir: dir.to_owned(), number: device_number(dir), device, command, server })
+    }
+
+    /// Replaces each server that ends, and returns after an unmount. Needs tokio, and can be cancelled.
+    ///
+    /// # Errors
+    /// If a server cannot be started, or reports that it cannot serve.
+    pub async fn run(&mut self) -> io::Result<()> {
+        loop {
+            let status = self.end_of_server().await?;
+            if status.code().is_some_and(|code| code != 0) {
+                return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
+            }
+            if self.is_unmounted()? {
+                return Ok(());
+            }
+            if !status.success() {
+                tracing::warn!(%status, "the server of the mount has died; files that were being written fail with EIO");
+                tokio::time::sleep(RESTART_INTERVAL).await;
+            }
+            self.server = self.command.spawn()?;
+        }
+    }
+
+    /// Has the server end once that loses nothing. [`Keeper::run`] then starts the program anew, which may have been upgraded.
+    pub fn retire_server(&mut self) {
+        if matches!(self.server.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&self.server), Signal::TERM);
+        }
+    }
+
+    /// Unmounts, and waits until the files that are being written are closed.
+    ///
+    /// # Errors
+    /// As [`unmount`].
+    pub async fn stop(mut self) -> io::Result<()> {
+        self.unmount()?;
+        self.retire_server();
+        self.end_of_server().await.map(drop)
+    }
+
+    fn unmount(&mut self) -> io::Result<()> {
+        let is_ours = !self.is_unmounted()? && self.number.is_some() && self.number.take() == device_number(&self.dir);
+        if is_ours { unmount(&self.dir) } else { Ok(()) }
+    }
+
+    async fn end_of_server(&mut self) -> io::Result<ExitStatus> {
+        let mut ended = signal(SignalKind::child())?;
+        loop {
+            if let Some(status) = self.server.try_wait()? {
+                return Ok(status);
+            }
+            ended.recv().await;
+        }
+    }
+
+    fn is_unmounted(&self) -> io::Result<bool> {
+        let mut device = [PollFd::new(&self.device, PollFlags::OUT)];
+        poll(&mut device, Some(&Timespec::default()))?;
+        Ok(device[0].revents().contains(PollFlags::ERR))
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        drop(self.unmount());
+        drop(self.server.kill());
+    }
+}

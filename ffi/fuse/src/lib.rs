@@ -1,0 +1,32 @@
+//! The POSIX mount: translates between the kernel's FUSE protocol and `citius_vfs`.
+//!
+//! ```text
+//!  programs ─▶ kernel ─▶ /dev/fuse ─▶ server ─▶ Vfs ─▶ cluster
+//!                           └─ the keeper holds it and the saved nodes, and starts the next server when one ends
+//! ```
+//!
+//! | file | contents |
+//! |---|---|
+//! | `mount` | mounting and unmounting, with or without root |
+//! | `keeper` | the process that outlives the servers |
+//! | `server` | reads requests, runs each as a task, and replies |
+//! | `operations` | each request as a call of the `Vfs` |
+//! | `protocol` | the bytes of requests and replies |
+//! | `interrupts` | which signals end a call |
+//! | `accounts` | users and groups of this host |
+//!
+//! The protocol is our own code because no library can take over a live mount and also pass files through: fuser insists on
+//! `INIT`, and fuse-backend-rs lacks passthrough.
+
+mod accounts;
+mod interrupts;
+mod keeper;
+mod mount;
+mod operations;
+mod protocol;
+mod server;
+
+pub use citius_vfs::SpoolSpace;
+pub use keeper::Keeper;
+pub use mount::{MountOptions, check_access, is_mounted, unmount};
+pub use server::{ServerConfig, serve};

@@ -1,0 +1,115 @@
+//! Mounts and unmounts: by the system call where that is permitted, and otherwise by fusermount3.
+
+use core::mem::MaybeUninit;
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags};
+use nix::unistd::{getegid, geteuid};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+
+const DEVICE: &str = "/dev/fuse";
+const FILE_SYSTEM: &str = "fuse.citius";
+const FUSERMOUNT: &str = "fusermount3";
+/// The kernel's default is 128, and only root can raise it.
+const READ_AHEAD_KIB: &str = "4096";
+
+/// What the kernel is told of a mount.
+#[derive(Clone, Debug, Default)]
+pub struct MountOptions {
+    /// What `mount` and `df` show as its source.
+    pub source: String,
+    /// Whether it refuses all changes.
+    pub is_read_only: bool,
+    /// Whether other users can use it, as far as modes allow.
+    pub allows_others: bool,
+}
+
+/// Checks that this process can mount.
+///
+/// # Errors
+/// What is missing, with advice.
+pub fn check_access() -> io::Result<()> {
+    open_device()?;
+    if geteuid().is_root() { Ok(()) } else { run(Command::new(FUSERMOUNT).arg("--version")) }
+}
+
+pub(crate) fn mount(dir: &Path, options: &MountOptions) -> io::Result<File> {
+    let device = open_device()?;
+    let common = if options.allows_others { "default_permissions,allow_other" } else { "default_permissions" };
+    let (descriptor, user, group) = (device.as_raw_fd(), geteuid(), getegid());
+    let data = format!("fd={descriptor},rootmode=40000,user_id={user},group_id={group},{common}");
+    let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
+    flags.set(MsFlags::MS_RDONLY, options.is_read_only);
+    match nix::mount::mount(Some(&*options.source), dir, Some(FILE_SYSTEM), flags, Some(&*data)) {
+        Err(Errno::EPERM) => {}
+        mounted => return Ok(mounted.map(|()| device).inspect(|_| raise_read_ahead(dir))?),
+    }
+    let (source, access) = (options.source.replace([',', '\\'], "_"), if options.is_read_only { "ro" } else { "rw" });
+    mount_without_root(dir, &format!("fsname={source},subtype=citius,noatime,{access},{common}"))
+}
+
+/// Takes a mount out of its directory at once. It ends when its last file is closed.
+///
+/// # Errors
+/// If this user may not.
+pub fn unmount(dir: &Path) -> io::Result<()> {
+    match nix::mount::umount2(dir, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        Err(Errno::EPERM) => run(Command::new(FUSERMOUNT).args(["-u", "-z", "--"]).arg(dir)),
+        unmounted => Ok(unmounted?),
+    }
+}
+
+/// Whether Citius is mounted at a canonical path. Does not touch the mount.
+pub fn is_mounted(dir: &Path) -> bool {
+    device_number(dir).is_some()
+}
+
+/// `MAJOR:MINOR` of the mount; see proc_pid_mountinfo(5).
+pub(crate) fn device_number(dir: &Path) -> Option<String> {
+    let escape = |it: char| if " \t\n\\".contains(it) { format!("\\{:03o}", it as u32) } else { it.into() };
+    let (dir, all): (String, _) =
+        (dir.to_string_lossy().chars().map(escape).collect(), std::fs::read("/proc/self/mountinfo").ok()?);
+    let all = String::from_utf8_lossy(&all);
+    let top = all.lines().rfind(|line| line.split(' ').nth(4) == Some(&dir))?;
+    top.split(' ').nth(2).filter(|_| top.contains(&format!(" - {FILE_SYSTEM} "))).map(str::to_owned)
+}
+
+fn raise_read_ahead(dir: &Path) {
+    // Containers have no writable /sys, and keep the default.
+    drop(device_number(dir).map(|it| std::fs::write(format!("/sys/class/bdi/{it}/read_ahead_kb"), READ_AHEAD_KIB)));
+}
+
+fn open_device() -> io::Result<File> {
+    let advice = "it needs `modprobe fuse` and mode 666; a container needs `--device /dev/fuse --cap-add SYS_ADMIN`";
+    let opened = File::options().read(true).write(true).open(DEVICE);
+    opened.map_err(|error| io::Error::new(error.kind(), format!("cannot open {DEVICE}: {error}; {advice}")))
+}
+
+/// fusermount3 sends the device to the socket whose number is in `_FUSE_COMMFD`.
+fn mount_without_root(dir: &Path, options: &str) -> io::Result<File> {
+    let (own, its) = UnixStream::pair()?;
+    run(Command::new(FUSERMOUNT)
+        .args(["-o", options, "--"])
+        .arg(dir)
+        .env("_FUSE_COMMFD", "0")
+        .stdin(OwnedFd::from(its)))?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut received = RecvAncillaryBuffer::new(&mut space);
+    rustix::net::recvmsg(&own, &mut [IoSliceMut::new(&mut [0])], &mut received, RecvFlags::CMSG_CLOEXEC)?;
+    let device = received.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    device.map(File::from).ok_or_else(|| io::Error::other(format!("{FUSERMOUNT} has passed no descriptor")))
+}
+
+fn run(fusermount: &mut Command) -> io::Result<()> {
+    let missing = |error| io::Error::other(format!("cannot run {FUSERMOUNT}: {error}; install the package fuse3"));
+    let output = fusermount.output().map_err(missing)?;
+    if output.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim())) }
+}

@@ -1,0 +1,342 @@
+//! Each request of the kernel as a call of the `Vfs`.
+
+use crate::protocol::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
+use crate::server::Server;
+use citius_rpc::{Backoff, System};
+use citius_vfs::{Entry, Error, Handle, MetadataChange, NewNode, NodeId, OpenFlags, Write};
+use citius_wire::Lock;
+use core::time::Duration;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use rustix::fs::{FileType, OFlags, RenameFlags, XattrFlags};
+use rustix::io::Errno;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::Notify;
+
+type Answer = Result<Reply, Error>;
+
+/// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`, `MAX_PAGES`.
+const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 22;
+/// Reads ahead and releases in flight.
+const BACKGROUND_REQUESTS_MAX: u16 = 256;
+const OPEN_DIRECT_IO: u32 = 1;
+const OPEN_KEEP_CACHE: u32 = 2;
+const WRITE_OF_PAGE_CACHE: u32 = 1;
+const WRITE_HAS_OWNER: u32 = 2;
+const RELEASE_FLOCK: u32 = 2;
+const LOCK_IS_FLOCK: u32 = 1;
+const WRITE_LOCK: u32 = 1;
+const UNLOCKED: u32 = 2;
+/// Under-stores have no size, and programs refuse to write to a disk without room: 1 PiB, in blocks of 4 KiB.
+const FREE_BLOCKS: u64 = 1 << 38;
+/// The pauses while another owner has a lock.
+const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
+/// An open that follows an `ESTALE` to its thread within this time is the kernel's retry.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Server {
+    /// `signalled` tells that the caller has got a signal.
+    pub(crate) fn execute<'a>(
+        self: &'a Arc<Self>,
+        request: &'a Request,
+        signalled: &'a Notify,
+    ) -> BoxFuture<'a, Answer> {
+        let (node, arguments, vfs) = (request.node, request.arguments(), &self.vfs);
+        match request.opcode {
+            Opcode::Lookup => self.lookup(node, arguments).boxed(),
+            Opcode::GetAttr => vfs.metadata(node).map(|entry| Ok(self.attributes(&entry?))).boxed(),
+            Opcode::SetAttr => self.set_attributes(node, arguments).boxed(),
+            Opcode::ReadLink => vfs.read_link(node).map(|target| target.map(Reply)).boxed(),
+            Opcode::Symlink | Opcode::Mkdir | Opcode::Link => self.add_name(request).boxed(),
+            Opcode::Create | Opcode::Mknod => self.create(request).boxed(),
+            Opcode::Unlink | Opcode::Rmdir => self.remove(request).boxed(),
+            Opcode::Rename | Opcode::Rename2 => self.rename(request).boxed(),
+            Opcode::Open => self.open(request).boxed(),
+            Opcode::Read => self.read(node, arguments).boxed(),
+            Opcode::Write => self.write(node, arguments).boxed(),
+            Opcode::Fallocate => self.allocate(node, arguments).boxed(),
+            Opcode::CopyRange | Opcode::CopyRange64 => self.copy(request).boxed(),
+            Opcode::Flush | Opcode::Fsync => self.flush(request).boxed(),
+            Opcode::Release => self.release(node, arguments).boxed(),
+            Opcode::GetXattr | Opcode::ListXattr => self.get_extended(request).boxed(),
+            Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(request).boxed(),
+            Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(request, signalled).boxed(),
+            Opcode::ReadDirPlus => self.read_directory(node, arguments).boxed(),
+            _ => ready(self.answer_at_once(request)).boxed(),
+        }
+    }
+
+    fn answer_at_once(&self, request: &Request) -> Answer {
+        let (mut arguments, reply) = (request.arguments(), Reply::default());
+        match request.opcode {
+            Opcode::Init => {
+                let [_, _, _, offered] = arguments.u32s()?;
+                let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & FEATURES]);
+                let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
+                Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[0; 8]))
+            }
+            Opcode::StatFs => Ok(reply.u64s(&[FREE_BLOCKS; 5]).u32s(&[4096, 255, 4096]).u32s(&[0; 7])),
+            Opcode::OpenDir => Ok(reply.u64s(&[self.vfs.open_directory(), 0])),
+            Opcode::ReleaseDir => {
+                self.vfs.release_directory(arguments.u64s::<1>()?[0]);
+                Ok(reply)
+            }
+            // The kernel then does without. Names are durable when their call returns, so that suits the fsync of a directory.
+            _ => Err(Errno::NOSYS.into()),
+        }
+    }
+
+    fn entry(&self, entry: &Entry) -> Reply {
+        Reply::default().entry(entry, self.attribute_timeout)
+    }
+
+    fn attributes(&self, entry: &Entry) -> Reply {
+        Reply::default().attributes(entry, self.attribute_timeout)
+    }
+
+    async fn lookup(&self, parent: NodeId, mut arguments: Fields<'_>) -> Answer {
+        Ok(self.entry(&self.vfs.lookup(parent, arguments.name().map_err(|_| Errno::NOENT)?).await?))
+    }
+
+    async fn set_attributes(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([valid, _], [handle, length, owner, accessed, modified, _]) = (arguments.u32s()?, arguments.u64s()?);
+        let [accessed_ns, modified_ns, _, mode, _, uid, gid] = arguments.u32s()?;
+        let [has_mode, has_uid, has_gid, has_length, has_accessed, has_modified, has_handle, _, _, has_owner] =
+            core::array::from_fn(|bit| valid >> bit & 1 == 1);
+        // Times before 1970 and after 2554 are clamped, as by other file systems.
+        let time = |seconds: u64, ns: u32| {
+            seconds.cast_signed().max(0).cast_unsigned().saturating_mul(NS_PER_SECOND).saturating_add(ns.into())
+        };
+        let change = MetadataChange {
+            mode: has_mode.then_some(mode),
+            uid: has_uid.then_some(uid),
+            gid: has_gid.then_some(gid),
+            length: has_length.then_some(length),
+            accessed_ns: has_accessed.then(|| time(accessed, accessed_ns)),
+            modified_ns: (has_modified && !has_length).then(|| time(modified, modified_ns)),
+        };
+        let (handle, author) = (has_handle.then_some(Handle(handle)), has_owner.then_some(owner));
+        Ok(self.attributes(&self.vfs.set_metadata(node, handle, author, change).await?))
+    }
+
+    async fn add_name(&self, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let entry = match request.opcode {
+            Opcode::Symlink => self.vfs.symlink(new_node(request, 0, arguments.name()?), arguments.text()?).await,
+            Opcode::Mkdir => self.vfs.mkdir(new_node(request, arguments.u32s::<2>()?[0], arguments.name()?)).await,
+            _ => {
+                let source = NodeId(arguments.u64s::<1>()?[0]);
+                let linked = self.vfs.link(source, (request.node, arguments.name()?)).await;
+                self.device.invalidate(source, false);
+                linked
+            }
+        };
+        Ok(self.entry(&entry?))
+    }
+
+    async fn create(&self, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let (flags, mode) = match arguments.u32s()? {
+            [flags, mode, _, _] if request.opcode == Opcode::Create => (OFlags::from_bits_retain(flags), mode),
+            [mode, ..] if FileType::from_raw_mode(mode) == FileType::RegularFile => (OFlags::EXCL, mode),
+            _ => return Err(Errno::PERM.into()),
+        };
+        let (entry, handle) = self.vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags)).await?;
+        if request.opcode == Opcode::Create {
+            return Ok(opened(self.entry(&entry), handle, flags));
+        }
+        self.vfs.release(entry.node, handle, None).await.map(|()| self.entry(&entry))
+    }
+
+    async fn remove(&self, request: &Request) -> Answer {
+        match self.vfs.remove((request.node, request.arguments().name()?)).await {
+            Err(error) if error.errno() != Errno::NOENT || !request.is_resent() => Err(error),
+            _ => Ok(Reply::default()),
+        }
+    }
+
+    async fn rename(&self, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let [directory] = arguments.u64s()?;
+        let [flags, _] = if request.opcode == Opcode::Rename2 { arguments.u32s()? } else { [0; 2] };
+        if flags & !RenameFlags::NOREPLACE.bits() != 0 {
+            return Err(Errno::INVAL.into());
+        }
+        let (from, to) = ((request.node, arguments.name()?), (NodeId(directory), arguments.name()?));
+        self.vfs.rename(from, to, flags == 0, request.is_resent()).await.map(|()| Reply::default())
+    }
+
+    async fn open(self: &Arc<Self>, request: &Request) -> Answer {
+        let flags = OFlags::from_bits_retain(request.arguments().u32s::<1>()?[0]);
+        let is_retry = {
+            let mut refused = self.stale_opens.lock();
+            refused.retain(|_, at| at.elapsed() < RETRY_TIMEOUT);
+            refused.remove(&request.thread).is_some()
+        };
+        let handle = self.vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }).await;
+        if !is_retry && handle.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
+            self.stale_opens.lock().insert(request.thread, Instant::now());
+        }
+        // The kernel drops the pages of a file that it truncates, and holds their writes back until then.
+        if handle.is_ok() && !flags.contains(OFlags::TRUNC) {
+            self.drop_stale_pages(request.node).await;
+        }
+        Ok(opened(Reply::default(), handle?, flags))
+    }
+
+    async fn read(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
+        let mut bytes = vec![0; length as usize];
+        let count = self.vfs.read(node, offset, &mut bytes).await?;
+        bytes.truncate(count);
+        Ok(Reply(bytes))
+    }
+
+    async fn write(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([handle, offset], [length, kind], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        let [flags, _] = arguments.u32s()?;
+        let appends = flags & OFlags::APPEND.bits() != 0 && kind & WRITE_OF_PAGE_CACHE == 0;
+        let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
+        self.vfs.write(node, Handle(handle), Write { bytes: arguments.0, offset, author }).await?;
+        Ok(Reply::default().u32s(&[length, 0]))
+    }
+
+    /// Only extends the file. Without this, the C library would write one byte into each block.
+    async fn allocate(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([handle, offset, length], [0]) = (arguments.u64s()?, arguments.u32s()?) else {
+            return Err(Errno::OPNOTSUPP.into());
+        };
+        let length = offset.saturating_add(length).max(self.vfs.metadata(node).await?.metadata.length);
+        let change = MetadataChange { length: Some(length), ..MetadataChange::default() };
+        self.vfs.set_metadata(node, Some(Handle(handle)), None, change).await.map(|_| Reply::default())
+    }
+
+    async fn copy(&self, request: &Request) -> Answer {
+        let [_, 0, to, handle, 0, length] = request.arguments().u64s()? else { return Err(Errno::OPNOTSUPP.into()) };
+        let is_wide = request.opcode == Opcode::CopyRange64;
+        let bytes_max = if is_wide { length } else { length.min(u32::MAX.into()) };
+        let copied = self.vfs.copy(request.node, NodeId(to), Handle(handle), bytes_max).await?;
+        Ok(if is_wide { Reply::default().u64s(&[copied]) } else { Reply::default().u32s(&[copied as u32, 0]) })
+    }
+
+    async fn flush(self: &Arc<Self>, request: &Request) -> Answer {
+        let (node, mut arguments) = (request.node, request.arguments());
+        let handle = Handle(arguments.u64s::<2>()?[0]);
+        let result = match request.opcode {
+            Opcode::Flush => self.vfs.flush(node, handle, arguments.u64s::<1>()?[0]).await,
+            _ => self.vfs.sync(node, handle).await,
+        };
+        if handle.can_write() {
+            self.device.invalidate(node, false);
+            self.drop_stale_pages(node).await;
+        }
+        result.map(|()| Reply::default())
+    }
+
+    async fn release(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([handle], [_, flags], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        self.vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner)).await?;
+        Ok(Reply::default())
+    }
+
+    async fn get_extended(&self, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let [room, _] = arguments.u32s()?;
+        let bytes = if request.opcode == Opcode::GetXattr {
+            self.vfs.extended_attribute(request.node, arguments.name()?).await?
+        } else {
+            let all = self.vfs.extended_attributes(request.node).await?;
+            all.iter().flat_map(|(name, _)| name.bytes().chain([0])).collect()
+        };
+        match room as usize {
+            0 => Ok(Reply::default().u32s(&[bytes.len() as u32, 0])),
+            room if room < bytes.len() => Err(Errno::RANGE.into()),
+            _ => Ok(Reply(bytes)),
+        }
+    }
+
+    async fn set_extended(&self, request: &Request) -> Answer {
+        let (mut arguments, is_set) = (request.arguments(), request.opcode == Opcode::SetXattr);
+        let [_, flags] = if is_set { arguments.u32s()? } else { [0; 2] };
+        let (name, value) = (arguments.name()?, is_set.then_some(arguments.0));
+        self.vfs.set_extended_attribute(request.node, name, value, XattrFlags::from_bits_retain(flags)).await?;
+        Ok(Reply::default())
+    }
+
+    async fn lock(self: &Arc<Self>, request: &Request, signalled: &Notify) -> Answer {
+        let (node, mut arguments) = (request.node, request.arguments());
+        let ([_, owner, first, last], [kind, pid, flags]) = (arguments.u64s()?, arguments.u32s()?);
+        let lock =
+            Lock { owner, first, last, pid, is_exclusive: kind == WRITE_LOCK, is_flock: flags & LOCK_IS_FLOCK != 0 };
+        match request.opcode {
+            Opcode::GetLock => {
+                let other = self.vfs.conflicting_lock(node, lock).await?;
+                let (kind, lock) = other.map_or((UNLOCKED, lock), |other| (other.is_exclusive.into(), other));
+                return Ok(Reply::default().u64s(&[lock.first, lock.last]).u32s(&[kind, lock.pid]));
+            }
+            _ if kind == UNLOCKED => self.vfs.unlock(node, lock).await?,
+            Opcode::SetLock => self.vfs.try_lock(node, lock).await?,
+            _ => self.wait_for_lock(node, lock, signalled).await?,
+        }
+        self.drop_stale_pages(node).await;
+        Ok(Reply::default())
+    }
+
+    /// Any signal ends the wait, because programs limit it by an alarm.
+    async fn wait_for_lock(&self, node: NodeId, lock: Lock, signalled: &Notify) -> Result<(), Error> {
+        let mut backoff = LOCK_BACKOFF;
+        loop {
+            match self.vfs.try_lock(node, lock).await {
+                Err(Error::Refused(Errno::AGAIN)) => {}
+                result => return result,
+            }
+            if lock.is_flock {
+                // As on a local disk. Two readers that both want to write would wait for each other.
+                self.vfs.unlock(node, lock).await?;
+            }
+            // Asking costs no log entry.
+            loop {
+                if tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_ok() {
+                    return Err(Errno::INTR.into());
+                }
+                if self.vfs.conflicting_lock(node, lock).await?.is_none() {
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn read_directory(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([handle, offset], [room]) = (arguments.u64s()?, arguments.u32s()?);
+        let mut used = 0;
+        let fits = |name: &str| {
+            used += Reply::listed_bytes(name);
+            used <= room as usize
+        };
+        let entries = self.vfs.read_directory(node, handle, offset, fits).await?;
+        Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.attribute_timeout)))
+    }
+
+    async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
+        let server = Arc::clone(self);
+        let invalidate =
+            async move { drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await) };
+        self.vfs.if_pages_are_stale(node, invalidate).await;
+    }
+}
+
+fn new_node<'a>(request: &Request, mode: u32, name: &'a str) -> NewNode<'a> {
+    NewNode { parent: request.node, name, mode, uid: request.uid, gid: request.gid }
+}
+
+fn open_flags(flags: OFlags) -> OpenFlags {
+    let (truncates, is_exclusive) = (flags.contains(OFlags::TRUNC), flags.contains(OFlags::EXCL));
+    OpenFlags { can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR), truncates, is_exclusive, is_retry: false }
+}
+
+/// `fuse_open_out`. Bytes that a handle cannot read back need no copy in the page cache.
+fn opened(reply: Reply, handle: Handle, flags: OFlags) -> Reply {
+    let direct = if flags.contains(OFlags::WRONLY) { OPEN_DIRECT_IO } else { 0 };
+    reply.u64s(&[handle.0]).u32s(&[OPEN_KEEP_CACHE | direct, 0])
+}

@@ -1,0 +1,197 @@
+//! The bytes of FUSE, version 7.45, as `include/uapi/linux/fuse.h` of Linux defines them. Numbers have the host's byte order.
+//!
+//! ```text
+//!  request: | length u32 | opcode u32 | unique u64 | node u64 | uid u32 | gid u32 | thread u32 | 4 bytes | arguments |
+//!  reply:   | length u32 | -errno, or the code of a notification i32 | unique u64, 0 for a notification | result |
+//! ```
+
+use citius_vfs::{DirEntry, Entry, NodeId};
+use core::time::Duration;
+use rustix::io::Errno;
+use std::fs::File;
+use std::io::{self, IoSlice, Read, Write};
+
+pub(crate) const VERSION: [u32; 2] = [7, 45];
+/// Bytes of one read or write.
+pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+/// `st_blksize`, which programs take for the size of their buffers.
+const BLOCK_BYTES: u32 = 128 << 10;
+const REQUEST_HEADER_BYTES: usize = 40;
+const REPLY_HEADER_BYTES: usize = 16;
+const ENTRY_BYTES: usize = 128;
+const DIRENT_BYTES: usize = 24;
+pub(crate) const NS_PER_SECOND: u64 = 1_000_000_000;
+/// Marks the `unique` of a request that an earlier server has read too.
+const RESENT: u64 = 1 << 63;
+const NOTIFY_INVALIDATE_INODE: i32 = 2;
+const NOTIFY_RESEND: i32 = 7;
+
+macro_rules! opcodes {
+    ($($name:ident = $number:literal),*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Opcode { $($name,)* Unsupported }
+
+        impl From<u32> for Opcode {
+            fn from(number: u32) -> Self {
+                match number { $($number => Self::$name,)* _ => Self::Unsupported }
+            }
+        }
+    };
+}
+
+opcodes! {
+    Lookup = 1, Forget = 2, GetAttr = 3, SetAttr = 4, ReadLink = 5, Symlink = 6, Mknod = 8, Mkdir = 9, Unlink = 10,
+    Rmdir = 11, Rename = 12, Link = 13, Open = 14, Read = 15, Write = 16, StatFs = 17, Release = 18, Fsync = 20,
+    SetXattr = 21, GetXattr = 22, ListXattr = 23, RemoveXattr = 24, Flush = 25, Init = 26, OpenDir = 27, ReleaseDir = 29,
+    GetLock = 31, SetLock = 32, WaitForLock = 33, Create = 35, Interrupt = 36, BatchForget = 42, Fallocate = 43,
+    ReadDirPlus = 44, Rename2 = 45, CopyRange = 47, CopyRange64 = 53
+}
+
+pub(crate) struct Request {
+    pub(crate) opcode: Opcode,
+    pub(crate) unique: u64,
+    pub(crate) node: NodeId,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) thread: u32,
+    body: Vec<u8>,
+}
+
+impl Request {
+    pub(crate) fn arguments(&self) -> Fields<'_> {
+        Fields(&self.body)
+    }
+
+    pub(crate) fn is_resent(&self) -> bool {
+        self.unique & RESENT != 0
+    }
+}
+
+/// Bytes that are taken from the front.
+pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Fields<'a> {
+    pub(crate) fn u32s<const N: usize>(&mut self) -> Result<[u32; N], Errno> {
+        let words = self.0.split_off(..4 * N).ok_or(Errno::INVAL)?.as_chunks().0;
+        Ok(core::array::from_fn(|i| u32::from_ne_bytes(words[i])))
+    }
+
+    pub(crate) fn u64s<const N: usize>(&mut self) -> Result<[u64; N], Errno> {
+        let words = self.0.split_off(..8 * N).ok_or(Errno::INVAL)?.as_chunks().0;
+        Ok(core::array::from_fn(|i| u64::from_ne_bytes(words[i])))
+    }
+
+    /// Bytes up to a NUL.
+    pub(crate) fn text(&mut self) -> Result<&'a [u8], Errno> {
+        let text = core::ffi::CStr::from_bytes_until_nul(self.0).map_err(|_| Errno::INVAL)?.to_bytes();
+        self.0 = &self.0[text.len() + 1..];
+        Ok(text)
+    }
+
+    pub(crate) fn name(&mut self) -> Result<&'a str, Errno> {
+        str::from_utf8(self.text()?).map_err(|_| Errno::ILSEQ)
+    }
+}
+
+/// The result of a request.
+#[derive(Default)]
+pub(crate) struct Reply(pub(crate) Vec<u8>);
+
+impl Reply {
+    pub(crate) fn u16s(mut self, words: &[u16]) -> Self {
+        words.iter().for_each(|word| self.0.extend_from_slice(&word.to_ne_bytes()));
+        self
+    }
+
+    pub(crate) fn u32s(mut self, words: &[u32]) -> Self {
+        words.iter().for_each(|word| self.0.extend_from_slice(&word.to_ne_bytes()));
+        self
+    }
+
+    pub(crate) fn u64s(mut self, words: &[u64]) -> Self {
+        words.iter().for_each(|word| self.0.extend_from_slice(&word.to_ne_bytes()));
+        self
+    }
+
+    /// `fuse_entry_out`, which the kernel may cache for `valid`.
+    pub(crate) fn entry(self, entry: &Entry, valid: Duration) -> Self {
+        self.u64s(&[entry.node.0, 0, valid.as_secs(), valid.as_secs()]).u32s(&[valid.subsec_nanos(); 2]).stat(entry)
+    }
+
+    /// `fuse_attr_out`.
+    pub(crate) fn attributes(self, entry: &Entry, valid: Duration) -> Self {
+        self.u64s(&[valid.as_secs()]).u32s(&[valid.subsec_nanos(), 0]).stat(entry)
+    }
+
+    /// `fuse_direntplus`.
+    pub(crate) fn listed(self, entry: &DirEntry, valid: Duration) -> Self {
+        let end = self.0.len() + Self::listed_bytes(&entry.name);
+        let head = match &entry.found {
+            Some(found) => self.entry(found, valid),
+            None => self.u64s(&[0; ENTRY_BYTES / 8]),
+        };
+        let mut reply = head.u64s(&[entry.node.0, entry.offset]).u32s(&[entry.name.len() as u32, entry.mode >> 12]);
+        reply.0.extend_from_slice(entry.name.as_bytes());
+        reply.0.resize(end, 0);
+        reply
+    }
+
+    pub(crate) fn listed_bytes(name: &str) -> usize {
+        (ENTRY_BYTES + DIRENT_BYTES + name.len()).next_multiple_of(8)
+    }
+
+    /// `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
+    fn stat(self, Entry { node, metadata, has_name }: &Entry) -> Self {
+        let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
+        self.u64s(&[node.0, metadata.length, metadata.length.div_ceil(512)])
+            .u64s(&times.map(|time_ns| time_ns / NS_PER_SECOND))
+            .u32s(&times.map(|time_ns| (time_ns % NS_PER_SECOND) as u32))
+            .u32s(&[metadata.mode, (*has_name).into(), metadata.uid, metadata.gid, 0, BLOCK_BYTES, 0])
+    }
+}
+
+/// An open /dev/fuse.
+pub(crate) struct Device(pub(crate) File);
+
+impl Device {
+    /// Waits for a request. `None` after the unmount.
+    pub(crate) fn receive(&self, buffer: &mut Vec<u8>) -> io::Result<Option<Request>> {
+        buffer.resize(TRANSFER_BYTES_MAX as usize + 4096, 0);
+        let length = loop {
+            match (&self.0).read(buffer) {
+                Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INTR | Errno::NOENT)) => {}
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::NODEV) => return Ok(None),
+                read => break read?,
+            }
+        };
+        let mut header = Fields(&buffer[..length]);
+        let ([_, opcode], [unique, node], [uid, gid, thread, _]) = (header.u32s()?, header.u64s()?, header.u32s()?);
+        let body = buffer[REQUEST_HEADER_BYTES..length].to_vec();
+        Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
+    }
+
+    pub(crate) fn reply(&self, unique: u64, result: Result<Reply, Errno>) -> io::Result<()> {
+        match result {
+            Ok(reply) => self.send(0, unique, &reply),
+            Err(errno) => self.send(-errno.raw_os_error(), unique, &Reply::default()),
+        }
+    }
+
+    /// Asks for the requests that an earlier server has read, but not answered.
+    pub(crate) fn resend(&self) -> io::Result<()> {
+        self.send(NOTIFY_RESEND, 0, &Reply::default())
+    }
+
+    /// Drops the cached attributes of a node. With `pages` also its content, which waits for its reads and writes.
+    pub(crate) fn invalidate(&self, node: NodeId, pages: bool) {
+        let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
+        // It fails if the kernel has forgotten the node.
+        drop(self.send(NOTIFY_INVALIDATE_INODE, 0, &range));
+    }
+
+    fn send(&self, code: i32, unique: u64, Reply(body): &Reply) -> io::Result<()> {
+        let length = (REPLY_HEADER_BYTES + body.len()) as u32;
+        let header = Reply::default().u32s(&[length, code.cast_unsigned()]).u64s(&[unique]);
+        (&self.0).write_vectored(&[IoSlice::new(&header.0), IoSlice::new(body)]).map(drop)
+    }
+}

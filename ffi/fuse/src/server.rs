@@ -1,0 +1,166 @@
+//! Serves a mount until it is unmounted, or until it is asked to make way for the next server.
+//!
+//! One thread reads the requests and begins each, so they queue for the locks of the `Vfs` in the kernel's order: a release, for
+//! which no program waits, precedes the calls that follow it. A request that has to wait, or copies much, becomes a task.
+
+use crate::accounts::HostAccounts;
+use crate::interrupts::until_stop_is_wanted;
+use crate::protocol::{Device, Opcode, Request};
+use citius_client::{AsyncClient, NamespacePath, WriteType};
+use citius_vfs::{Error, NodeId, SpoolSpace, Vfs};
+use core::panic::AssertUnwindSafe;
+use core::time::Duration;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+
+/// Longer reads and writes are copied by other threads.
+const INLINE_BYTES_MAX: u32 = 128 << 10;
+/// How often a server that is to end looks whether it can.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The settings of [`serve`].
+pub struct ServerConfig {
+    /// The directory of the namespace that the mount shows.
+    pub root: NamespacePath,
+    /// Where a file is when it has been closed.
+    pub write_type: WriteType,
+    /// Room for files that are not written in order.
+    pub spool: SpoolSpace,
+    /// How long the kernel answers `stat` by itself.
+    pub attribute_timeout: Duration,
+}
+
+pub(crate) struct Server {
+    pub(crate) vfs: Vfs,
+    pub(crate) device: Device,
+    pub(crate) attribute_timeout: Duration,
+    /// The threads whose last open has got `ESTALE`, and when.
+    pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Default)]
+struct Calls {
+    /// By their `unique`. The kernel bounds them: each has a thread, or is one of few in the background.
+    running: HashMap<u64, (Opcode, Arc<Notify>)>,
+    /// Further requests are left to the next server.
+    is_closed: bool,
+}
+
+/// Runs in the process that a [`Keeper`](crate::Keeper) has started, on tokio. SIGTERM ends it at the next moment without a draft.
+/// The runtime must not wait for its blocking threads then.
+///
+/// # Errors
+/// If the mount cannot be taken over, or /dev/fuse cannot be read.
+pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
+    let ServerConfig { root, write_type, spool, attribute_timeout } = config;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (users, groups) = (Box::new(HostAccounts::users()), Box::new(HostAccounts::groups()));
+    let (device, saved) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
+    rustix::fs::fcntl_get_seals(&saved).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
+    let vfs = Vfs::new(client, citius_vfs::Config { root, write_type, spool, users, groups }, saved.into())?;
+    let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
+    let server = Arc::new(Server { vfs, device, attribute_timeout, stale_opens, calls });
+    if server.vfs.is_taken_over() {
+        if let Err(error) = server.vfs.abort_lost_drafts().await {
+            tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
+        }
+        let too_old = |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
+        server.device.resend().map_err(too_old)?;
+    }
+    let reader = Arc::clone(&server);
+    tokio::select! {
+        unmounted = tokio::task::spawn_blocking(move || reader.read_requests()) => unmounted??,
+        () = terminate.recv().then(|_| server.close_when(|| !server.vfs.has_drafts())) => return Ok(()),
+        () = server.vfs.renew_locks() => {}
+    }
+    server.close_when(|| true).await;
+    server.vfs.finish().await.map_err(io::Error::other)
+}
+
+impl Server {
+    fn read_requests(self: &Arc<Self>) -> io::Result<()> {
+        let mut buffer = Vec::new();
+        while let Some(request) = self.device.receive(&mut buffer)? {
+            let mut arguments = request.arguments();
+            match request.opcode {
+                Opcode::Forget => self.vfs.forget(request.node, arguments.u64s::<1>()?[0]),
+                Opcode::BatchForget => {
+                    for _ in 0..arguments.u32s::<2>()?[0] {
+                        arguments.u64s().map(|[node, count]| self.vfs.forget(NodeId(node), count))?;
+                    }
+                }
+                Opcode::Interrupt => {
+                    if let Some((_, signalled)) = self.calls.lock().running.get(&arguments.u64s::<1>()?[0]) {
+                        signalled.notify_one();
+                    }
+                }
+                Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => {
+                    self.begin(request, false)
+                }
+                _ => self.begin(request, true),
+            }
+        }
+        Ok(())
+    }
+
+    fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {
+        let (signalled, mut calls) = (Arc::new(Notify::new()), self.calls.lock());
+        if calls.is_closed {
+            return;
+        }
+        calls.running.insert(request.unique, (request.opcode, Arc::clone(&signalled)));
+        drop(calls);
+        let mut call = Box::pin(Arc::clone(self).answer(request, signalled));
+        if !is_inline || call.as_mut().now_or_never().is_none() {
+            tokio::spawn(call);
+        }
+    }
+
+    async fn answer(self: Arc<Self>, request: Request, signalled: Arc<Notify>) {
+        let passed_on = Notify::new();
+        let stopped = async {
+            signalled.notified().await;
+            passed_on.notify_one();
+            until_stop_is_wanted(request.thread).await;
+        };
+        let result = tokio::select! {
+            biased;
+            result = AssertUnwindSafe(self.execute(&request, &passed_on)).catch_unwind() => {
+                result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()))
+            }
+            // Programs take a close that has failed with EINTR for a success.
+            () = stopped => Err(Error::from(if request.opcode == Opcode::Flush { Errno::IO } else { Errno::INTR })),
+        };
+        if let Some(error) = result.as_ref().err().filter(|error| !error.is_routine()) {
+            tracing::warn!(call = ?request.opcode, thread = request.thread, "{error}");
+        }
+        if let Err(error) = self.device.reply(request.unique, result.map_err(|error| error.errno())) {
+            tracing::debug!(call = ?request.opcode, %error, "the kernel has refused a reply");
+        }
+        self.calls.lock().running.remove(&request.unique);
+    }
+
+    /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
+    async fn close_when(&self, can_end: impl Fn() -> bool) {
+        use Opcode::{GetAttr, Lookup, Read, ReadDirPlus, WaitForLock};
+        let try_to_close = || {
+            let mut calls = self.calls.lock();
+            let is_idle =
+                calls.running.values().all(|it| [GetAttr, Lookup, Read, ReadDirPlus, WaitForLock].contains(&it.0));
+            calls.is_closed = is_idle && can_end();
+            calls.is_closed
+        };
+        while !try_to_close() {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        }
+    }
+}

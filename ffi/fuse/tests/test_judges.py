@@ -1,0 +1,41 @@
+"""The suites of others: pjdfstest and fsx."""
+
+import os
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+
+from conftest import on_a_folder
+
+HERE = Path(__file__).parent
+PJDFSTEST_CASES = 398
+FSX_OPERATIONS = 1_000_000 if os.environ.get("CITIUS_FULL_SIZE") else 10_000
+
+
+def pjdfstest(folder):
+    """The cases that pass."""
+    said = subprocess.run(["pjdfstest", "-c", HERE / "pjdfstest.toml", "-p", folder], cwd="/", capture_output=True, text=True).stdout
+    print(said)
+    results = dict(re.findall(r"^(\S+::\S+?) *(ok|FAILED|skipped)$", said, re.MULTILINE))
+    assert len(results) == PJDFSTEST_CASES
+    return {case for case, result in results.items() if result == "ok"}
+
+
+@on_a_folder
+def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse):
+    listed = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
+    # Other users must reach the mount.
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as top:
+        os.chmod(top, 0o755)
+        on_tmpfs, mount = pjdfstest(top), fuse("--allow-other", below=Path(top))
+        try:
+            assert on_tmpfs - pjdfstest(mount.path) == listed
+        finally:
+            mount.keeper.terminate()
+            mount.keeper.wait()
+
+
+def test_fsx(here, tmp_path):
+    command = ["fsx", "-f", HERE / "fsx.toml", "-N", f"{FSX_OPERATIONS}", "-S", "1", "-P", tmp_path, here / "f"]
+    assert "All operations completed A-OK" in subprocess.check_output(command, text=True)

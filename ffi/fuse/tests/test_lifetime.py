@@ -1,0 +1,138 @@
+"""Starting and ending a mount, and faults of its server and of the cluster."""
+
+import concurrent.futures
+import errno
+import itertools
+import mmap
+import os
+import random
+import signal
+import subprocess
+import threading
+import time
+
+import servers
+from conftest import TIMEOUT, children, is_mounted, on_a_folder, raises, shell, stopped, wait_until
+
+pytestmark = on_a_folder
+
+
+def test_a_hundred_kills_disturb_no_reader_and_publish_no_part(here, stored):
+    data, done = random.randbytes(1 << 20), threading.Event()
+    (here / "input").write_bytes(data)
+
+    def read():
+        with open(here / "input", "rb") as file:
+            while not done.is_set():
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                with mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as memory:
+                    assert memory[:] == data
+                assert (here / "input").read_bytes() == data and "input" in os.listdir(here.path)
+
+    def write():
+        for number in itertools.takewhile(lambda _: not done.is_set(), itertools.count()):
+            try:
+                with open(here / f"{number}", "wb") as file:
+                    for start in range(0, len(data), 1 << 18):
+                        file.write(data[start : start + (1 << 18)])
+                acknowledged.append(f"{number}")
+            except OSError as error:
+                assert error.errno == errno.EIO
+
+    acknowledged = []
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        programs = [threads.submit(read), threads.submit(write)]
+        try:
+            for kill in range(100):
+                before = len(acknowledged)
+                wait_until(lambda: kill % 10 or len(acknowledged) > before or programs[1].done())
+                time.sleep(random.random() / 20)
+                here.kill_server()
+        finally:
+            done.set()
+        [program.result() for program in programs]
+    files = {path.name: path.read_bytes() == data for path in stored().glob("[0-9]*")}
+    assert all(files.values()) and set(acknowledged) <= set(files)
+
+
+def test_a_lost_draft_fails_for_good_and_its_path_is_free_at_once(here):
+    (here / "old").write_text("old")
+    descriptors = [os.open(here / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in ["old", "new"]]
+    [os.write(descriptor, b"first half") for descriptor in descriptors]
+    here.kill_server()
+    for descriptor in descriptors:
+        with raises(errno.EIO):
+            os.write(descriptor, b"second half")
+        with raises(errno.EIO):
+            os.close(descriptor)
+    assert (os.listdir(here.path), (here / "old").read_text()) == (["old"], "old")
+    open(here / "new", "x").close()
+
+
+def test_an_upgrade_and_a_stop_wait_for_drafts(here, stored):
+    with open(here / "f", "wb", buffering=0) as file:
+        file.write(b"1")
+        first = here.server()
+        here.keeper.send_signal(signal.SIGHUP)
+        [file.write(b"2") for _ in range(500)]
+        os.fsync(file)
+        wait_until(lambda: first not in children(here.keeper.pid))
+        file.write(b"3")
+        here.keeper.terminate()
+        wait_until(lambda: "waiting for programs" in here.log.read_text())
+        assert not is_mounted(here.path)
+    assert here.keeper.wait(TIMEOUT) == 0
+    assert (stored() / "f").read_bytes() == b"1" + b"2" * 500 + b"3"
+
+
+def test_without_a_master_calls_wait_time_out_or_are_interrupted(fuse, cluster):
+    patient, hasty = fuse("--timeout=1h"), fuse("--timeout=3s")
+    patient.server(), hasty.server()
+    with stopped(int((cluster.home / "lock").read_text())):
+        waiting, killed = [subprocess.Popen(["mkdir", patient / name]) for name in "ab"]
+        with raises(errno.ETIMEDOUT):
+            os.stat(hasty / "x")
+        killed.terminate()
+        assert (killed.wait(TIMEOUT), waiting.poll()) == (-signal.SIGTERM, None)
+    assert waiting.wait(TIMEOUT) == 0
+    assert (cluster.home / "endpoint").read_text().strip() in hasty.log.read_text()
+
+
+def test_bad_places_are_refused(here, cluster, stored, tmp_path):
+    (here / "f").touch()
+    for arguments, reason in [
+        ([here.path], "mounted there already"),
+        ([tmp_path], "empty directory"),
+        ([stored() / "inside"], "lies in the under-store"),
+        ([tmp_path / "new", "--path=/missing"], "/missing"),
+        ([tmp_path / "new", "--spool-dir=/missing"], "--spool-dir"),
+    ]:
+        refused = subprocess.run([cluster.program, "fuse", *arguments], capture_output=True, text=True, timeout=TIMEOUT)
+        assert refused.returncode != 0 and reason in refused.stderr
+
+
+def test_fstab_and_a_user_without_root(cluster, directory, stored):
+    master = (cluster.home / "endpoint").read_text().strip()
+    user = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
+    # Its own namespace of mounts has a device that all may open, and the program where mount(8) finds it.
+    script = f"""mount -t tmpfs none /usr/local/sbin; cd /usr/local/sbin; PATH=$PWD:$PATH
+        mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse; touch citius; mount --bind {cluster.program} citius
+        install -m 644 {cluster.home}/token token; mkdir listed; trap 'umount -q own listed || true' EXIT
+        {user} citius fuse own --background --path={directory} --master={master} --token-file=token --log-file=own.log --spool-dir=.
+        {user} sh -ec 'echo hello >own/f; fusermount3 -u own'
+        echo citius://{master}{directory} $PWD/listed fuse.citius ro,_netdev,token_file=$PWD/token,log_file=$PWD/log 0 0 >fstab
+        mount --fstab fstab $PWD/listed; cat listed/f; touch listed/g 2>&1 || true"""
+    said = subprocess.check_output(["unshare", "--mount", "bash", "-ec", script], text=True, env={**os.environ, "LC_ALL": "C"})
+    assert said.startswith("hello\n") and "Read-only file system" in said and os.listdir(stored()) == ["f"]
+
+
+def test_local_mounts_and_unmounts(store, tmp_path, monkeypatch):
+    # The other cluster changes it.
+    monkeypatch.setenv("CITIUS_HOME", "")
+    with servers.citius_local(tmp_path, 64, "--shards=1", f"--fuse={tmp_path}/mount") as local:
+        try:
+            shell("echo hello >mount/f", tmp_path)
+            assert subprocess.check_output([local.program, "cat", "/f"]) == b"hello\n"
+        finally:
+            os.kill(int((local.home / "lock").read_text()), signal.SIGTERM)
+            wait_until(lambda: not is_mounted(tmp_path / "mount"))

@@ -1,0 +1,60 @@
+"""flock and fcntl between mounts."""
+
+import errno
+import fcntl
+import os
+import sqlite3
+import subprocess
+import sys
+
+from conftest import on_a_folder, raises, stopped
+
+TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
+
+
+def test_flock_makes_a_counter_of_two_hosts_exact(here, there):
+    script = "for i in $(seq 8); do flock lock sh -c 'n=$(cat count); echo $((n + 1)) >count'; done"
+    (here / "count").write_text("0")
+    counters = [subprocess.Popen(["bash", "-ec", script], cwd=mount.path) for mount in [here, there] * 2]
+    assert [counter.wait() for counter in counters] == [0] * 4
+    assert (here / "count").read_text() == "32\n"
+
+
+def test_sqlite_is_shared_by_two_hosts(here, there, stored):
+    script = """import sqlite3
+database = sqlite3.connect("db", timeout=100, isolation_level=None)
+database.executescript("begin immediate; create table if not exists t (n); commit")
+for _ in range(10):
+    database.executescript("begin immediate; insert into t select count(*) from t; commit")"""
+    writers = [subprocess.Popen([sys.executable, "-c", script], cwd=mount.path) for mount in (here, there)]
+    assert [writer.wait() for writer in writers] == [0, 0]
+    assert sqlite3.connect(stored() / "db").execute("select n from t").fetchall() == [(n,) for n in range(20)]
+
+
+@on_a_folder
+def test_ranges_stay_locked_through_a_crash_and_end_with_a_close(here, there):
+    (here / "f").write_text("x")
+    with open(here / "f", "r+") as ours, open(there / "f", "r+") as theirs:
+        fcntl.lockf(ours, TRY, 10)
+        here.kill_server()
+        fcntl.lockf(ours, fcntl.LOCK_UN, 5)
+        fcntl.lockf(theirs, TRY, 5)
+        with raises(errno.EAGAIN):
+            fcntl.lockf(theirs, TRY, 6)
+        open(here / "f").close()
+        fcntl.lockf(theirs, TRY)
+
+
+@on_a_folder
+def test_an_alarm_ends_a_wait_and_a_silent_host_loses_its_lock_and_its_changes(here, there):
+    (here / "f").write_text("old")
+    descriptor = os.open(here / "f", os.O_WRONLY | os.O_TRUNC)
+    fcntl.flock(descriptor, TRY)
+    assert subprocess.run(["flock", "--timeout=0.1", there / "f", "true"]).returncode == 1
+    os.write(descriptor, b"late")
+    with stopped(here.server()), open(there / "f", "r+") as theirs:
+        fcntl.flock(theirs, fcntl.LOCK_EX)
+        theirs.write("new")
+    with raises(errno.EIO):
+        os.close(descriptor)
+    assert (here / "f").read_text() == "new"

@@ -1,0 +1,414 @@
+//! An open file that can be changed anywhere, and is published as a whole.
+//!
+//! ```text
+//!  spool        ███       ██████         what was written
+//!  base    ░░░░░░░░░░░░░░░░░│            the published version, up to `kept`; zeros after that
+//!  writer  ───────────▶                  has the result up to its position
+//! ```
+//!
+//! Bytes that come in order go on to the cluster's writer. An under-store does not give the parts of an upload back, so the spool
+//! keeps a spare copy while it has room: a change of streamed bytes then starts a new writer. Without that copy, the file can still
+//! grow to any length.
+//!
+//! Invariants:
+//! - After a change has failed or was cancelled, nothing is published.
+//! - A publication never drops what another client has published since the base, unless the draft was emptied first. Appended bytes
+//!   go after the other's version; any other change fails with `Conflict`.
+//!
+//! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file.
+
+mod base;
+mod blocking;
+mod naming;
+mod spool;
+
+pub(crate) use base::{Base, open_if_there};
+pub use blocking::BlockingDraft;
+pub use spool::SpoolSpace;
+
+use citius_client::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, Status};
+use citius_rpc::{Backoff, Deadline};
+use core::time::Duration;
+use spool::{Need, Spool};
+
+/// The longest file: 16 TiB, which a spool on ext4 can hold.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 44;
+/// Bytes that are written in order before they are streamed. Many formats go back to their header early.
+const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
+/// Bytes that are copied at once.
+const CHUNK_BYTES: u64 = 4 << 20;
+/// The pauses while another client writes the path.
+const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
+
+/// What a draft begins with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenMode {
+    /// Nothing. [`CreateOptions::overwrite`] says whether the file may exist.
+    Create,
+    /// The content of the file, which must exist.
+    Existing,
+    /// The content of the file, or nothing if there is none.
+    ExistingOrCreate,
+}
+
+/// How a draft differs from its base. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    None,
+    Appended,
+    Edited,
+    /// It was emptied, so the base no longer matters.
+    Replaced,
+}
+
+/// An open file with changes that only its owner sees, until [`Draft::publish`]. Dropping it discards them.
+///
+/// The first failure of a change is final, and so is cancelling one: all later calls fail.
+pub struct Draft {
+    client: AsyncClient,
+    path: String,
+    options: CreateOptions,
+    /// `None` until a new file is published.
+    base: Option<Base>,
+    /// The bytes of the base that no truncation has cut off.
+    kept: u64,
+    length: u64,
+    change: Change,
+    /// Whether it was emptied without a change, so that whatever is written next replaces the file.
+    is_emptied: bool,
+    spool: Spool,
+    /// It keeps other writers away from the path.
+    writer: Option<Box<AsyncWriter>>,
+    /// The end of the last write; `None` after one that went back.
+    ordered_until: Option<u64>,
+    /// Whether the writer has bytes that the spool had no room for.
+    has_unspooled_bytes: bool,
+    /// To be set with the next publication.
+    attributes: Attributes,
+    /// Whether it was deleted, so that it is never published.
+    is_unlinked: bool,
+    /// Whether it has taken over another client's version.
+    is_rebased: bool,
+    /// Set during each change, so that it stays set if one is cancelled.
+    is_interrupted: bool,
+    failure: Option<Error>,
+}
+
+impl Draft {
+    /// Opens or creates a file.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::create`] and [`AsyncClient::open`].
+    pub async fn open(
+        client: &AsyncClient,
+        path: &str,
+        mode: OpenMode,
+        options: CreateOptions,
+        space: SpoolSpace,
+    ) -> Result<Self, Error> {
+        let mut draft = Self::new(client, path, None, options, space);
+        match mode {
+            OpenMode::Create => {
+                draft.writer = Some(Box::new(Box::pin(client.create(path, options)).await?));
+                (draft.options, draft.change) = (options, Change::Replaced);
+            }
+            OpenMode::Existing => draft.reset(Some(Base::of(Box::pin(client.open(path)).await?))),
+            OpenMode::ExistingOrCreate => match open_if_there(client, path).await? {
+                Some(file) => draft.reset(Some(Base::of(file))),
+                None => draft.create_unless_there().await?,
+            },
+        }
+        Ok(draft)
+    }
+
+    pub(crate) fn new(
+        client: &AsyncClient,
+        path: &str,
+        base: Option<Base>,
+        options: CreateOptions,
+        space: SpoolSpace,
+    ) -> Self {
+        let length = base.as_ref().map_or(0, |base| base.length);
+        Self {
+            client: client.clone(),
+            path: path.to_owned(),
+            options: CreateOptions { overwrite: true, ..options },
+            base,
+            kept: length,
+            length,
+            change: Change::None,
+            is_emptied: false,
+            spool: Spool::new(space),
+            writer: None,
+            ordered_until: Some(0),
+            has_unspooled_bytes: false,
+            attributes: Attributes::default(),
+            is_unlinked: false,
+            is_rebased: false,
+            is_interrupted: false,
+            failure: None,
+        }
+    }
+
+    /// The length in bytes, with all changes.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Reads the content with all changes. Returns the number of bytes, which is less than `buffer` holds only at the end.
+    ///
+    /// # Errors
+    /// `NoSpace` for written bytes that the spool had no room for. Otherwise as [`AsyncFile::read_at`].
+    pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
+        self.check()?;
+        let count = self.length.saturating_sub(offset).min(buffer.len() as u64) as usize;
+        self.fill(&mut buffer[..count], offset).await.map(|()| count).map_err(|error| error.with_path(&self.path))
+    }
+
+    /// Writes all of `bytes` at an offset, or at the end if that is `None`. A gap before them reads as zeros.
+    ///
+    /// # Errors
+    /// `NoSpace` if they are out of order and the spool is full. Otherwise as [`Draft::publish`].
+    pub async fn write(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<(), Error> {
+        self.begin()?;
+        let result = if bytes.is_empty() { Ok(()) } else { self.write_bytes(bytes, offset).await };
+        self.end(result)
+    }
+
+    /// Cuts the file, or extends it with zeros.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for more than 16 TiB; `NoSpace` if it cuts written bytes that the spool had no room for.
+    pub async fn set_length(&mut self, length: u64) -> Result<(), Error> {
+        self.begin()?;
+        let result = self.resize(length).await;
+        self.end(result)
+    }
+
+    /// Makes the content the new version of the file, as durable as its write type says. The draft stays open.
+    ///
+    /// # Errors
+    /// `Conflict` if another client has changed the file, unless the draft only appends or has emptied it. `FileBusy` if another
+    /// client has been writing it for the whole time limit. Otherwise as [`AsyncWriter::close`].
+    pub async fn publish(&mut self) -> Result<(), Error> {
+        self.begin()?;
+        let result = if self.is_dirty() { Box::pin(self.write_out()).await } else { Ok(()) };
+        self.end(result)
+    }
+
+    pub(crate) fn base(&self) -> Option<&Base> {
+        self.base.as_ref()
+    }
+
+    /// Whether there is something to publish.
+    pub(crate) fn is_dirty(&self) -> bool {
+        !self.is_unlinked && (self.base.is_none() || self.change != Change::None)
+    }
+
+    /// Returns the failure that has ended it, if any.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let text = "an earlier write was interrupted: write the file again";
+        let interrupted = || Error::new(Status::Aborted, text).with_path(&self.path);
+        self.failure.clone().or_else(|| self.is_interrupted.then(interrupted)).map_or(Ok(()), Err)
+    }
+
+    fn begin(&mut self) -> Result<(), Error> {
+        self.check().map(|()| self.is_interrupted = true)
+    }
+
+    /// Ends a change. Its failure is final.
+    pub(crate) fn end(&mut self, result: Result<(), Error>) -> Result<(), Error> {
+        self.is_interrupted = false;
+        result.map_err(|error| self.failure.insert(error.with_path(&self.path)).clone())
+    }
+
+    /// Drops all changes, and goes on with a version.
+    fn reset(&mut self, base: Option<Base>) {
+        self.length = base.as_ref().map_or(0, |base| base.length);
+        (self.base, self.kept, self.change, self.is_emptied) = (base, self.length, Change::None, false);
+        (self.ordered_until, self.has_unspooled_bytes, self.options.overwrite) = (Some(0), false, true);
+        self.spool.clear();
+    }
+
+    fn streamed(&self) -> u64 {
+        self.writer.as_ref().map_or(0, |writer| writer.position())
+    }
+
+    async fn fill(&self, buffer: &mut [u8], offset: u64) -> Result<(), Error> {
+        if self.has_unspooled_bytes && offset < self.streamed() {
+            return Err(self.spool.full());
+        }
+        // One read of the base, however many written pieces lie in it.
+        let gaps = self.spool.gaps(offset..offset + buffer.len() as u64);
+        if let Some((first, last)) = gaps.first().zip(gaps.last()) {
+            let span = &mut buffer[(first.start - offset) as usize..(last.end - offset) as usize];
+            let (old, zeros) = span.split_at_mut((self.kept.clamp(first.start, last.end) - first.start) as usize);
+            zeros.fill(0);
+            if let Some(base) = self.base.as_ref().filter(|_| !old.is_empty()) {
+                base.file(&self.client, &self.path).await?.read_exact_at(old, first.start).await?;
+            }
+        }
+        self.spool.overlay(offset, buffer)
+    }
+
+    async fn write_bytes(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<(), Error> {
+        let (mut start, count) = (offset.unwrap_or(self.length), bytes.len() as u64);
+        check_length(start.saturating_add(count))?;
+        self.note(if offset.is_some() { Change::Edited } else { Change::Appended });
+        self.rewind_to(start).await?;
+        let is_ordered = self.ordered_until.is_some_and(|end| end <= start);
+        let is_long = self.streamed() > 0 || self.spool.bytes() + count > UNSTREAMED_BYTES_MAX;
+        if !is_ordered {
+            self.spool.write(start, bytes, Need::OnlyCopy)?;
+        } else if is_long || self.spool.write(start, bytes, Need::OnlyCopy).is_err() {
+            // The end of the file moves if another client has appended.
+            self.writer().await?;
+            start = offset.unwrap_or(self.length);
+            self.stream_until(start).await?;
+            Box::pin(self.writer().await?.append(bytes)).await?;
+            if !self.has_unspooled_bytes && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
+                self.has_unspooled_bytes = true;
+                self.spool.clear();
+            }
+        }
+        (self.ordered_until, self.length) = (is_ordered.then_some(start + count), self.length.max(start + count));
+        Ok(())
+    }
+
+    async fn resize(&mut self, length: u64) -> Result<(), Error> {
+        check_length(length)?;
+        if length == self.length {
+            self.is_emptied |= length == 0;
+            return Ok(());
+        }
+        if length == 0 {
+            (self.has_unspooled_bytes, self.ordered_until) = (false, (!self.is_unlinked).then_some(0));
+        }
+        self.note(if length == 0 { Change::Replaced } else { Change::Edited });
+        self.rewind_to(length).await?;
+        (self.length, self.kept) = (length, self.kept.min(length));
+        self.ordered_until = self.ordered_until.map(|end| end.min(length));
+        self.spool.truncate(length)
+    }
+
+    fn note(&mut self, change: Change) {
+        self.change = if self.is_emptied { Change::Replaced } else { self.change.max(change) };
+        self.attributes.modified_ms = None;
+    }
+
+    /// Starts a new writer if this one has bytes from `offset` on.
+    async fn rewind_to(&mut self, offset: u64) -> Result<(), Error> {
+        if offset >= self.streamed() {
+            return Ok(());
+        }
+        if self.has_unspooled_bytes {
+            return Err(self.spool.full());
+        }
+        self.abort_writer().await;
+        self.writer().await.map(drop)
+    }
+
+    async fn abort_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            Box::pin(writer.abort()).await;
+        }
+    }
+
+    async fn writer(&mut self) -> Result<&mut AsyncWriter, Error> {
+        let writer = self.take_writer().await?;
+        Ok(self.writer.insert(writer))
+    }
+
+    async fn take_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
+        match self.writer.take() {
+            Some(writer) => Ok(writer),
+            None => Box::pin(self.start_writer()).await,
+        }
+    }
+
+    /// The version is compared once the writer exists, because no client can publish another one then.
+    async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
+        let config = self.client.config();
+        let (deadline, mut backoff) = (Deadline::on(config.runtime, config.timeout), BUSY_BACKOFF);
+        let writer = loop {
+            match self.client.create(&self.path, self.options).await {
+                Err(busy) if busy.status() == Status::FileBusy && backoff.pause(deadline).await => {}
+                created => break Box::new(created?),
+            }
+        };
+        match self.follow_other_clients().await {
+            Ok(()) => Ok(writer),
+            Err(error) => {
+                writer.abort().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn follow_other_clients(&mut self) -> Result<(), Error> {
+        if self.change == Change::Replaced {
+            return Ok(());
+        }
+        match (&self.base, open_if_there(&self.client, &self.path).await?) {
+            (None, None) => {}
+            (Some(base), Some(file)) if base.is(&file).await => self.base = Some(Base::of(file)),
+            (_, Some(file)) if self.change <= Change::Appended => self.rebase(file)?,
+            // Several hosts have created it.
+            (_, Some(file)) if self.kept == 0 && file.len() == 0 => {}
+            _ => {
+                let text = "another client has changed or removed the file since it was opened, so these changes are \
+                            discarded: open it again, and let all writers lock it";
+                return Err(Error::new(Status::Conflict, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves appended bytes to the end of another version. None of them is streamed yet, so they are few.
+    fn rebase(&mut self, file: AsyncFile) -> Result<(), Error> {
+        let (mut appended, change) = (vec![0; (self.length - self.kept) as usize], self.change);
+        self.spool.overlay(self.kept, &mut appended)?;
+        self.reset(Some(Base::of(file)));
+        (self.change, self.is_rebased, self.length) = (change, true, self.kept + appended.len() as u64);
+        self.ordered_until = Some(if appended.is_empty() { 0 } else { self.length });
+        self.spool.write(self.kept, &appended, Need::OnlyCopy)
+    }
+
+    async fn stream_until(&mut self, end: u64) -> Result<(), Error> {
+        let mut chunk = vec![0; (end - self.streamed()).min(CHUNK_BYTES) as usize];
+        while self.streamed() < end {
+            chunk.truncate((end - self.streamed()) as usize);
+            self.fill(&mut chunk, self.streamed()).await?;
+            Box::pin(self.writer().await?.append(&chunk)).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_out(&mut self) -> Result<(), Error> {
+        self.writer().await?;
+        // New content unsets the time. The others come first, so that the file never appears without them.
+        let time = Attributes { modified_ms: self.attributes.modified_ms.take(), ..Attributes::default() };
+        let others = core::mem::take(&mut self.attributes);
+        if self.is_dirty() {
+            self.stream_until(self.length).await?;
+            self.store_attributes(others).await?;
+            let written = self.take_writer().await?.close().await?;
+            self.reset(Some(Base::new(written.version, written.length)));
+        } else {
+            // Another client has created the file too, and this one has added nothing.
+            self.abort_writer().await;
+        }
+        self.store_attributes(time).await
+    }
+
+    async fn store_attributes(&self, attributes: Attributes) -> Result<(), Error> {
+        if attributes.is_empty() { Ok(()) } else { Box::pin(self.client.set_attributes(&self.path, attributes)).await }
+    }
+}
+
+fn check_length(length: u64) -> Result<(), Error> {
+    if length > FILE_BYTES_MAX {
+        return Err(Error::new(Status::InvalidArgument, format!("a file may have {FILE_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}

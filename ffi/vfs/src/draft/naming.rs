@@ -1,0 +1,136 @@
+//! What happens to a draft besides reads and writes: its name is taken, moved or removed, or gets another version.
+
+use super::spool::Need;
+use super::{Base, CHUNK_BYTES, Change, Draft, open_if_there};
+use citius_client::{AsyncFile, Attributes, CreateOptions, Error, Status};
+
+impl Draft {
+    /// Creates a file that was missing just now. Another client may be doing the same.
+    pub(crate) async fn create_unless_there(&mut self) -> Result<(), Error> {
+        match Box::pin(self.client.create(&self.path, CreateOptions { overwrite: false, ..self.options })).await {
+            Ok(writer) => self.writer = Some(Box::new(writer)),
+            Err(error) if matches!(error.status(), Status::AlreadyExists | Status::FileBusy) => {
+                self.reset(open_if_there(&self.client, &self.path).await?.map(Base::of));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Lets other clients publish the file, unless that would waste bytes or break an exclusive create.
+    pub(crate) async fn yield_path(&mut self) {
+        if self.streamed() == 0 && self.options.overwrite {
+            self.abort_writer().await;
+        }
+    }
+
+    /// The version at the path, if another client has published it and this draft has no changes that are in the way.
+    pub(crate) async fn newer_version(&mut self) -> Result<Option<AsyncFile>, Error> {
+        if self.change != Change::None || self.is_unlinked || self.writer.is_some() {
+            return Ok(None);
+        }
+        let Some(base) = &self.base else { return open_if_there(&self.client, &self.path).await };
+        let file = Box::pin(self.client.open(&self.path)).await?;
+        if !base.is(&file).await {
+            return Ok(Some(file));
+        }
+        if base.version != file.info().version {
+            self.base = Some(Base::of(file));
+        }
+        Ok(None)
+    }
+
+    /// Goes on with a [newer version](Draft::newer_version).
+    pub(crate) fn switch_to(&mut self, file: AsyncFile) {
+        self.reset(Some(Base::of(file)));
+        (self.is_rebased, self.attributes) = (true, Attributes::default());
+    }
+
+    /// Whether it has taken over another client's version since the last call.
+    pub(crate) fn take_rebased(&mut self) -> bool {
+        core::mem::take(&mut self.is_rebased)
+    }
+
+    /// Goes back to the published version after a failure.
+    pub(crate) fn revert(&mut self) {
+        let base = self.base.take();
+        self.reset(base);
+        (self.writer, self.failure, self.is_interrupted, self.attributes) = (None, None, false, Attributes::default());
+        self.ordered_until.take_if(|_| self.is_unlinked);
+    }
+
+    /// Sets attributes now, or with the next publication if they would not outlast it.
+    pub(crate) async fn set_attributes(&mut self, mut change: Attributes) -> Result<(), Error> {
+        if self.base.is_none() || self.is_unlinked {
+            self.attributes = change.or(core::mem::take(&mut self.attributes));
+            return Ok(());
+        }
+        if self.is_dirty() {
+            self.attributes.modified_ms = change.modified_ms.take().or(self.attributes.modified_ms);
+        }
+        self.store_attributes(change).await
+    }
+
+    /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can.
+    pub(crate) async fn publish_copy(&mut self, source: &AsyncFile) -> Result<(), Error> {
+        self.begin()?;
+        self.abort_writer().await;
+        let copy = async {
+            let written = self.client.copy(source, &self.path, self.options, |_| true).await?;
+            self.reset(Some(Base::new(written.version, written.length)));
+            let attributes = Attributes { modified_ms: None, ..core::mem::take(&mut self.attributes) };
+            self.store_attributes(attributes).await
+        };
+        let result = Box::pin(copy).await;
+        self.end(result)
+    }
+
+    /// The published file, if that is all of its content.
+    pub(crate) async fn published(&self) -> Result<Option<AsyncFile>, Error> {
+        let Some(base) = self.base.as_ref().filter(|_| !self.is_dirty() && !self.is_unlinked) else { return Ok(None) };
+        base.file(&self.client, &self.path).await.cloned().map(Some)
+    }
+
+    /// Follows a rename, before which it was published. The path is part of a version's key, so the file is opened again if it
+    /// `was_current`. Otherwise, or if that fails, reads that miss the cache report the file as changed.
+    pub(crate) async fn follow_rename(&mut self, path: String, was_current: bool) {
+        self.path = path;
+        if was_current
+            && let Ok(Some(file)) = open_if_there(&self.client, &self.path).await
+            && file.len() == self.length
+        {
+            self.base = Some(Base::of(file));
+        }
+    }
+
+    /// Copies the base into the spool, so that the file can be read after it is deleted.
+    pub(crate) async fn spool_base(&mut self) -> Result<(), Error> {
+        let gaps = self.spool.gaps(0..self.kept);
+        if self.has_unspooled_bytes || !self.spool.has_room(gaps.iter().map(|gap| gap.end - gap.start).sum()) {
+            return Err(self.spool.full());
+        }
+        self.ordered_until = None;
+        for gap in gaps {
+            for offset in gap.clone().step_by(CHUNK_BYTES as usize) {
+                let mut chunk = vec![0; (gap.end - offset).min(CHUNK_BYTES) as usize];
+                self.fill(&mut chunk, offset).await?;
+                self.spool.write(offset, &chunk, Need::OnlyCopy)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes it a file without a name, which lives in its spool.
+    pub(crate) async fn unlink(&mut self) {
+        (self.is_unlinked, self.ordered_until) = (true, None);
+        if self.has_unspooled_bytes {
+            self.failure = Some(self.spool.full());
+        }
+        self.abort_writer().await;
+    }
+
+    /// Whether only this process has some of its content.
+    pub(crate) fn is_private(&self) -> bool {
+        self.is_dirty() || self.is_unlinked
+    }
+}

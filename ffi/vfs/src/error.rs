@@ -1,0 +1,63 @@
+//! The errors of a mounted file system.
+
+use citius_client::Status;
+use core::fmt;
+use rustix::io::Errno;
+
+pub(crate) type Result<T> = core::result::Result<T, Error>;
+
+/// A failed call of a [`Vfs`](crate::Vfs).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// A rule of POSIX forbids the call, or it follows from a failure that was reported before.
+    Refused(Errno),
+    /// The cluster or the spool has failed or refused.
+    Failed(citius_client::Error),
+}
+
+impl Error {
+    /// The number for the program.
+    pub fn errno(&self) -> Errno {
+        let error = match self {
+            Self::Refused(errno) => return *errno,
+            Self::Failed(error) => error,
+        };
+        match error.status() {
+            // The client has tried until its time limit. ENOTCONN would say that the mount is dead.
+            status if status.is_retryable() => Errno::TIMEDOUT,
+            Status::Aborted | Status::LogStopped => Errno::IO,
+            Status::Conflict => Errno::STALE,
+            _ => Errno::from_raw_os_error(error.errno()),
+        }
+    }
+
+    /// Whether the number says it all, so that the log needs no line.
+    pub fn is_routine(&self) -> bool {
+        let routine = [Errno::NOENT, Errno::EXIST, Errno::NOTDIR, Errno::ISDIR, Errno::NOTEMPTY, Errno::XDEV];
+        matches!(self, Self::Refused(_)) || routine.contains(&self.errno())
+    }
+}
+
+impl From<Errno> for Error {
+    fn from(errno: Errno) -> Self {
+        Self::Refused(errno)
+    }
+}
+
+impl From<citius_client::Error> for Error {
+    fn from(error: citius_client::Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(errno) => errno.fmt(f),
+            Self::Failed(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,19 @@
+//! What programs expect of a file system, over a cluster whose files are written once and from start to end.
+//!
+//! | folder or file | contents |
+//! |---|---|
+//! | `draft/` | [`Draft`]: one open file, which can be changed anywhere and is published as a whole; its spool |
+//! | `tree/` | [`Vfs`]: nodes, handles, directories and locks with the rules of POSIX, for a mount |
+//! | `error` | the errors of `tree/`, as errno numbers |
+//!
+//! Python, Java and C use drafts directly. Nothing here needs a particular async runtime.
+
+mod draft;
+mod error;
+mod tree;
+
+pub use draft::{BlockingDraft, Draft, OpenMode, SpoolSpace};
+pub use error::Error;
+pub use tree::{
+    Accounts, Config, DirEntry, Entry, Handle, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Vfs, Write,
+};

@@ -1,0 +1,391 @@
+//! Open files. All handles of a node share one draft, so each sees the writes of the others at once.
+//!
+//! A draft is published by fsync, by the close of a process that has written to it, by its last writable handle, and before it
+//! gets another name or loses a lock. Shells and child processes close a file in passing, which publishes nothing.
+
+use super::locks::LockState;
+use super::metadata::{NS_PER_MS, now_ns};
+use super::nodes::Node;
+use super::path_locks::Access;
+use super::saved::Record;
+use super::{Entry, Metadata, NewNode, NodeId, Vfs};
+use crate::draft::{Base, Draft, FILE_BYTES_MAX, OpenMode};
+use crate::error::{Error, Result};
+use citius_client::{Attributes, Status};
+use citius_wire::is_at_or_below;
+use rustix::fs::FileType;
+use rustix::io::Errno;
+use std::sync::Arc;
+use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
+
+/// A shorter file is copied faster through the cache than by its under-store.
+const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
+
+/// An open file. It has no state of its own, so it is valid in the next process too: the epoch of its node, and a bit for writing.
+#[derive(Clone, Copy, Debug)]
+pub struct Handle(pub u64);
+
+impl Handle {
+    /// Whether it was opened for writing.
+    pub fn can_write(self) -> bool {
+        self.0 & 1 == 1
+    }
+
+    /// Fails if bytes that it may have written are lost.
+    fn check(self, node: &Node) -> Result<()> {
+        let is_valid = !self.can_write() || self.0 >> 1 == u64::from(node.record.epoch);
+        if is_valid { Ok(()) } else { Err(node.failure.unwrap_or(Errno::IO).into()) }
+    }
+}
+
+/// How a file is opened.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OpenFlags {
+    /// `O_WRONLY` or `O_RDWR`.
+    pub can_write: bool,
+    /// `O_TRUNC`.
+    pub truncates: bool,
+    /// `O_EXCL`.
+    pub is_exclusive: bool,
+    /// Whether the caller has just looked the path up again, because the last attempt has failed with `ESTALE`.
+    pub is_retry: bool,
+}
+
+/// A write.
+#[derive(Clone, Copy, Debug)]
+pub struct Write<'a> {
+    /// The bytes.
+    pub bytes: &'a [u8],
+    /// `None` appends.
+    pub offset: Option<u64>,
+    /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle does.
+    pub author: Option<u64>,
+}
+
+/// What the handles of a node share.
+#[derive(Default)]
+pub(super) struct Content {
+    /// There while the node is open, but not before its first use by this process.
+    draft: Arc<RwLock<Option<Box<Draft>>>>,
+    pub(super) locks: Mutex<LockState>,
+}
+
+/// Exclusive access to the content of a node. Dropping it brings the node up to date, also if the call was cancelled.
+pub(super) struct Editor<'a> {
+    pub(super) vfs: &'a Vfs,
+    pub(super) id: NodeId,
+    pub(super) content: Arc<Content>,
+    draft: OwnedRwLockWriteGuard<Option<Box<Draft>>>,
+}
+
+impl Vfs {
+    /// Opens the newest version of a file. `ESTALE` asks the caller to look its path up again, and to retry.
+    pub async fn open(&self, id: NodeId, flags: OpenFlags) -> Result<Handle> {
+        let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let known = file.record()?;
+        let is_current = match file.draft_if_open() {
+            // Another reader has opened it since the lookup. The caller does not retry twice.
+            Some(_) if flags.is_retry && !flags.can_write && known.writers == 0 && !known.uses_locks => true,
+            Some(_) if path.is_none() => flags.is_retry,
+            _ => file.revalidate().await? && (flags.is_retry || file.draft()?.length() == known.metadata.length),
+        };
+        if !is_current {
+            return Err(
+                if flags.is_retry && self.path((id, None)).is_none() { Errno::NOENT } else { Errno::STALE }.into()
+            );
+        }
+        if let Some(path) = path.filter(|_| flags.can_write || flags.truncates) {
+            self.check_writable(&path).await?;
+        }
+        file.add_handle(flags).await
+    }
+
+    /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
+    pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags) -> Result<(Entry, Handle)> {
+        let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
+        let mut draft = Draft::new(&self.client, &path, None, self.create_options(), self.config.spool.clone());
+        match flags.is_exclusive {
+            true => draft = self.create_exclusively(&path).await?,
+            false => draft.create_unless_there().await?,
+        }
+        let metadata = self.metadata_of_new(FileType::RegularFile, &new)?;
+        if draft.base().is_none() {
+            draft.set_attributes(metadata.to_attributes(&self.config)).await?;
+        }
+        let id = self.insert_new(&new, metadata)?;
+        let mut file = self.edit(id).await?;
+        *file.draft = Some(Box::new(draft));
+        let handle = file.add_handle(flags).await?;
+        drop(file);
+        Ok((self.nodes.lock().get(id)?.entry(), handle))
+    }
+
+    /// Reads an open file. Returns fewer bytes than `buffer` holds only at its end.
+    pub async fn read(&self, id: NodeId, offset: u64, buffer: &mut [u8]) -> Result<usize> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
+        if let Some(draft) = &*content.draft.read().await {
+            return Ok(draft.read_at(buffer, offset).await?);
+        }
+        Ok(self.edit(id).await?.draft()?.read_at(buffer, offset).await?)
+    }
+
+    /// Writes all bytes. After a failure the file is as it was last published, and none of its handles can write or close it.
+    pub async fn write(&self, id: NodeId, handle: Handle, write: Write<'_>) -> Result<()> {
+        if write.offset.is_some_and(|offset| offset.saturating_add(write.bytes.len() as u64) > FILE_BYTES_MAX) {
+            return Err(Errno::FBIG.into());
+        }
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        file.check(handle)?;
+        file.draft()?.write(write.bytes, write.offset).await?;
+        self.nodes.lock().change(id, |node| {
+            node.record.metadata.touch();
+            node.authors.insert(write.author);
+        })
+    }
+
+    /// Has the under-store copy all of a file into a new, empty one, which that publishes. Returns the length, or fails with
+    /// `EOPNOTSUPP` if the caller should read and write instead.
+    pub async fn copy(&self, from: NodeId, to: NodeId, handle: Handle, bytes_max: u64) -> Result<u64> {
+        let ([_, path], _guard) = self.lock_paths([(from, None), (to, None)], Access::Use).await;
+        let source = self.edit(from).await?.draft()?.published().await?;
+        let mut file = self.edit(to).await?;
+        file.check(handle)?;
+        let draft = file.draft()?;
+        let is_new = path.is_some() && draft.base().is_none() && draft.length() == 0;
+        let source = source.filter(|it| is_new && (STORE_COPY_BYTES_MIN..=bytes_max).contains(&it.len()));
+        draft.publish_copy(&source.ok_or(Errno::OPNOTSUPP)?).await?;
+        Ok(draft.length())
+    }
+
+    /// A process closes a descriptor: publishes what it has written, and ends its `fcntl` locks.
+    pub async fn flush(&self, id: NodeId, handle: Handle, owner: u64) -> Result<()> {
+        if !handle.can_write() && !self.nodes.lock().get(id)?.record.uses_locks {
+            return Ok(());
+        }
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let is_author = self.nodes.lock().get(id)?.authors.iter().any(|author| author.is_none_or(|it| it == owner));
+        let mut result = file.check(handle);
+        if result.is_ok() && is_author && handle.can_write() {
+            result = file.publish().await;
+        }
+        result.and(file.unlock_all(|lock| !lock.is_flock && lock.owner == owner).await)
+    }
+
+    /// Publishes a file. Fails also for a reader's handle if the last draft was lost.
+    pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        file.check(handle)?;
+        if file.record()?.has_failed { Err(Errno::IO.into()) } else { file.publish().await }
+    }
+
+    /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
+    pub async fn release(&self, id: NodeId, handle: Handle, flock_owner: Option<u64>) -> Result<()> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let Record { handles, writers, .. } = file.record()?;
+        let (handles, writers) = (handles.saturating_sub(1), writers.saturating_sub(handle.can_write().into()));
+        let published = if writers == 0 { file.publish().await } else { Ok(()) };
+        let unlocked = file.unlock_all(|lock| handles == 0 || Some(lock.owner) == flock_owner).await;
+        self.nodes.lock().update(id, |Node { record, .. }| {
+            (record.handles, record.writers, record.uses_locks) = (handles, writers, record.uses_locks && handles > 0);
+        })?;
+        published.and(unlocked)
+    }
+
+    /// Publishes the new, empty files that are left after an unmount. The kernel drops the releases that it has not sent yet.
+    pub async fn finish(&self) -> Result<()> {
+        let is_left = |it: &&Record| it.is_private && it.version.is_none() && it.metadata.length == 0;
+        let left: Vec<_> = self.nodes.lock().open().map(|node| &node.record).filter(is_left).map(|it| it.id).collect();
+        let publish = async |id| self.edit(id).await?.publish().await;
+        futures::future::join_all(left.into_iter().map(publish)).await.into_iter().collect()
+    }
+
+    /// Runs `invalidate` if the kernel may have cached pages of another version of a file.
+    pub async fn if_pages_are_stale(&self, id: NodeId, invalidate: impl Future<Output = ()>) {
+        let stale = |it: &Node| it.record.has_stale_pages.then_some((it.record.version, it.record.epoch));
+        let Some(before) = self.nodes.lock().get(id).ok().and_then(stale) else { return };
+        invalidate.await;
+        drop(self.nodes.lock().update(id, |node| node.record.has_stale_pages &= stale(node) != Some(before)));
+    }
+
+    /// The caller has locked the path of the node.
+    pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
+        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
+        let mut file = Editor { vfs: self, id, draft: Arc::clone(&content.draft).write_owned().await, content };
+        // The previous process has opened it.
+        if file.draft.is_none()
+            && let Record { handles: 1.., version: Some((key, length)), .. } = file.record()?
+            && let Some(path) = self.path((id, None))
+        {
+            file.begin_with(&path, Base::new(key, length));
+        }
+        Ok(file)
+    }
+
+    pub(super) async fn create_exclusively(&self, path: &str) -> Result<Draft> {
+        let (options, spool) = (self.create_options(), self.config.spool.clone());
+        Draft::open(&self.client, path, OpenMode::Create, options, spool).await.map_err(exists_if_busy)
+    }
+
+    pub(super) fn metadata_of_new(&self, kind: FileType, new: &NewNode<'_>) -> Result<Metadata> {
+        Ok(self.nodes.lock().get(new.parent)?.record.metadata.of_child(kind, new))
+    }
+
+    pub(super) fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {
+        let mut nodes = self.nodes.lock();
+        nodes.change(new.parent, |parent| parent.record.metadata.touch())?;
+        let id = nodes.insert(new.parent, new.name, metadata);
+        nodes.change(id, |_| id)
+    }
+
+    /// Programs expect this error from `open`. The cluster would give it only for the publication.
+    async fn check_writable(&self, path: &str) -> Result<()> {
+        let mounts = Box::pin(self.client.mounts()).await?;
+        let above = mounts.iter().filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')));
+        let is_read_only = above.max_by_key(|mount| mount.path.len()).is_some_and(|mount| mount.read_only);
+        if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
+    }
+}
+
+/// A name that another host is writing is taken.
+pub(super) fn exists_if_busy(error: citius_client::Error) -> Error {
+    if matches!(error.status(), Status::FileBusy | Status::Conflict) { Errno::EXIST.into() } else { error.into() }
+}
+
+impl Editor<'_> {
+    pub(super) fn draft_if_open(&mut self) -> Option<&mut Draft> {
+        self.draft.as_deref_mut()
+    }
+
+    pub(super) fn draft(&mut self) -> Result<&mut Draft> {
+        self.draft_if_open().ok_or(Errno::IO.into())
+    }
+
+    pub(super) fn record(&self) -> Result<Record> {
+        Ok(self.vfs.nodes.lock().get(self.id)?.record.clone())
+    }
+
+    fn check(&self, handle: Handle) -> Result<()> {
+        handle.check(self.vfs.nodes.lock().get(self.id)?)
+    }
+
+    pub(super) async fn publish(&mut self) -> Result<()> {
+        if self.draft_if_open().is_some_and(|draft| draft.is_dirty()) {
+            Box::pin(self.confirm_locks()).await?;
+            self.draft()?.publish().await?;
+        }
+        Ok(())
+    }
+
+    /// Brings the draft to the newest version, unless it has changes. If the file is gone, or plain readers have an older version
+    /// open, the node loses its name instead, and this returns false.
+    pub(super) async fn revalidate(&mut self) -> Result<bool> {
+        let (vfs, id) = (self.vfs, self.id);
+        let Some(path) = vfs.path((id, None)) else { return Ok(false) };
+        let newer = match self.draft_if_open() {
+            Some(draft) => draft.newer_version().await,
+            None => Box::pin(vfs.client.open(&path)).await.map(Some),
+        };
+        let can_switch = self.draft.is_none() || vfs.nodes.lock().get(id)?.follows_versions();
+        let newer = match newer {
+            Ok(None) => return Ok(true),
+            Err(error) if matches!(error.status(), Status::NotFound | Status::IsADirectory) => None,
+            newer => newer?.map(|file| (Metadata::of(&file.info(), &vfs.config), file)),
+        };
+        let Some((metadata, file)) = newer.filter(|(it, _)| can_switch && it.kind() == FileType::RegularFile) else {
+            vfs.nodes.lock().relocate(id, None);
+            return Ok(false);
+        };
+        let info = file.info();
+        vfs.nodes.lock().update(id, |node| {
+            let Record { version, metadata: Metadata { length, .. }, .. } = node.record;
+            node.record.has_stale_pages |= length != info.length || version.is_some_and(|(key, _)| key != info.version);
+            node.observe(&info, metadata);
+        })?;
+        match self.draft_if_open() {
+            Some(draft) => draft.switch_to(file),
+            None => self.begin_with(&path, Base::of(file)),
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn truncate(&mut self, handle: Option<Handle>, length: u64) -> Result<()> {
+        match handle {
+            Some(handle) => self.check(handle)?,
+            None if !self.revalidate().await? => return Err(Errno::STALE.into()),
+            None => {}
+        }
+        self.draft()?.set_length(length).await?;
+        if self.record()?.writers == 0 { self.publish().await } else { Ok(()) }
+    }
+
+    fn begin_with(&mut self, path: &str, base: Base) {
+        let Vfs { client, config, .. } = self.vfs;
+        *self.draft =
+            Some(Box::new(Draft::new(client, path, Some(base), self.vfs.create_options(), config.spool.clone())));
+    }
+
+    async fn add_handle(&mut self, flags: OpenFlags) -> Result<Handle> {
+        let draft = self.draft()?;
+        if flags.truncates {
+            draft.set_length(0).await?;
+            if !draft.is_dirty() {
+                let now = Attributes { modified_ms: Some(now_ns() / NS_PER_MS), ..Attributes::default() };
+                draft.set_attributes(now).await?;
+            }
+            self.vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
+        }
+        self.vfs.nodes.lock().update(self.id, |Node { record, .. }| {
+            (record.handles, record.writers) = (record.handles + 1, record.writers + u32::from(flags.can_write));
+            record.has_failed &= !flags.can_write;
+            Handle(u64::from(record.epoch) << 1 | u64::from(flags.can_write))
+        })
+    }
+}
+
+impl Drop for Editor<'_> {
+    fn drop(&mut self) {
+        let mut nodes = self.vfs.nodes.lock();
+        if let Some(draft) = &mut *self.draft {
+            let was_private = nodes.get(self.id).is_ok_and(|node| node.record.is_private);
+            let (is_changed, describe) = (was_private || draft.is_private(), |node: &mut Node| describe(draft, node));
+            let has_content =
+                if is_changed { nodes.change(self.id, describe) } else { nodes.update(self.id, describe) };
+            if !has_content.unwrap_or(false) {
+                nodes.relocate(self.id, None);
+                *self.draft = None;
+            }
+        }
+        if !nodes.get(self.id).is_ok_and(|node| node.record.handles > 0) {
+            nodes.forget(self.id, 0);
+            drop(nodes);
+            *self.draft = None;
+        }
+    }
+}
+
+/// Copies the state of a draft to its node. Returns false if the draft is lost, and there is no version to go back to.
+fn describe(draft: &mut Draft, node: &mut Node) -> bool {
+    node.record.version = draft.base().map(|base| (base.version, base.length));
+    node.record.has_stale_pages |= draft.take_rebased();
+    if let Err(error) = draft.check() {
+        draft.revert();
+        node.fail(Error::from(error).errno());
+        if node.record.version.is_none() {
+            return false;
+        }
+    }
+    if !draft.is_dirty() {
+        node.authors.clear();
+        // From its publication on, a file has the time that other hosts see.
+        node.source_of_times.take_if(|_| node.record.is_private);
+    }
+    node.record.is_private = draft.is_private() && node.record.handles > 0;
+    node.record.metadata.length = draft.length();
+    true
+}

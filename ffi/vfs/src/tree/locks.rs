@@ -1,0 +1,230 @@
+//! Locks of `flock` and `fcntl`. This mount settles conflicts between its processes, and the master those between mounts.
+//!
+//! As in NFS, a lock also orders the content: taking one switches to the newest version, and giving one up publishes the draft.
+//! A draft whose locks were lost is never published.
+//!
+//! Budget: one log entry for each change, and for each locked file every five seconds.
+
+use super::files::Editor;
+use super::path_locks::Access;
+use super::{NodeId, Vfs};
+use crate::error::Result;
+use citius_client::{Error, Status};
+use citius_wire::{LOCK_LEASE, Lock, LockChange, LockedFile};
+use core::time::Duration;
+use rustix::io::Errno;
+use std::sync::Arc;
+use std::time::Instant;
+
+const RENEWAL_INTERVAL: Duration = LOCK_LEASE.checked_div(4).expect("it is not 0");
+
+/// The locks of this mount on one file.
+#[derive(Default)]
+pub(super) struct LockState {
+    /// `None` if only the master knows them, because the previous process has taken them.
+    locks: Option<Vec<Lock>>,
+    /// When the last request began that the master has granted.
+    confirmed: Option<Instant>,
+}
+
+impl Vfs {
+    /// A lock of another owner that keeps `wanted` from being granted. One of another mount has the pid 0.
+    pub async fn conflicting_lock(&self, id: NodeId, wanted: Lock) -> Result<Option<Lock>> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
+        let mut state = content.locks.lock().await;
+        if let Some(lock) = conflict(self.own_locks(id, &mut state).await?, &wanted) {
+            return Ok(Some(lock));
+        }
+        let others = self.client.locks(self.locked_file(id)).await?.others;
+        Ok(others.into_iter().find(|lock| lock.excludes(&wanted)).map(|lock| Lock { pid: 0, ..lock }))
+    }
+
+    /// Takes a lock, which replaces those of its owner in its range. Fails with `EAGAIN` instead of waiting.
+    pub async fn try_lock(&self, id: NodeId, wanted: Lock) -> Result<()> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        // The holder of the lock must be able to publish.
+        file.draft()?.yield_path().await;
+        let before = file.locks().await?;
+        if conflict(&before, &wanted).is_some() {
+            return Err(Errno::AGAIN.into());
+        }
+        self.nodes.lock().update(id, |node| node.record.uses_locks = true)?;
+        if !wanted.is_exclusive && before.iter().any(|lock| lock.excludes(&wanted)) {
+            file.publish_writes().await?;
+        }
+        file.set_locks(with(&before, wanted)).await?;
+        let revalidated = file.revalidate().await;
+        if revalidated.is_err() {
+            file.set_locks(before).await?;
+        }
+        revalidated.map(drop)
+    }
+
+    /// Gives up what the owner of `range` has locked in it.
+    pub async fn unlock(&self, id: NodeId, range: Lock) -> Result<()> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let rest = without(&file.locks().await?, &range);
+        file.give_up_all_but(rest).await
+    }
+
+    /// Renews the leases of all locks, for ever.
+    pub async fn renew_locks(&self) {
+        loop {
+            let locked: Vec<_> =
+                self.nodes.lock().open().filter(|node| node.record.uses_locks).map(|node| node.record.id).collect();
+            // A failure is met again, and reported, by the next call that relies on these locks.
+            futures::future::join_all(locked.into_iter().map(|id| self.renew(id, Duration::ZERO))).await;
+            self.client.config().runtime.sleep(RENEWAL_INTERVAL).await;
+        }
+    }
+
+    /// Renews the locks on a file, unless that was done within `age_max`.
+    async fn renew(&self, id: NodeId, age_max: Duration) -> core::result::Result<(), Error> {
+        let Ok(content) = self.nodes.lock().get(id).map(|node| Arc::clone(&node.content)) else { return Ok(()) };
+        let mut state = content.locks.lock().await;
+        let locks = self.own_locks(id, &mut state).await?.to_vec();
+        let now = self.client.config().runtime.lease_time();
+        if locks.is_empty() || state.confirmed.is_some_and(|confirmed| now < confirmed + age_max) {
+            return Ok(());
+        }
+        self.send_locks(id, &mut state, locks).await
+    }
+
+    async fn own_locks<'a>(&self, id: NodeId, state: &'a mut LockState) -> core::result::Result<&'a [Lock], Error> {
+        if state.locks.is_none() && self.nodes.lock().get(id).is_ok_and(|node| node.record.uses_locks) {
+            state.locks = Some(Box::pin(self.client.locks(self.locked_file(id))).await?.own);
+        }
+        Ok(state.locks.get_or_insert_default())
+    }
+
+    async fn send_locks(&self, id: NodeId, state: &mut LockState, locks: Vec<Lock>) -> core::result::Result<(), Error> {
+        let is_held = state.locks.as_ref().is_some_and(|locks| !locks.is_empty());
+        let asked = self.client.config().runtime.lease_time();
+        Box::pin(self.client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held }))
+            .await?;
+        *state = LockState { locks: Some(locks), confirmed: Some(asked) };
+        Ok(())
+    }
+
+    fn locked_file(&self, id: NodeId) -> LockedFile {
+        // No other mount can reach a file without a name.
+        let path = self.path((id, None)).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0));
+        LockedFile { holder: self.holder, number: id.0, path }
+    }
+}
+
+impl Editor<'_> {
+    pub(super) async fn unlock_all(&mut self, ends: impl Fn(&Lock) -> bool) -> Result<()> {
+        if !self.record()?.uses_locks {
+            return Ok(());
+        }
+        let mut rest = self.locks().await?;
+        rest.retain(|lock| !ends(lock));
+        Box::pin(self.give_up_all_but(rest)).await
+    }
+
+    /// Makes sure that the locks still hold, before a publication.
+    pub(super) async fn confirm_locks(&mut self) -> Result<()> {
+        match self.vfs.renew(self.id, 2 * RENEWAL_INTERVAL).await {
+            Ok(()) => Ok(()),
+            Err(error) => self.lose_locks(error).await,
+        }
+    }
+
+    async fn locks(&self) -> Result<Vec<Lock>> {
+        Ok(self.vfs.own_locks(self.id, &mut *self.content.locks.lock().await).await?.to_vec())
+    }
+
+    async fn give_up_all_but(&mut self, rest: Vec<Lock>) -> Result<()> {
+        if rest == self.locks().await? {
+            return Ok(());
+        }
+        let published = self.publish_writes().await;
+        if self.locks().await?.is_empty() {
+            return published;
+        }
+        let unlocked = self.set_locks(rest.clone()).await;
+        // If the master has not heard of it, it does with the next renewal or at the end of the lease.
+        if let Some(locks) = self.content.locks.lock().await.locks.as_mut().filter(|locks| !locks.is_empty()) {
+            *locks = rest;
+        }
+        published.and(unlocked)
+    }
+
+    async fn publish_writes(&mut self) -> Result<()> {
+        let is_written = !self.vfs.nodes.lock().get(self.id)?.authors.is_empty();
+        if is_written { self.publish().await } else { Ok(()) }
+    }
+
+    async fn set_locks(&mut self, locks: Vec<Lock>) -> Result<()> {
+        let sent = self.vfs.send_locks(self.id, &mut *self.content.locks.lock().await, locks).await;
+        let Err(error) = sent else { return Ok(()) };
+        match error.status() {
+            Status::FileBusy => Err(Errno::AGAIN.into()),
+            Status::NoSpace => Err(Errno::NOLCK.into()),
+            Status::Aborted => self.lose_locks(error).await,
+            _ => Err(error.into()),
+        }
+    }
+
+    async fn lose_locks(&mut self, error: Error) -> Result<()> {
+        self.content.locks.lock().await.locks = Some(Vec::new());
+        Ok(self.draft()?.end(Err(error))?)
+    }
+}
+
+fn conflict(locks: &[Lock], wanted: &Lock) -> Option<Lock> {
+    locks.iter().find(|lock| lock.owner != wanted.owner && lock.excludes(wanted)).copied()
+}
+
+/// The locks that are left if the owner of `range` unlocks it.
+fn without(locks: &[Lock], range: &Lock) -> Vec<Lock> {
+    let cut = |lock: &Lock| match lock.owner == range.owner && lock.overlaps(range) {
+        false => [Some(*lock), None],
+        true => [
+            (lock.first < range.first).then(|| Lock { last: range.first - 1, ..*lock }),
+            (range.last < lock.last).then(|| Lock { first: range.last + 1, ..*lock }),
+        ],
+    };
+    locks.iter().flat_map(cut).flatten().collect()
+}
+
+/// The locks with a new one, which is joined with its like neighbours.
+fn with(locks: &[Lock], mut new: Lock) -> Vec<Lock> {
+    let mut locks = without(locks, &new);
+    let wider = Lock { first: new.first.saturating_sub(1), last: new.last.saturating_add(1), ..new };
+    let is_neighbour =
+        |it: &mut Lock| (it.owner, it.is_exclusive) == (wider.owner, wider.is_exclusive) && it.overlaps(&wider);
+    for neighbour in locks.extract_if(.., is_neighbour) {
+        (new.first, new.last) = (new.first.min(neighbour.first), new.last.max(neighbour.last));
+    }
+    locks.push(new);
+    locks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every sequence of three changes of four bytes, against a model that has the state of each byte.
+    #[test]
+    fn ranges_are_split_and_joined() {
+        let ranges = (0..4).flat_map(|first| (first..4).map(move |last| (first, last)));
+        let changes: Vec<_> = ranges.flat_map(|range| [None, Some(false), Some(true)].map(|it| (range, it))).collect();
+        for sequence in 0..changes.len().pow(3) {
+            let (mut locks, mut model) = (Vec::new(), [None; 4]);
+            for step in 0..3 {
+                let ((first, last), kind) = changes[sequence / changes.len().pow(step) % changes.len()];
+                let lock = Lock { owner: 1, first, last, pid: 1, is_exclusive: kind == Some(true), is_flock: false };
+                locks = if kind.is_some() { with(&locks, lock) } else { without(&locks, &lock) };
+                model[first as usize..=last as usize].fill(kind);
+            }
+            let at = |byte| locks.iter().find(|it| (it.first..=it.last).contains(&byte)).map(|it| it.is_exclusive);
+            assert_eq!([0, 1, 2, 3].map(at), model);
+            assert_eq!(locks.len(), model.chunk_by(PartialEq::eq).filter(|run| run[0].is_some()).count());
+        }
+    }
+}

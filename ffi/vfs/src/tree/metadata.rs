@@ -1,0 +1,142 @@
+//! What `stat` shows, and how it maps to the attributes that the cluster keeps.
+
+use super::Config;
+use crate::error::Result;
+use citius_client::{Attributes, EntryKind, FileInfo};
+use citius_wire::SYMLINK_MODE;
+use rkyv::{Archive, Deserialize, Serialize};
+use rustix::fs::FileType;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub(super) const NS_PER_MS: u64 = 1_000_000;
+pub(super) const PERMISSIONS: u32 = 0o7777;
+const SET_GID: u32 = 0o2000;
+/// The modes of entries that have none of their own. They cost the master nothing.
+const FILE_MODE: u32 = 0o100_644;
+pub(super) const DIRECTORY_MODE: u32 = 0o040_755;
+/// The longest target of a symbolic link.
+const TARGET_BYTES_MAX: u64 = 4095;
+
+/// The users or the groups of this host. The cluster keeps names, because hosts may number them differently.
+pub trait Accounts: Send + Sync {
+    /// The id that entries have if they have none, or one that this host does not know.
+    fn default_id(&self) -> u32;
+    /// The id of a name.
+    fn id(&self, name: &str) -> Option<u32>;
+    /// The name of an id, which [`Accounts::id`] accepts.
+    fn name(&self, id: u32) -> String;
+}
+
+/// The result of `stat`. Times are in nanoseconds since 1970; the cluster keeps milliseconds.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Metadata {
+    /// File type and permission bits, as in `st_mode`.
+    pub mode: u32,
+    /// The owner.
+    pub uid: u32,
+    /// The group.
+    pub gid: u32,
+    /// Length in bytes.
+    pub length: u64,
+    /// Reads do not change it.
+    pub accessed_ns: u64,
+    /// The last change of the content.
+    pub modified_ns: u64,
+    /// The last change of anything that this mount has noticed.
+    pub changed_ns: u64,
+}
+
+/// A change of [`Metadata`], with the same units. `None` leaves a field as it is.
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(missing_docs, reason = "Metadata describes them")]
+pub struct MetadataChange {
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub length: Option<u64>,
+    pub accessed_ns: Option<u64>,
+    pub modified_ns: Option<u64>,
+}
+
+impl Metadata {
+    pub(super) fn of(info: &FileInfo, config: &Config) -> Self {
+        let unset = Attributes::default();
+        let set = info.attributes.as_deref().unwrap_or(&unset);
+        let default = if info.kind == EntryKind::File { FILE_MODE } else { DIRECTORY_MODE };
+        let mode = match set.mode {
+            Some(SYMLINK_MODE) if (1..=TARGET_BYTES_MAX).contains(&info.length) => SYMLINK_MODE,
+            Some(SYMLINK_MODE) | None => default,
+            Some(mode) => default & !PERMISSIONS | mode,
+        };
+        let id = |of: &dyn Accounts, name: Option<&str>| name.and_then(|name| of.id(name)).unwrap_or(of.default_id());
+        let modified_ns = info.modified_ms.saturating_mul(NS_PER_MS);
+        Self {
+            mode,
+            uid: id(&*config.users, set.owner.as_deref()),
+            gid: id(&*config.groups, set.group.as_deref()),
+            length: info.length,
+            accessed_ns: set.accessed_ms.map_or(modified_ns, |time_ms| time_ms.saturating_mul(NS_PER_MS)),
+            modified_ns,
+            changed_ns: modified_ns.min(now_ns()),
+        }
+    }
+
+    /// Those of a new entry of this directory.
+    pub(super) fn of_child(&self, kind: FileType, new: &super::NewNode<'_>) -> Self {
+        let inherited = if kind == FileType::Directory { self.mode & SET_GID } else { 0 };
+        let (mode, now) = (kind.as_raw_mode() | new.mode & PERMISSIONS | inherited, now_ns());
+        let gid = if self.mode & SET_GID == 0 { new.gid } else { self.gid };
+        Self { mode, uid: new.uid, gid, length: 0, accessed_ns: now, modified_ns: now, changed_ns: now }
+    }
+
+    pub(super) fn kind(&self) -> FileType {
+        FileType::from_raw_mode(self.mode)
+    }
+
+    pub(super) fn touch(&mut self) {
+        self.changed_ns = now_ns();
+        self.modified_ns = self.changed_ns;
+    }
+
+    /// The owner, group and mode that a new entry must be given, because they are not the defaults.
+    pub(super) fn to_attributes(self, config: &Config) -> Attributes {
+        let name = |of: &dyn Accounts, id| (id != of.default_id()).then(|| of.name(id));
+        let mode = match self.mode {
+            FILE_MODE | DIRECTORY_MODE => None,
+            SYMLINK_MODE => Some(SYMLINK_MODE),
+            mode => Some(mode & PERMISSIONS),
+        };
+        Attributes {
+            owner: name(&*config.users, self.uid),
+            group: name(&*config.groups, self.gid),
+            mode,
+            ..<_>::default()
+        }
+    }
+}
+
+impl MetadataChange {
+    pub(super) fn to_attributes(self, config: &Config) -> Result<Attributes> {
+        let attributes = Attributes {
+            owner: self.uid.map(|id| config.users.name(id)),
+            group: self.gid.map(|id| config.groups.name(id)),
+            mode: self.mode.map(|mode| mode & PERMISSIONS),
+            modified_ms: self.modified_ns.map(|time_ns| time_ns / NS_PER_MS),
+            accessed_ms: self.accessed_ns.map(|time_ns| time_ns / NS_PER_MS),
+        };
+        attributes.check().map_err(citius_client::Error::from)?;
+        Ok(attributes)
+    }
+
+    /// Applies all but the length.
+    pub(super) fn apply(&self, to: &mut Metadata) {
+        to.mode = self.mode.map_or(to.mode, |mode| to.mode & !PERMISSIONS | mode & PERMISSIONS);
+        (to.uid, to.gid) = (self.uid.unwrap_or(to.uid), self.gid.unwrap_or(to.gid));
+        to.accessed_ns = self.accessed_ns.unwrap_or(to.accessed_ns);
+        (to.modified_ns, to.changed_ns) = (self.modified_ns.unwrap_or(to.modified_ns), now_ns());
+    }
+}
+
+pub(super) fn now_ns() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos() as u64)
+}

@@ -1,0 +1,179 @@
+//! A directory of the namespace as a POSIX file system: close-to-open between hosts, and like a local disk within one.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `nodes`, `saved` | the files and directories that the kernel knows; their copy for the next process |
+//! | `path_locks` | orders renames and deletes with the calls that use their paths |
+//! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
+//! | `files` | handles, and the one draft that those of a file share |
+//! | `names`, `directories` | mkdir, links, delete, rename; listings |
+//! | `locks` | `flock` and `fcntl` |
+//!
+//! A call locks its paths, then a draft, then advisory locks. The table of nodes is never locked while it waits. Permissions are
+//! the caller's to check.
+
+mod attributes;
+mod directories;
+mod files;
+mod locks;
+mod metadata;
+mod names;
+mod nodes;
+mod path_locks;
+mod saved;
+
+pub use directories::DirEntry;
+pub use files::{Handle, OpenFlags, Write};
+pub use metadata::{Accounts, Metadata, MetadataChange};
+pub use nodes::NodeId;
+
+use crate::SpoolSpace;
+use crate::error::Result;
+use citius_client::{AsyncClient, CreateOptions, NamespacePath, WriteType};
+use citius_wire::ClientId;
+use nodes::Nodes;
+use parking_lot::Mutex;
+use path_locks::{Access, PathGuard, PathLocks};
+use rustix::io::Errno;
+use saved::SavedNodes;
+use std::fs::File;
+use std::io;
+
+const NAME_BYTES_MAX: usize = 255;
+
+/// The settings of a [`Vfs`].
+pub struct Config {
+    /// The directory that it shows.
+    pub root: NamespacePath,
+    /// Where a file is when it has been published.
+    pub write_type: WriteType,
+    /// The room of all drafts.
+    pub spool: SpoolSpace,
+    /// The users of this host.
+    pub users: Box<dyn Accounts>,
+    /// The groups of this host.
+    pub groups: Box<dyn Accounts>,
+}
+
+/// A node with its metadata.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry {
+    /// The node.
+    pub node: NodeId,
+    /// Its metadata.
+    pub metadata: Metadata,
+    /// False once it is deleted or replaced.
+    pub has_name: bool,
+}
+
+/// A file or directory to create.
+#[derive(Clone, Copy, Debug)]
+pub struct NewNode<'a> {
+    /// Its directory.
+    pub parent: NodeId,
+    /// Its name.
+    pub name: &'a str,
+    /// Its permission bits, after the umask.
+    pub mode: u32,
+    /// The user who creates it.
+    pub uid: u32,
+    /// That user's group.
+    pub gid: u32,
+}
+
+/// The state of one mount. Any number of calls can be in flight, and each can be cancelled; a cancelled change of a file loses its
+/// draft. Calls that find or create a name count a lookup, which [`Vfs::forget`] takes back.
+pub struct Vfs {
+    client: AsyncClient,
+    config: Config,
+    holder: ClientId,
+    /// The client of the process that has served the mount before.
+    predecessor: Option<ClientId>,
+    nodes: Mutex<Nodes>,
+    paths: PathLocks,
+    listings: directories::Listings,
+}
+
+/// A node, or a name in it.
+type Target<'a> = (NodeId, Option<&'a str>);
+
+impl Vfs {
+    /// Starts a mount, or takes one over. `saved` is a file in memory that is empty at first, and passed to each process in turn.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is of a release with another format.
+    pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
+        let (saved, left) = SavedNodes::open(saved, client.id())?;
+        Ok(Self {
+            holder: left.header.map_or(client.id(), |header| header.holder),
+            predecessor: left.header.map(|header| header.client),
+            nodes: Mutex::new(Nodes::new(saved, left.records)),
+            paths: PathLocks::default(),
+            listings: directories::Listings::new(),
+            client,
+            config,
+        })
+    }
+
+    /// Whether another process has served the mount before.
+    pub fn is_taken_over(&self) -> bool {
+        self.predecessor.is_some()
+    }
+
+    /// Frees the paths that the previous process was writing.
+    pub async fn abort_lost_drafts(&self) -> Result<()> {
+        let Some(predecessor) = self.predecessor else { return Ok(()) };
+        Ok(self.client.abort_writes_of(predecessor).await?)
+    }
+
+    /// Whether the end of this process would lose content.
+    pub fn has_drafts(&self) -> bool {
+        self.nodes.lock().open().any(|node| node.record.is_private)
+    }
+
+    /// Takes back lookups of a node.
+    pub fn forget(&self, node: NodeId, count: u64) {
+        self.nodes.lock().forget(node, count);
+    }
+
+    fn create_options(&self) -> CreateOptions {
+        CreateOptions { write_type: self.config.write_type, ..CreateOptions::default() }
+    }
+
+    /// The path in the namespace; `None` if the node has no name.
+    fn path(&self, (node, name): Target<'_>) -> Option<String> {
+        let (root, below) = (self.config.root.as_str().trim_end_matches('/'), self.nodes.lock().path(node)?);
+        let is_root = root.is_empty() && below.is_empty();
+        Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
+    }
+
+    async fn lock_paths<const N: usize>(
+        &self,
+        targets: [Target<'_>; N],
+        access: Access,
+    ) -> ([Option<String>; N], PathGuard<'_>) {
+        loop {
+            let paths = targets.map(|target| self.path(target));
+            let guard = self.paths.lock(paths.iter().flatten().cloned().collect(), access).await;
+            if paths == targets.map(|target| self.path(target)) {
+                return (paths, guard);
+            }
+        }
+    }
+
+    /// As [`Vfs::lock_paths`], for targets that must have valid paths.
+    async fn lock_names<const N: usize>(
+        &self,
+        targets: [Target<'_>; N],
+        access: Access,
+    ) -> Result<([String; N], PathGuard<'_>)> {
+        if targets.iter().any(|(_, name)| name.is_some_and(|name| name.len() > NAME_BYTES_MAX)) {
+            return Err(Errno::NAMETOOLONG.into());
+        }
+        let (paths, guard) = self.lock_paths(targets, access).await;
+        if paths.contains(&None) {
+            return Err(Errno::NOENT.into());
+        }
+        Ok((paths.map(Option::unwrap_or_default), guard))
+    }
+}

@@ -1,0 +1,171 @@
+//! Calls that create, remove and move names.
+
+use super::files::{Editor, exists_if_busy};
+use super::metadata::now_ns;
+use super::path_locks::Access;
+use super::{Entry, NewNode, NodeId, Vfs};
+use crate::error::Result;
+use citius_client::{Attributes, EntryKind, Status};
+use citius_wire::is_at_or_below;
+use rustix::fs::FileType;
+use rustix::io::Errno;
+
+/// A directory, and a name in it.
+type Name<'a> = (NodeId, &'a str);
+
+impl Vfs {
+    /// Creates a directory.
+    pub async fn mkdir(&self, new: NewNode<'_>) -> Result<Entry> {
+        let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
+        let attributes = self.metadata_of_new(FileType::Directory, &new)?.to_attributes(&self.config);
+        self.client.mkdir(&path, false).await.map_err(exists_if_busy)?;
+        self.finish_new((new.parent, new.name), &path, attributes).await
+    }
+
+    /// Creates a symbolic link: a file whose content is the target, and whose mode says so.
+    pub async fn symlink(&self, new: NewNode<'_>, target: &[u8]) -> Result<Entry> {
+        let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
+        let metadata = self.metadata_of_new(FileType::Symlink, &NewNode { mode: 0o777, ..new })?;
+        let mut draft = self.create_exclusively(&path).await?;
+        draft.set_attributes(metadata.to_attributes(&self.config)).await?;
+        draft.write(target, None).await?;
+        draft.publish().await.map_err(exists_if_busy)?;
+        self.finish_new((new.parent, new.name), &path, Attributes::default()).await
+    }
+
+    /// The target of a symbolic link.
+    pub async fn read_link(&self, id: NodeId) -> Result<Vec<u8>> {
+        let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else {
+            return Err(Errno::STALE.into());
+        };
+        let file = self.client.open(&path).await?;
+        if super::Metadata::of(&file.info(), &self.config).kind() != FileType::Symlink {
+            return Err(Errno::STALE.into());
+        }
+        let mut target = vec![0; file.len() as usize];
+        file.read_exact_at(&mut target, 0).await?;
+        Ok(target)
+    }
+
+    /// Publishes a copy of a file under a name that is free, atomically across hosts. The two share no later change.
+    pub async fn link(&self, id: NodeId, (parent, name): Name<'_>) -> Result<Entry> {
+        let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
+        let mut file = self.edit(id).await?;
+        file.publish_for_new_name().await?;
+        let source = self.client.open(&from).await?;
+        Box::pin(self.client.copy(&source, &to, self.create_options(), |_| true)).await.map_err(exists_if_busy)?;
+        drop(file);
+        self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
+        self.finish_new((parent, name), &to, *source.info().attributes.unwrap_or_default()).await
+    }
+
+    /// Deletes a file or an empty directory. An open file goes on in the spool if it fits there, and otherwise while it is cached.
+    pub async fn remove(&self, (parent, name): Name<'_>) -> Result<()> {
+        let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
+        let mut victim = self.prepare_removal((parent, name), &path).await?;
+        let is_new = victim.as_mut().and_then(Editor::draft_if_open).is_some_and(|draft| draft.base().is_none());
+        match self.client.delete(&path, false).await {
+            Err(missing) if missing.status() == Status::NotFound && is_new => {}
+            deleted => deleted?,
+        }
+        self.finish_removal(parent, victim).await
+    }
+
+    /// Renames a file or directory. Its open files are published first, and stay open. With `may_be_done`, the previous process
+    /// has got the same call, and may have had the cluster carry it out.
+    pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, may_be_done: bool) -> Result<()> {
+        let ([old, new], _guard) =
+            self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
+        let source = self.nodes.lock().child(from.0, from.1).map(|node| node.entry());
+        let source = source.ok_or(Errno::NOENT)?;
+        self.edit(source.node).await?.publish_for_new_name().await?;
+        let is_done =
+            may_be_done && self.stat_if_there(&old).await?.is_none() && self.stat_if_there(&new).await?.is_some();
+        let mut moved = Vec::new();
+        for (id, path) in self.open_at_or_below(&old) {
+            let mut file = self.edit(id).await?;
+            file.publish().await?;
+            let is_current = is_done || matches!(file.draft()?.newer_version().await, Ok(None));
+            moved.push((id, format!("{new}{}", &path[old.len()..]), is_current));
+        }
+        let victim = self.prepare_removal(to, &new).await?;
+        if !is_done {
+            Box::pin(self.rename_in_cluster(&old, &new, source.metadata.kind(), overwrite)).await?;
+        }
+        self.finish_removal(to.0, victim).await?;
+        for (id, path, was_current) in moved {
+            self.edit(id).await?.draft()?.follow_rename(path, was_current).await;
+        }
+        let mut nodes = self.nodes.lock();
+        nodes.change(from.0, |parent| parent.record.metadata.touch())?;
+        nodes.relocate(source.node, Some((to.0, to.1.to_owned())));
+        nodes.change(source.node, |node| node.record.metadata.changed_ns = now_ns())
+    }
+
+    async fn rename_in_cluster(&self, old: &str, new: &str, kind: FileType, overwrite: bool) -> Result<()> {
+        let refusal = match self.client.rename(old, new, overwrite).await {
+            Err(error) if error.status() == Status::AlreadyExists && overwrite && kind == FileType::Directory => error,
+            renamed => return Ok(renamed?),
+        };
+        // POSIX lets a directory replace an empty one.
+        if self.client.stat(new).await?.kind != EntryKind::Directory {
+            return Err(refusal.into());
+        }
+        self.client.delete(new, false).await?;
+        Ok(self.client.rename(old, new, false).await?)
+    }
+
+    async fn finish_new(&self, (parent, name): Name<'_>, path: &str, attributes: Attributes) -> Result<Entry> {
+        if !attributes.is_empty() {
+            self.client.set_attributes(path, attributes).await?;
+        }
+        self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())?;
+        Box::pin(self.look_up_locked(parent, name, path)).await
+    }
+
+    fn open_at_or_below(&self, top: &str) -> Vec<(NodeId, String)> {
+        let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
+        let named = open.into_iter().filter_map(|id| Some((id, self.path((id, None))?)));
+        named.filter(|(_, path)| is_at_or_below(path, top)).collect()
+    }
+
+    async fn prepare_removal(&self, (parent, name): Name<'_>, path: &str) -> Result<Option<Editor<'_>>> {
+        let Some(entry) = self.nodes.lock().child(parent, name).map(|node| node.entry()) else { return Ok(None) };
+        let is_draft = |(id, _): &(NodeId, _)| self.nodes.lock().get(*id).is_ok_and(|node| node.record.is_private);
+        if entry.metadata.kind() == FileType::Directory && self.open_at_or_below(path).iter().any(is_draft) {
+            return Err(Errno::NOTEMPTY.into());
+        }
+        let mut file = self.edit(entry.node).await?;
+        if let Some(draft) = file.draft_if_open() {
+            // A full spool must not keep users from deleting. Reads report what is missing.
+            drop(Box::pin(draft.spool_base()).await);
+        }
+        Ok(Some(file))
+    }
+
+    async fn finish_removal(&self, parent: NodeId, victim: Option<Editor<'_>>) -> Result<()> {
+        if let Some(mut file) = victim {
+            self.nodes.lock().relocate(file.id, None);
+            if let Some(draft) = file.draft_if_open() {
+                draft.unlink().await;
+            }
+        }
+        self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())
+    }
+}
+
+impl Editor<'_> {
+    /// Many programs ignore the result of `close`, and then commit the file by a rename or link. So that fails if the draft was
+    /// lost: while the file is open for writing, and once afterwards.
+    async fn publish_for_new_name(&mut self) -> Result<()> {
+        let failure = self.vfs.nodes.lock().update(self.id, |node| {
+            let failure = node.record.has_failed.then_some(Errno::IO);
+            node.record.has_failed &= node.record.writers > 0;
+            failure
+        })?;
+        match failure {
+            Some(errno) => Err(errno.into()),
+            None => self.publish().await,
+        }
+    }
+}

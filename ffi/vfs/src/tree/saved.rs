@@ -1,0 +1,125 @@
+//! A copy of the table of nodes in a file in memory, from which the next process of a mount goes on.
+//!
+//! ```text
+//!  page:  | slot | slot | … 10 of 409 bytes |        slot 0 of the file has the Header
+//!  slot:  | length u16, 0 if free | rkyv archive of a Record |
+//! ```
+//!
+//! No slot crosses a page, so a process that is killed has written all of it or nothing.
+
+use super::{Metadata, NodeId};
+use citius_wire::{ClientId, FileKey};
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+const VERSION: u32 = 1;
+const PAGE_BYTES: usize = 4096;
+const SLOTS_PER_PAGE: usize = 10;
+const SLOT_BYTES: usize = PAGE_BYTES / SLOTS_PER_PAGE;
+
+const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <= SLOT_BYTES);
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy)]
+pub(super) struct Header {
+    version: u32,
+    /// The holder of the mount's locks: the client of its first process.
+    pub(super) holder: ClientId,
+    /// The client of the last process.
+    pub(super) client: ClientId,
+}
+
+/// The part of a node that outlives a process.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) id: NodeId,
+    /// Its directory and its name. `None` for the root, and once it is deleted or replaced.
+    pub(super) place: Option<(NodeId, String)>,
+    /// How often the kernel has been told of it.
+    pub(super) lookups: u64,
+    pub(super) metadata: Metadata,
+    /// Key and length of the version that was opened or published last.
+    pub(super) version: Option<(FileKey, u64)>,
+    pub(super) handles: u32,
+    /// Those of the handles that can write.
+    pub(super) writers: u32,
+    /// Grows when a draft is lost. Older handles can write no more.
+    pub(super) epoch: u32,
+    /// Whether some of its content is only in this process.
+    pub(super) is_private: bool,
+    /// Whether its last draft was lost, so that it must not get another name.
+    pub(super) has_failed: bool,
+    /// Whether a lock was asked for since it was opened.
+    pub(super) uses_locks: bool,
+    /// Whether the kernel may have pages of another version.
+    pub(super) has_stale_pages: bool,
+}
+
+pub(super) struct SavedNodes {
+    file: File,
+    slot_count: usize,
+    free_slots: Vec<usize>,
+}
+
+/// What an earlier process has left.
+#[derive(Default)]
+pub(super) struct Inheritance {
+    pub(super) header: Option<Header>,
+    pub(super) records: Vec<(usize, Record)>,
+}
+
+impl SavedNodes {
+    /// Takes the file over for a process with this client.
+    pub(super) fn open(file: File, client: ClientId) -> io::Result<(Self, Inheritance)> {
+        let mut bytes = vec![0; file.metadata()?.len() as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        let foreign = || io::Error::other("another release has started this mount: unmount it, and mount it again");
+        let (mut saved, mut left) = (Self { file, slot_count: 1, free_slots: Vec::new() }, Inheritance::default());
+        let slots = bytes.chunks(PAGE_BYTES).flat_map(|page| page.chunks(SLOT_BYTES).take(SLOTS_PER_PAGE));
+        for (slot, bytes) in slots.enumerate() {
+            let (length, rest) = bytes.split_first_chunk().ok_or_else(foreign)?;
+            match rest.get(..u16::from_le_bytes(*length).into()).ok_or_else(foreign)? {
+                archive if slot == 0 => {
+                    let header = rkyv::from_bytes::<Header, rancor::Failure>(archive).ok();
+                    left.header = Some(header.filter(|header| header.version == VERSION).ok_or_else(foreign)?);
+                }
+                [] => saved.free_slots.push(slot),
+                archive => {
+                    let record = rkyv::from_bytes::<Record, rancor::Failure>(archive).map_err(|_| foreign())?;
+                    left.records.push((slot, record));
+                }
+            }
+            saved.slot_count = slot + 1;
+        }
+        let header = Header { version: VERSION, holder: left.header.map_or(client, |header| header.holder), client };
+        saved.write(0, &rkyv::to_bytes::<rancor::Error>(&header).map_err(io::Error::other)?);
+        Ok((saved, left))
+    }
+
+    pub(super) fn allocate(&mut self) -> usize {
+        self.free_slots.pop().unwrap_or_else(|| {
+            self.slot_count += 1;
+            self.slot_count - 1
+        })
+    }
+
+    /// Budget: one system call.
+    pub(super) fn save(&self, slot: usize, record: &Record) {
+        self.write(slot, &rkyv::to_bytes::<rancor::Failure>(record).expect(OUT_OF_MEMORY));
+    }
+
+    pub(super) fn free(&mut self, slot: usize) {
+        self.write(slot, &[]);
+        self.free_slots.push(slot);
+    }
+
+    fn write(&self, slot: usize, archive: &[u8]) {
+        let offset = slot / SLOTS_PER_PAGE * PAGE_BYTES + slot % SLOTS_PER_PAGE * SLOT_BYTES;
+        let bytes = [&(archive.len() as u16).to_le_bytes(), archive].concat();
+        assert!(bytes.len() <= SLOT_BYTES);
+        self.file.write_all_at(&bytes, offset as u64).expect(OUT_OF_MEMORY);
+    }
+}
+
+const OUT_OF_MEMORY: &str = "saving a node fails only when memory runs out";
