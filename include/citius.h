@@ -80,7 +80,7 @@ typedef struct citius_mapping citius_mapping;
 // queue adds the time to wake a thread.
 typedef struct citius_queue citius_queue;
 
-// A file being written, from start to end. No reader sees it before it is closed.
+// A file being written. No reader sees the changes before it is closed or synced.
 typedef struct citius_writer citius_writer;
 
 // Options of citius_connect(). Fields that are NULL or 0 have defaults.
@@ -249,10 +249,16 @@ void citius_unmap(citius_mapping *mapping);
 // Closes a file. Its maps, and reads that a queue has accepted, stay valid. NULL is ignored.
 void citius_close(citius_file *file);
 
-// Creates a file for writing. options may be NULL.
+// Creates a file for writing from start to end. options may be NULL.
 //
 // Errors: -EEXIST, -ENOENT if the parent directory does not exist, -EBUSY if another writer has the path, -EROFS.
 int citius_create(const citius_client *client, const char *path, const citius_create_options *options, citius_writer **writer);
+
+// Opens a file to append to it, write anywhere in it or truncate it. It is created if it is missing, and emptied if overwrite is
+// set. The changes wait in TMPDIR. options may be NULL.
+//
+// Errors: as citius_create().
+int citius_edit(const citius_client *client, const char *path, const citius_create_options *options, citius_writer **writer);
 
 // Appends bytes to a file. Returns length: it writes all bytes or fails. After a failure, all later calls with this writer
 // fail too.
@@ -260,10 +266,22 @@ int citius_create(const citius_client *client, const char *path, const citius_cr
 // Errors: -ENOSPC, -ECANCELED if the file was deleted meanwhile, -ETIMEDOUT, -ENOTCONN, -EIO.
 int64_t citius_write(citius_writer *writer, const void *buffer, size_t length);
 
+// As citius_write(), at an offset in bytes. A gap reads as zeros. Only a writer of citius_edit() can go back.
+int64_t citius_pwrite(citius_writer *writer, const void *buffer, size_t length, uint64_t offset);
+
+// Cuts a file of citius_edit() to a length in bytes, or extends it with zeros.
+//
+// Errors: as citius_write().
+int citius_writer_truncate(citius_writer *writer, uint64_t length);
+
+// As citius_writer_close(), but the writer stays open. Each call after a change writes the whole file anew.
+int citius_writer_sync(citius_writer *writer);
+
 // Completes a file and frees the writer, also if it fails. When this returns 0, the data is where the write type requires
 // it, and readers see the file.
 //
-// Errors: as citius_write(). The file is then not acknowledged.
+// Errors: as citius_write(); -EBUSY if another client has changed a file that this one has not only appended to. The file is
+// then not acknowledged.
 int citius_writer_close(citius_writer *writer);
 
 // Discards a file and frees the writer. NULL is ignored.

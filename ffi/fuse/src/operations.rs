@@ -228,7 +228,6 @@ impl Server {
             _ => self.vfs.sync(node, handle).await,
         };
         if handle.can_write() {
-            self.device.invalidate(node, false);
             self.drop_stale_pages(node).await;
         }
         result.map(|()| Reply::default())

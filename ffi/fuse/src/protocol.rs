@@ -115,11 +115,14 @@ impl Reply {
 
     /// `fuse_entry_out`, which the kernel may cache for `valid`.
     pub(crate) fn entry(self, entry: &Entry, valid: Duration) -> Self {
-        self.u64s(&[entry.node.0, 0, valid.as_secs(), valid.as_secs()]).u32s(&[valid.subsec_nanos(); 2]).stat(entry)
+        let both = [valid, if entry.is_draft { Duration::ZERO } else { valid }];
+        let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
+        reply.u32s(&both.map(|time| time.subsec_nanos())).stat(entry)
     }
 
     /// `fuse_attr_out`.
     pub(crate) fn attributes(self, entry: &Entry, valid: Duration) -> Self {
+        let valid = if entry.is_draft { Duration::ZERO } else { valid };
         self.u64s(&[valid.as_secs()]).u32s(&[valid.subsec_nanos(), 0]).stat(entry)
     }
 
@@ -141,7 +144,7 @@ impl Reply {
     }
 
     /// `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
-    fn stat(self, Entry { node, metadata, has_name }: &Entry) -> Self {
+    fn stat(self, Entry { node, metadata, has_name, .. }: &Entry) -> Self {
         let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
         self.u64s(&[node.0, metadata.length, metadata.length.div_ceil(512)])
             .u64s(&times.map(|time_ns| time_ns / NS_PER_SECOND))

@@ -15,7 +15,7 @@ FSX_OPERATIONS = 1_000_000 if os.environ.get("CITIUS_FULL_SIZE") else 10_000
 
 def pjdfstest(folder):
     """The cases that pass."""
-    said = subprocess.run(["pjdfstest", "-c", HERE / "pjdfstest.toml", "-p", folder], cwd="/", capture_output=True, text=True).stdout
+    said = subprocess.run(["env", "RUST_BACKTRACE=0", "pjdfstest", "-c", HERE / "pjdfstest.toml", "-p", folder], cwd="/", capture_output=True, text=True).stdout
     print(said)
     results = dict(re.findall(r"^(\S+::\S+?) *(ok|FAILED|skipped)$", said, re.MULTILINE))
     assert len(results) == PJDFSTEST_CASES

@@ -95,7 +95,7 @@ def test_archive_copy(copy, write_type, fuse, there, tree, cluster, directory):
     cluster.run("persist", directory)
     # A file that is persisted later changes the time of its directory.
     flags = "--omit-dir-times" if write_type == "async-through" else ""
-    assert shell(f"rsync -a --checksum --dry-run --itemize-changes {flags} {tree} .; tar -c tree | tail -c0", there.path) == ""
+    assert shell(f"rsync -a --checksum --dry-run --itemize-changes {flags} {tree} .; tar -c tree | cat >/dev/null", there.path) == ""
 
 
 def test_pip_install(here, there, tmp_path):

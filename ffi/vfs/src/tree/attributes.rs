@@ -68,6 +68,9 @@ impl Vfs {
     /// The metadata of a node. An open file has those of its own version, and asks the cluster only after a publication.
     pub async fn metadata(&self, id: NodeId) -> Result<Entry> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        if self.nodes.lock().get(id)?.is_closing {
+            drop(self.edit(id).await?);
+        }
         let (path, asked_at) = {
             let nodes = self.nodes.lock();
             let node = nodes.get(id)?;

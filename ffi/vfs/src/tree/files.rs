@@ -189,6 +189,7 @@ impl Vfs {
         let mut file = self.edit(id).await?;
         let Record { handles, writers, .. } = file.record()?;
         let (handles, writers) = (handles.saturating_sub(1), writers.saturating_sub(handle.can_write().into()));
+        self.nodes.lock().update(id, |node| node.is_closing = writers == 0)?;
         let published = if writers == 0 { file.publish().await } else { Ok(()) };
         let unlocked = file.unlock_all(|lock| handles == 0 || Some(lock.owner) == flock_owner).await;
         self.nodes.lock().update(id, |Node { record, .. }| {
@@ -371,6 +372,7 @@ impl Drop for Editor<'_> {
 
 /// Copies the state of a draft to its node. Returns false if the draft is lost, and there is no version to go back to.
 fn describe(draft: &mut Draft, node: &mut Node) -> bool {
+    node.is_closing = false;
     node.record.version = draft.base().map(|base| (base.version, base.length));
     node.record.has_stale_pages |= draft.take_rebased();
     if let Err(error) = draft.check() {

@@ -64,6 +64,8 @@ pub struct Entry {
     pub metadata: Metadata,
     /// False once it is deleted or replaced.
     pub has_name: bool,
+    /// Whether it has unpublished content. Its metadata must not be cached then: the publication changes its time.
+    pub is_draft: bool,
 }
 
 /// A file or directory to create.

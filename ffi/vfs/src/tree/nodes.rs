@@ -43,6 +43,8 @@ pub(super) struct Node {
     /// What its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     pub(super) content: Arc<Content>,
+    /// Whether its last writer is being released. The program thinks that this is over.
+    pub(super) is_closing: bool,
     /// Why its last draft was lost.
     pub(super) failure: Option<Errno>,
     /// The processes whose close publishes it, as owners of locks; `None` stands for all.
@@ -51,8 +53,8 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn entry(&self) -> Entry {
-        let Record { id, metadata, .. } = self.record;
-        Entry { node: id, metadata, has_name: self.record.place.is_some() || id == NodeId::ROOT }
+        let Record { id, metadata, is_private: is_draft, .. } = self.record;
+        Entry { node: id, metadata, has_name: self.record.place.is_some() || id == NodeId::ROOT, is_draft }
     }
 
     /// Whether its handles see the versions of other clients, at the next open or lock. Plain readers never do.
