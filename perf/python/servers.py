@@ -56,12 +56,12 @@ class Citius:
 
 
 @contextlib.contextmanager
-def citius_local(folder: Path, memory_mib: int, *flags: str) -> Iterator[Citius]:
+def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0") -> Iterator[Citius]:
     """Runs the program that CITIUS_BIN names, and sets CITIUS_HOME for this process and its children."""
     program = os.path.abspath(os.environ.get("CITIUS_BIN") or sys.exit("set CITIUS_BIN to the program to measure"))
     home = folder / "home"
     os.environ["CITIUS_HOME"] = str(home)
-    command = [program, "local", "--listen=127.0.0.1:0", f"--memory={memory_mib}MiB", "--keep-memory=0", *flags]
+    command = [program, "local", f"--listen={address}", f"--memory={memory_mib}MiB", "--keep-memory=0", *flags]
     with _running(command, folder / "citius.log", (home / "endpoint").exists):
         yield Citius(program, home)
 
@@ -73,7 +73,7 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
     data = folder / "seaweedfs"
     data.mkdir()
     names = [f"{part}.{port}" for part in ["s3", "master", "volume", "filer"] for port in ["port", "port.grpc"]]
-    ports = dict(zip(names, _free_ports(len(names))))
+    ports = dict(zip(names, free_ports(len(names))))
     bucket = Bucket(f"http://127.0.0.1:{ports['s3.port']}", os.urandom(10).hex(), os.urandom(20).hex())
     credentials = f'[{{"accessKey": "{bucket.key}", "secretKey": "{bucket.secret}"}}]'
     (data / "s3.json").write_text(f'{{"identities": [{{"name": "perf", "credentials": {credentials}, "actions": ["Admin"]}}]}}')
@@ -126,7 +126,7 @@ def delayed(bucket: Bucket, seconds: float) -> Iterator[Bucket]:
             process.kill()
 
 
-def _free_ports(count: int) -> list[int]:
+def free_ports(count: int) -> list[int]:
     with contextlib.ExitStack() as sockets:
         return [sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 

@@ -31,7 +31,7 @@ pub(super) struct AttributeEntry {
     pub(super) details: Details,
 }
 
-/// What most entries lack.
+/// The parts that most entries lack.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
     /// Sorted by name.
@@ -220,7 +220,7 @@ impl State {
     /// The time of day, unless the mount is of a folder, which has exact times and keeps them through renames.
     pub(super) fn remote_time_ms(&self, mount: MountId, now_ms: u64) -> Option<u64> {
         let uri = &self.mount(mount)?.uri;
-        (!uri.starts_with('/') && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))
+        (uri.contains("://") && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))
     }
 
     /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.

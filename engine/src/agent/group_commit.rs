@@ -8,7 +8,7 @@ use citius_wire::{Failure, MountId, Status};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 /// Files of one call.
@@ -18,8 +18,22 @@ const CALLS_MAX: usize = 2;
 /// After this time a file stops waiting for its turn. The calls before it may hang on a file system below the folder.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Ends when all files of a group have dropped it. `None` if the group did not get one in time.
-pub(super) type Turn = Option<Arc<OwnedSemaphorePermit>>;
+/// The turn of a group, which ends when all of its files have dropped it.
+#[derive(Clone, Default)]
+pub(super) struct Turn {
+    /// `None` if the group did not get one in time.
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
+    /// Held by the files that have not called [`Turn::gather`] yet.
+    underway: Option<watch::Sender<()>>,
+}
+
+impl Turn {
+    /// Waits until the other files of the group are as far, or have failed. Their next requests then share a batch.
+    pub(super) async fn gather(&mut self) {
+        let Some(mut others) = self.underway.take().map(|own| own.subscribe()) else { return };
+        drop(timeout(WAIT_MAX, others.changed()).await);
+    }
+}
 
 type Sender<Done> = oneshot::Sender<(Done, Turn)>;
 
@@ -64,7 +78,7 @@ impl<File, Done> GroupCommit<File, Done> {
                 drop(turn);
                 break done.await;
             }
-            let turn = turn.ok().and_then(Result::ok).map(Arc::new);
+            let turn = Turn { _permit: turn.ok().and_then(Result::ok).map(Arc::new), underway: Some(watch::Sender::new(())) };
             for (sender, result) in senders.into_iter().zip(call(files).await) {
                 drop(sender.send((result, turn.clone())));
             }

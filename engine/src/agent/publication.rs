@@ -71,7 +71,7 @@ pub(super) struct Publication<'a> {
 
 impl<'a> Publication<'a> {
     pub(super) fn new(node: &'a Arc<Node>, mount: MountId, path: &'a str, id: FileKey, length: Option<u64>) -> Self {
-        Self { node, mount, path, id, length, staged: None, is_upload_logged: false, turn: None }
+        Self { node, mount, path, id, length, staged: None, is_upload_logged: false, turn: Turn::default() }
     }
 
     /// Starts the staged write, unless that has been done. It can be repeated after a failure.
@@ -127,7 +127,9 @@ impl<'a> Publication<'a> {
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
         self.log_upload().await?;
         // This worker may have lost the right to write there meanwhile.
-        self.relative_to_mount(record).await
+        let record = self.relative_to_mount(record).await?;
+        self.turn.gather().await;
+        Ok(record)
     }
 
     /// Logs that the file is about to appear. The log may have the intent even if this fails.
@@ -151,7 +153,7 @@ impl<'a> Publication<'a> {
     /// Makes the sealed file visible. After an error the outcome is unknown until the record is settled.
     pub(super) async fn publish(&mut self, condition: Condition) -> Result<VersionToken, StoreError> {
         let cancelled = || StoreError::Cancelled { path: self.path.to_owned() };
-        let _turn = self.turn.take();
+        let _turn = std::mem::take(&mut self.turn);
         let (store, mut staged) = self.staged.take().ok_or_else(cancelled)?;
         let (staged, published) = if store.local().is_some() {
             let publishing = &self.node.shared_syncs.publishing;
@@ -176,7 +178,7 @@ impl<'a> Publication<'a> {
 
     /// Removes the staged data. May be cancelled and repeated.
     pub(super) async fn abandon(&mut self) {
-        self.turn = None;
+        self.turn = Turn::default();
         if let Some((_, mut staged)) = self.staged.take()
             && let Err(error) = staged.abandon().await
         {
@@ -203,12 +205,8 @@ impl<'a> Publication<'a> {
         self.node.store(source.mount).await.map_err(StepError::Store)?;
         let bucket = self.node.view().shared_bucket([source.mount, self.mount]).ok_or_else(apart)?;
         let [from, to] = bucket.paths(&source.path, &to).map_err(|_| apart())?;
-        if !bucket.has_same_options {
-            match bucket.store.stat(&from).await {
-                Ok(stat) if stat.token == source.token => {}
-                Err(error) if error.is_transient() => return Err(self.copy_error(&error)),
-                _ => return Err(apart()),
-            }
+        if !bucket.has_same_options && bucket.store.stat(&from).await.is_err_and(|it| it.status() == Status::PermissionDenied) {
+            return Err(apart());
         }
         let staged = bucket.store.stage(&to, FileId(self.id.0), None).await;
         self.staged = Some((Arc::clone(&bucket.store), staged.map_err(|error| self.store_error(WRITING, &error))?));

@@ -4,13 +4,18 @@
 //! options of the target.
 
 use citius_understore::{MountSpec, Registry, Result, StorePath, UnderStore};
-use citius_wire::MountSecret;
+use citius_wire::{MountSecret, Secret};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Options with these words in their names choose the server or the account, in which the name of a bucket has its meaning.
+const ADDRESS_WORDS: [&str; 9] =
+    ["endpoint", "url", "account", "connection", "emulator", "tenant", "project", "profile", "user"];
 
 /// An under-store that contains a source mount and a target mount.
 pub(super) struct SharedBucket {
     pub(super) store: Arc<dyn UnderStore>,
-    /// With other options, the same name may be a bucket on another server, or the target's keys may not read the source.
+    /// With other options, the target's keys may not read the source.
     pub(super) has_same_options: bool,
     /// The paths of both mounts in `store`: empty, or ending with a slash.
     prefixes: [String; 2],
@@ -19,11 +24,14 @@ pub(super) struct SharedBucket {
 impl SharedBucket {
     /// `None` unless both URIs name one bucket of an object store. Its requests count as those of `target`.
     pub(super) fn open(registry: Registry, [from, to]: [&MountSecret; 2], target: &dyn UnderStore) -> Option<Self> {
+        if address(registry, from) != address(registry, to) {
+            return None;
+        }
         let (uri, prefixes) = split(&from.uri, &to.uri).filter(|_| !target.capabilities().real_directories)?;
         let spec = MountSpec { uri, options: to.options.iter().cloned().collect(), read_only: to.read_only };
         let store = registry.reopen(&spec, Some(target.traffic())).ok()?;
         let has_same_options =
-            spec.options == from.options.iter().cloned().collect() && from.uri.starts_with(&spec.uri);
+            spec.options == from.options.iter().cloned().collect();
         Some(Self { store, has_same_options, prefixes })
     }
 
@@ -34,12 +42,16 @@ impl SharedBucket {
     }
 }
 
+/// The backend of a mount, and the options that choose its server.
+fn address(registry: Registry, mount: &MountSecret) -> (Option<usize>, BTreeMap<String, &Secret>) {
+    let scheme = mount.uri.split(':').next().unwrap_or_default();
+    let options = mount.options.iter().map(|(name, value)| (name.to_lowercase(), value));
+    let chosen = options.filter(|(name, _)| ADDRESS_WORDS.iter().any(|word| name.contains(word)));
+    (registry.backends().position(|backend| backend.schemes().contains(&scheme)), chosen.collect())
+}
+
 /// The longest URI that contains two others, with the scheme of the second, and their paths in it.
 fn split(from: &str, to: &str) -> Option<(String, [String; 2])> {
-    // Only a backend knows what these mean in its URIs.
-    if [from, to].iter().any(|uri| uri.contains(['%', '?', '#'])) {
-        return None;
-    }
     let ((_, from), (scheme, to)) = from.split_once("://").zip(to.split_once("://"))?;
     let [from, to] = [from, to].map(|it| it.trim_end_matches('/').split('/').collect::<Vec<_>>());
     let shared = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
@@ -58,6 +70,6 @@ mod tests {
         assert_eq!(split("s3://b", "s3a://b/x"), parts("s3a://b", "", "x/"));
         assert_eq!(split("s3://b/x", "s3://b2/x"), None);
         assert_eq!(split("/b/x", "s3://b/x"), None);
-        assert_eq!(split("s3://b/x", "s3://b/a%20b"), None);
+        assert_eq!(split("s3://b/x", "s3://b/a%20b"), parts("s3://b", "x/", "a%20b/"));
     }
 }

@@ -307,6 +307,11 @@ pub enum Operation {
     SetLocks(Box<LockChange>),
     /// Aborts the writes of a client that has died, so that their paths are free at once. Returns [`Outcome::Done`].
     AbortWrites(ClientId),
+    /// Returns [`Outcome::LinkTarget`], or fails with `Unsupported` unless the path is in a folder.
+    LinkTarget {
+        /// The path, which other operations follow if it is a symbolic link.
+        path: String,
+    },
 }
 
 impl Operation {
@@ -326,6 +331,7 @@ impl Operation {
                 | Self::PollRecalls(_)
                 | Self::ExtendedAttributes { .. }
                 | Self::Locks(_)
+                | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
                 | Self::MountList
                 | Self::CacheRules
@@ -389,6 +395,7 @@ impl fmt::Debug for Operation {
             Self::PollRecalls(poll) => ("PollRecalls", poll),
             Self::ExtendedAttributes { path } => ("ExtendedAttributes", path),
             Self::SetExtendedAttribute(change) => ("SetExtendedAttribute", &change.path),
+            Self::LinkTarget { path } => ("LinkTarget", path),
             Self::Locks(file) => ("Locks", &file.path),
             Self::SetLocks(change) => ("SetLocks", &change.file.path),
             Self::AbortWrites(client) => ("AbortWrites", client),
@@ -493,6 +500,8 @@ pub enum Outcome {
     ExtendedAttributes(Vec<(String, Vec<u8>)>),
     /// Advisory locks.
     Locks(Box<FileLocks>),
+    /// The way from the directory of a symbolic link to its target; `None` for anything else.
+    LinkTarget(Option<String>),
 }
 
 /// The type of a directory entry.

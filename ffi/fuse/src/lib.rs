@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!  programs ─▶ kernel ─▶ /dev/fuse ─▶ server ─▶ Vfs ─▶ cluster
-//!                           └─ the keeper holds it and the saved nodes, and starts the next server when one ends
+//!                           └─ the supervisor holds it and the saved nodes, and starts the next server when one ends
 //! ```
 //!
 //! | file | contents |
 //! |---|---|
 //! | `mount` | mounting and unmounting, with or without root |
-//! | `keeper` | the process that outlives the servers |
+//! | `supervisor` | the process that outlives the servers |
 //! | `server` | reads requests, runs each as a task, and replies |
 //! | `operations` | each request as a call of the `Vfs` |
 //! | `protocol` | the bytes of requests and replies |
@@ -20,13 +20,13 @@
 
 mod accounts;
 mod interrupts;
-mod keeper;
 mod mount;
 mod operations;
 mod protocol;
 mod server;
+mod supervisor;
 
 pub use citius_vfs::SpoolSpace;
-pub use keeper::Keeper;
 pub use mount::{MountOptions, check_access, is_mounted, unmount};
 pub use server::{ServerConfig, serve};
+pub use supervisor::Supervisor;

@@ -18,10 +18,10 @@ const FUSERMOUNT: &str = "fusermount3";
 /// The kernel's default is 128, and only root can raise it.
 const READ_AHEAD_KIB: &str = "4096";
 
-/// What the kernel is told of a mount.
+/// The settings of a mount that the kernel knows.
 #[derive(Clone, Debug, Default)]
 pub struct MountOptions {
-    /// What `mount` and `df` show as its source.
+    /// The source that `mount` and `df` show.
     pub source: String,
     /// Whether it refuses all changes.
     pub is_read_only: bool,

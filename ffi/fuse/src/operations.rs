@@ -58,7 +58,7 @@ impl Server {
             Opcode::Fallocate => self.allocate(node, arguments).boxed(),
             Opcode::CopyRange | Opcode::CopyRange64 => self.copy(request).boxed(),
             Opcode::Flush | Opcode::Fsync => self.flush(request).boxed(),
-            Opcode::Release => self.release(node, arguments).boxed(),
+            Opcode::Release => self.release(request).boxed(),
             Opcode::GetXattr | Opcode::ListXattr => self.get_extended(request).boxed(),
             Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(request).boxed(),
             Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(request, signalled).boxed(),
@@ -142,16 +142,17 @@ impl Server {
             [mode, ..] if FileType::from_raw_mode(mode) == FileType::RegularFile => (OFlags::EXCL, mode),
             _ => return Err(Errno::PERM.into()),
         };
-        let (entry, handle) = self.vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags)).await?;
+        let (entry, handle) =
+            self.vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
         if request.opcode == Opcode::Create {
             return Ok(opened(self.entry(&entry), handle, flags));
         }
-        self.vfs.release(entry.node, handle, None).await.map(|()| self.entry(&entry))
+        self.vfs.release(entry.node, handle, None, request.call()).await.map(|()| self.entry(&entry))
     }
 
     async fn remove(&self, request: &Request) -> Answer {
         match self.vfs.remove((request.node, request.arguments().name()?)).await {
-            Err(error) if error.errno() != Errno::NOENT || !request.is_resent() => Err(error),
+            Err(error) if error.errno() != Errno::NOENT || !request.call().is_resent => Err(error),
             _ => Ok(Reply::default()),
         }
     }
@@ -164,7 +165,7 @@ impl Server {
             return Err(Errno::INVAL.into());
         }
         let (from, to) = ((request.node, arguments.name()?), (NodeId(directory), arguments.name()?));
-        self.vfs.rename(from, to, flags == 0, request.is_resent()).await.map(|()| Reply::default())
+        self.vfs.rename(from, to, flags == 0, request.call()).await.map(|()| Reply::default())
     }
 
     async fn open(self: &Arc<Self>, request: &Request) -> Answer {
@@ -174,7 +175,7 @@ impl Server {
             refused.retain(|_, at| at.elapsed() < RETRY_TIMEOUT);
             refused.remove(&request.thread).is_some()
         };
-        let handle = self.vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }).await;
+        let handle = self.vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
         if !is_retry && handle.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
             self.stale_opens.lock().insert(request.thread, Instant::now());
         }
@@ -233,9 +234,10 @@ impl Server {
         result.map(|()| Reply::default())
     }
 
-    async fn release(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn release(&self, request: &Request) -> Answer {
+        let (node, mut arguments) = (request.node, request.arguments());
         let ([handle], [_, flags], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
-        self.vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner)).await?;
+        self.vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
         Ok(Reply::default())
     }
 
@@ -265,7 +267,7 @@ impl Server {
 
     async fn lock(self: &Arc<Self>, request: &Request, signalled: &Notify) -> Answer {
         let (node, mut arguments) = (request.node, request.arguments());
-        let ([_, owner, first, last], [kind, pid, flags]) = (arguments.u64s()?, arguments.u32s()?);
+        let ([handle, owner, first, last], [kind, pid, flags]) = (arguments.u64s()?, arguments.u32s()?);
         let lock =
             Lock { owner, first, last, pid, is_exclusive: kind == WRITE_LOCK, is_flock: flags & LOCK_IS_FLOCK != 0 };
         match request.opcode {
@@ -274,7 +276,12 @@ impl Server {
                 let (kind, lock) = other.map_or((UNLOCKED, lock), |other| (other.is_exclusive.into(), other));
                 return Ok(Reply::default().u64s(&[lock.first, lock.last]).u32s(&[kind, lock.pid]));
             }
-            _ if kind == UNLOCKED => self.vfs.unlock(node, lock).await?,
+            _ if kind == UNLOCKED => {
+                if Handle(handle).can_write() {
+                    self.drop_pages(node).await;
+                }
+                self.vfs.unlock(node, lock).await?
+            }
             Opcode::SetLock => self.vfs.try_lock(node, lock).await?,
             _ => self.wait_for_lock(node, lock, signalled).await?,
         }
@@ -318,10 +325,13 @@ impl Server {
     }
 
     async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
+        self.vfs.if_pages_are_stale(node, self.drop_pages(node)).await;
+    }
+
+    /// The kernel first writes those that were changed through a mapping.
+    async fn drop_pages(self: &Arc<Self>, node: NodeId) {
         let server = Arc::clone(self);
-        let invalidate =
-            async move { drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await) };
-        self.vfs.if_pages_are_stale(node, invalidate).await;
+        drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await);
     }
 }
 
@@ -331,7 +341,13 @@ fn new_node<'a>(request: &Request, mode: u32, name: &'a str) -> NewNode<'a> {
 
 fn open_flags(flags: OFlags) -> OpenFlags {
     let (truncates, is_exclusive) = (flags.contains(OFlags::TRUNC), flags.contains(OFlags::EXCL));
-    OpenFlags { can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR), truncates, is_exclusive, is_retry: false }
+    OpenFlags {
+        can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),
+        appends: flags.contains(OFlags::APPEND),
+        truncates,
+        is_exclusive,
+        is_retry: false,
+    }
 }
 
 /// `fuse_open_out`. Bytes that a handle cannot read back need no copy in the page cache.

@@ -5,7 +5,7 @@
 //!  reply:   | length u32 | -errno, or the code of a notification i32 | unique u64, 0 for a notification | result |
 //! ```
 
-use citius_vfs::{DirEntry, Entry, NodeId};
+use citius_vfs::{Call, DirEntry, Entry, NodeId};
 use core::time::Duration;
 use rustix::io::Errno;
 use std::fs::File;
@@ -47,6 +47,13 @@ opcodes! {
     ReadDirPlus = 44, Rename2 = 45, CopyRange = 47, CopyRange64 = 53
 }
 
+impl Opcode {
+    pub(crate) fn may_publish(self) -> bool {
+        use Opcode::{Flush, Fsync, Link, Rename, Rename2, SetAttr, SetLock, SetXattr, WaitForLock};
+        matches!(self, Flush | Fsync | Link | Rename | Rename2 | SetAttr | SetLock | SetXattr | WaitForLock)
+    }
+}
+
 pub(crate) struct Request {
     pub(crate) opcode: Opcode,
     pub(crate) unique: u64,
@@ -62,8 +69,8 @@ impl Request {
         Fields(&self.body)
     }
 
-    pub(crate) fn is_resent(&self) -> bool {
-        self.unique & RESENT != 0
+    pub(crate) fn call(&self) -> Call {
+        Call { id: self.unique & !RESENT, is_resent: self.unique & RESENT != 0 }
     }
 }
 

@@ -7,7 +7,7 @@ use crate::accounts::HostAccounts;
 use crate::interrupts::until_stop_is_wanted;
 use crate::protocol::{Device, Opcode, Request};
 use citius_client::{AsyncClient, NamespacePath, WriteType};
-use citius_vfs::{Error, NodeId, SpoolSpace, Vfs};
+use citius_vfs::{NodeId, SpoolSpace, Vfs};
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
 use futures::FutureExt;
@@ -55,7 +55,7 @@ struct Calls {
     is_closed: bool,
 }
 
-/// Runs in the process that a [`Keeper`](crate::Keeper) has started, on tokio. SIGTERM ends it at the next moment without a draft.
+/// Runs in the process that a [`Supervisor`](crate::Supervisor) has started, on tokio. SIGTERM ends it at the next moment without a draft.
 /// The runtime must not wait for its blocking threads then.
 ///
 /// # Errors
@@ -79,7 +79,7 @@ pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> 
     let reader = Arc::clone(&server);
     tokio::select! {
         unmounted = tokio::task::spawn_blocking(move || reader.read_requests()) => unmounted??,
-        () = terminate.recv().then(|_| server.close_when(|| !server.vfs.has_drafts())) => return Ok(()),
+        () = terminate.recv().then(|_| server.retire()) => return Ok(()),
         () = server.vfs.renew_locks() => {}
     }
     server.close_when(|| true).await;
@@ -132,21 +132,36 @@ impl Server {
             passed_on.notify_one();
             until_stop_is_wanted(request.thread).await;
         };
-        let result = tokio::select! {
-            biased;
-            result = AssertUnwindSafe(self.execute(&request, &passed_on)).catch_unwind() => {
-                result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()))
+        let mut call = AssertUnwindSafe(self.execute(&request, &passed_on)).catch_unwind().map(|result| {
+            let result = result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()));
+            if let Some(error) = result.as_ref().err().filter(|error| !error.is_routine()) {
+                tracing::warn!(call = ?request.opcode, thread = request.thread, "{error}");
             }
+            result.map_err(|error| error.errno())
+        });
+        let (result, is_interrupted) = tokio::select! {
+            biased;
+            result = &mut call => (result, false),
             // Programs take a close that has failed with EINTR for a success.
-            () = stopped => Err(Error::from(if request.opcode == Opcode::Flush { Errno::IO } else { Errno::INTR })),
+            () = stopped => (Err(if request.opcode == Opcode::Flush { Errno::IO } else { Errno::INTR }), true),
         };
-        if let Some(error) = result.as_ref().err().filter(|error| !error.is_routine()) {
-            tracing::warn!(call = ?request.opcode, thread = request.thread, "{error}");
-        }
-        if let Err(error) = self.device.reply(request.unique, result.map_err(|error| error.errno())) {
+        if let Err(error) = self.device.reply(request.unique, result) {
             tracing::debug!(call = ?request.opcode, %error, "the kernel has refused a reply");
         }
+        // The draft may have the bytes of other processes, which a cancelled publication would lose.
+        if is_interrupted && request.opcode.may_publish() {
+            drop(call.await);
+        }
         self.calls.lock().running.remove(&request.unique);
+    }
+
+    async fn retire(&self) {
+        if self.vfs.has_drafts() {
+            tracing::warn!(
+                "the server of the mount ends once all changed or deleted files are closed; `fuser -m` shows who has any"
+            );
+        }
+        self.close_when(|| !self.vfs.has_drafts()).await;
     }
 
     /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.

@@ -63,7 +63,7 @@ class Mount:
     """A `citius fuse`. Each stands for a host."""
 
     path: Path
-    keeper: subprocess.Popen
+    supervisor: subprocess.Popen
     log: Path
 
     def __truediv__(self, name):
@@ -71,12 +71,12 @@ class Mount:
 
     def server(self):
         os.statvfs(self.path)
-        return children(self.keeper.pid)[0]
+        return children(self.supervisor.pid)[0]
 
     def kill_server(self):
         server = self.server()
         os.kill(server, signal.SIGKILL)
-        wait_until(lambda: server not in children(self.keeper.pid))
+        wait_until(lambda: server not in children(self.supervisor.pid))
 
 
 @pytest.fixture(scope="session")
@@ -139,16 +139,16 @@ def fuse(cluster, directory, tmp_path):
     def start(*flags, below=tmp_path):
         path = below / f"mount-{next(NUMBERS)}"
         with open(tmp_path / f"{path.name}.log", "w") as log:
-            keeper = subprocess.Popen([cluster.program, "fuse", path, "--path", directory, *flags], stderr=log)
-        mounts.append(Mount(path, keeper, Path(log.name)))
-        wait_until(lambda: is_mounted(path) or keeper.poll() is not None)
-        assert keeper.poll() is None
+            supervisor = subprocess.Popen([cluster.program, "fuse", path, "--path", directory, *flags], stderr=log)
+        mounts.append(Mount(path, supervisor, Path(log.name)))
+        wait_until(lambda: is_mounted(path) or supervisor.poll() is not None)
+        assert supervisor.poll() is None
         return mounts[-1]
 
     yield start
     for mount in mounts:
         # The second one discards the files that a failed test has left open.
-        wait_until(lambda: mount.keeper.send_signal(signal.SIGINT) or mount.keeper.poll() is not None)
+        wait_until(lambda: mount.supervisor.send_signal(signal.SIGINT) or mount.supervisor.poll() is not None)
         print(mount.log.read_text())
     assert not any(is_mounted(mount.path) or "panicked" in mount.log.read_text() for mount in mounts)
 

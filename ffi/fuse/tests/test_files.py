@@ -188,3 +188,31 @@ def test_the_store_copies_and_extended_attributes_show_and_pin_the_cache(here):
     os.setxattr(here / "g", "user.citius.pinned", b"1")
     assert (here / "g").read_bytes() == (here / "f").read_bytes()
     wait_until(lambda: shown("g") == [2 * MIB, 1, 1])
+
+
+@on_a_folder
+def test_rm_does_not_follow_the_links_of_a_folder(here, stored):
+    shell("mkdir keep empty tree; echo x >keep/f; ln -s ../keep ../keep/f ../empty tree", stored())
+    assert shell("readlink tree/keep; cat tree/keep/f; rm -r tree", here.path) == "../keep\nx\n"
+    assert shell("find . | sort", stored()).split() == [".", "./empty", "./keep", "./keep/f"]
+
+
+@on_a_folder
+def test_an_old_descriptor_does_not_write_into_the_next_file_of_its_name(here, there):
+    (here / "f").write_text("old")
+    with raises(errno.ESTALE), open(here / "f", "r+") as file:
+        shell("mv f f.1; printf new >f", there.path)
+        assert (here / "f").read_text() == "new"
+        file.write("X")
+    assert (there / "f").read_text() == "new"
+
+
+@on_a_folder
+def test_an_open_log_takes_lines_of_another_host_also_after_it_is_emptied(here, there):
+    with open(here / "log", "ab", buffering=0) as log:
+        for rotation in ["true", ": >log; stat log", ": >log; : >log; stat log"]:
+            shell(rotation, here.path)
+            shell("printf B >>log", there.path)
+            log.write(b"A")
+            os.fsync(log)
+            assert (there / "log").read_text() == "BA"

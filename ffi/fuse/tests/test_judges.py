@@ -32,8 +32,8 @@ def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse):
         try:
             assert on_tmpfs - pjdfstest(mount.path) == listed
         finally:
-            mount.keeper.terminate()
-            mount.keeper.wait()
+            mount.supervisor.terminate()
+            mount.supervisor.wait()
 
 
 def test_fsx(here, tmp_path):

@@ -1,6 +1,7 @@
 """Starting and ending a mount, and faults of its server and of the cluster."""
 
 import concurrent.futures
+import contextlib
 import errno
 import itertools
 import mmap
@@ -73,15 +74,15 @@ def test_an_upgrade_and_a_stop_wait_for_drafts(here, stored):
     with open(here / "f", "wb", buffering=0) as file:
         file.write(b"1")
         first = here.server()
-        here.keeper.send_signal(signal.SIGHUP)
+        here.supervisor.send_signal(signal.SIGHUP)
         [file.write(b"2") for _ in range(500)]
         os.fsync(file)
-        wait_until(lambda: first not in children(here.keeper.pid))
+        wait_until(lambda: first not in children(here.supervisor.pid))
         file.write(b"3")
-        here.keeper.terminate()
+        here.supervisor.terminate()
         wait_until(lambda: "waiting for programs" in here.log.read_text())
         assert not is_mounted(here.path)
-    assert here.keeper.wait(TIMEOUT) == 0
+    assert here.supervisor.wait(TIMEOUT) == 0
     assert (stored() / "f").read_bytes() == b"1" + b"2" * 500 + b"3"
 
 
@@ -136,3 +137,27 @@ def test_local_mounts_and_unmounts(store, tmp_path, monkeypatch):
         finally:
             os.kill(int((local.home / "lock").read_text()), signal.SIGTERM)
             wait_until(lambda: not is_mounted(tmp_path / "mount"))
+
+
+def test_a_directory_that_has_lost_a_file_is_not_committed(here):
+    (here / "draft").mkdir()
+    with raises(errno.EIO), open(here / "draft/f", "w"):
+        here.kill_server()
+    with raises(errno.EIO):
+        os.rename(here / "draft", here / "final")
+
+
+def test_open_files_outlive_a_restart_of_the_cluster(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    address, data = f"127.0.0.1:{servers.free_ports(1)[0]}", random.randbytes(5 << 20)
+    flags = ["--shards=1", "--data-listen=127.0.0.1:0", "--http-listen=127.0.0.1:0"]
+    with contextlib.ExitStack() as stack:
+        with servers.citius_local(tmp_path, 256, *flags, address=address) as local:
+            local.run("fuse", tmp_path / "mount", "--background", f"--log-file={tmp_path}/log")
+            stack.callback(shell, "umount --lazy mount", tmp_path)
+            small, large = [stack.enter_context(open(tmp_path / "mount" / name, "wb", buffering=0)) for name in ["small", "large"]]
+            small.write(b"abc"), large.write(data)
+        (local.home / "endpoint").unlink()
+        with servers.citius_local(tmp_path, 256, *flags, address=address):
+            small.close(), large.write(data), large.close()
+            assert subprocess.check_output([local.program, "cat", "/small", "/large"]) == b"abc" + data * 2

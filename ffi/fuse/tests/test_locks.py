@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import mmap
 import os
 import sqlite3
 import subprocess
@@ -58,3 +59,25 @@ def test_an_alarm_ends_a_wait_and_a_silent_host_loses_its_lock_and_its_changes(h
     with raises(errno.EIO):
         os.close(descriptor)
     assert (here / "f").read_text() == "new"
+
+
+@on_a_folder
+def test_a_descriptor_of_an_older_version_locks_the_same_file(here, there):
+    (here / "f").write_text("1")
+    with open(here / "f") as old:
+        (there / "f").write_text("2")
+        with open(here / "f") as new:
+            fcntl.flock(new, TRY)
+            with raises(errno.EAGAIN):
+                fcntl.flock(old, TRY)
+
+
+@on_a_folder
+def test_an_unlock_publishes_mapped_writes(here, there):
+    (here / "f").write_bytes(b"\0")
+    with open(here / "f", "r+") as a, open(there / "f", "r+") as b, mmap.mmap(a.fileno(), 1) as x, mmap.mmap(b.fileno(), 1) as y:
+        for file, memory in [(a, x), (b, y)] * 3:
+            fcntl.flock(file, TRY)
+            memory[0] += 1
+            fcntl.flock(file, fcntl.LOCK_UN)
+    assert (here / "f").read_bytes() == b"\6"

@@ -222,3 +222,24 @@ def test_collected_stream_of_arrow_is_discarded(fs, path, options):
     stream.write(b"new")
     stream.close()
     assert content(fs, path) == b"new"
+
+
+@pytest.mark.parametrize("is_in_cycle", [False, True])
+def test_collected_text_wrapper_of_such_a_stream_is_discarded(fs, path, is_in_cycle):
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        file = io.TextIOWrapper(pyarrow.fs.PyFileSystem(pyarrow.fs.FSSpecHandler(fs)).open_output_stream(path))
+        file.write("half")
+        file.cycle = file if is_in_cycle else None
+        del file
+        gc.collect()
+    assert content(fs, path) == b"old"
+
+
+def test_block_decides_if_a_wrapper_is_collected_in_it(fs, path):
+    with pytest.raises(KeyError), fs.open(path, "wb") as file:
+        pyarrow.CompressedOutputStream(file, "gzip").write(b"half")
+        raise KeyError
+    assert content(fs, path) == b"old"
+    with fs.open(path, "wb") as file:
+        pyarrow.CompressedOutputStream(file, "gzip").write(b"new")
+    assert content(fs, path) == b"new"

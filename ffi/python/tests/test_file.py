@@ -121,7 +121,7 @@ def test_misuse_raises_what_python_files_raise(client, folder):
     with client.open(path) as file:
         with pytest.raises(io.UnsupportedOperation):
             file.write(b"1")
-        with pytest.raises(ValueError, match="negative seek"):
+        with pytest.raises(OSError, match="negative seek"):
             file.seek(-1)
         with pytest.raises(ValueError, match="read-only"):
             file.readinto(b"constant")

@@ -17,6 +17,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error for a lost draft. ENOENT would make no sense for an open file, and leave no line in the log.
+    pub(crate) fn of_draft(error: citius_client::Error) -> Self {
+        let is_name = matches!(error.status(), Status::NotFound | Status::AlreadyExists | Status::IsADirectory);
+        Self::Failed(if is_name { citius_client::Error::new(Status::Conflict, error.to_string()) } else { error })
+    }
+
     /// The number for the program.
     pub fn errno(&self) -> Errno {
         let error = match self {

@@ -1,4 +1,4 @@
-//! What programs expect of a file system, over a cluster whose files are written once and from start to end.
+//! Files as programs expect them, over a cluster whose files are written once and from start to end.
 //!
 //! | folder or file | contents |
 //! |---|---|
@@ -15,5 +15,5 @@ mod tree;
 pub use draft::{BlockingDraft, Draft, OpenMode, SpoolSpace};
 pub use error::Error;
 pub use tree::{
-    Accounts, Config, DirEntry, Entry, Handle, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Vfs, Write,
+    Accounts, Call, Config, DirEntry, Entry, Handle, Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Vfs, Write,
 };

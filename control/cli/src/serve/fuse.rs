@@ -1,4 +1,4 @@
-//! `citius fuse`, which is the keeper of a mount; its server; and the mount of `citius local --fuse`.
+//! `citius fuse`, which is the supervisor of a mount; its server; and the mount of `citius local --fuse`.
 
 use super::{notify_ready, raise_open_files_limit};
 use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs};
@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::signals::StopSignals;
 use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, WaitObserver, WriteType};
-use citius_fuse::{Keeper, MountOptions, ServerConfig, SpoolSpace, is_mounted};
+use citius_fuse::{MountOptions, ServerConfig, SpoolSpace, Supervisor, is_mounted};
 use clap::Parser;
 use std::ffi::OsString;
 use std::fs::File;
@@ -30,13 +30,13 @@ pub(crate) fn run(global: &GlobalArgs, args: &FuseArgs, arguments: &[OsString]) 
             return start_in_background(&prepare(global, args).await?, args, arguments).await;
         }
         let (mut stop, mut upgrade) = (StopSignals::listen()?, signal(SignalKind::hangup())?);
-        let mut keeper = start(global, args).await?;
+        let mut supervisor = start(global, args).await?;
         notify_ready();
         loop {
             tokio::select! {
-                unmounted = keeper.run() => return Ok(unmounted?),
-                _ = upgrade.recv() => keeper.retire_server(),
-                () = stop.next() => return unmount(keeper, &mut stop).await,
+                unmounted = supervisor.run() => return Ok(unmounted?),
+                _ = upgrade.recv() => supervisor.retire_server(),
+                () = stop.next() => return unmount(supervisor, &mut stop).await,
             }
         }
     })
@@ -73,7 +73,7 @@ pub(super) async fn start_local(
     home: &Path,
     master: &str,
     dir: &Path,
-) -> Result<Keeper, CliError> {
+) -> Result<Supervisor, CliError> {
     let (master, token_file) = (Some(master.to_owned()), Some(home.join("token")));
     let (global, dir) = (GlobalArgs { master, token_file, ..global.clone() }, resolve(dir)?);
     if is_mounted(&dir) {
@@ -83,10 +83,10 @@ pub(super) async fn start_local(
 }
 
 /// Keeps a mount until `end`, if there is one. The cluster goes on after an unmount.
-pub(super) async fn keep_until<T>(mount: &mut Option<Keeper>, end: impl Future<Output = T>) -> T {
+pub(super) async fn keep_until<T>(mount: &mut Option<Supervisor>, end: impl Future<Output = T>) -> T {
     let keep = async {
-        if let Some(keeper) = mount
-            && let Err(error) = keeper.run().await
+        if let Some(supervisor) = mount
+            && let Err(error) = supervisor.run().await
         {
             tracing::error!(%error, "the mount has ended");
         }
@@ -99,28 +99,28 @@ pub(super) async fn keep_until<T>(mount: &mut Option<Keeper>, end: impl Future<O
     }
 }
 
-pub(super) async fn unmount(keeper: Keeper, stop: &mut StopSignals) -> Result<(), CliError> {
+pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> Result<(), CliError> {
     let impatience = async {
         tokio::time::sleep(QUIET_STOP_TIMEOUT).await;
         eprint_line!("waiting for programs to close the files that they write; Ctrl-C discards these changes");
         stop.next_interrupt().await;
     };
     tokio::select! {
-        stopped = keeper.stop() => Ok(stopped?),
+        stopped = supervisor.stop() => Ok(stopped?),
         () = impatience => Err(CliError::interrupted()),
     }
 }
 
-async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Keeper, CliError> {
+async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliError> {
     let dir = prepare(global, args).await?;
     let source = format!("citius://{}", args.server.path);
     let options = MountOptions { source, is_read_only: args.read_only, allows_others: args.allow_other };
-    let keeper = Keeper::start(&dir, &options, server_command(global, &args.server)?);
-    let keeper = keeper.map_err(|error| refusal(&dir, error))?;
+    let supervisor = Supervisor::start(&dir, &options, server_command(global, &args.server)?);
+    let supervisor = supervisor.map_err(|error| refusal(&dir, error))?;
     if !global.quiet {
         eprint_line!("{} is mounted at {}", options.source, dir.display());
     }
-    Ok(keeper)
+    Ok(supervisor)
 }
 
 /// Checks all that can be checked before the mount, and returns its directory.
@@ -192,9 +192,9 @@ async fn start_in_background(dir: &Path, args: &FuseArgs, arguments: &[OsString]
     let start = log.metadata()?.len();
     let mut command = Command::new(std::env::current_exe()?);
     command.args(arguments[1..].iter().filter(|argument| *argument != "--background")).process_group(0);
-    let mut keeper = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.try_clone()?).spawn()?;
+    let mut supervisor = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.try_clone()?).spawn()?;
     while !is_mounted(dir) {
-        if keeper.try_wait()?.is_some() {
+        if supervisor.try_wait()?.is_some() {
             log.seek(io::SeekFrom::Start(start))?;
             return Err(CliError::failure(io::read_to_string(log)?.trim()));
         }

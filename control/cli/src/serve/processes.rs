@@ -78,8 +78,8 @@ pub(crate) fn run_local(
             web::print_link(&client, &token, &mounts, true);
         }
         let is_released = fuse::keep_until(&mut mount, wait_for_stop(&worker, &mut stop)).await;
-        if let Some(keeper) = mount
-            && let Err(error) = fuse::unmount(keeper, &mut stop).await
+        if let Some(supervisor) = mount
+            && let Err(error) = fuse::unmount(supervisor, &mut stop).await
         {
             error.report(global.json);
         }

@@ -459,12 +459,16 @@ fn low_limits_are_tolerated_or_reported() {
 #[test]
 fn missing_hugepages_are_reported_with_a_fix() {
     let local = Process::local(&["--hugepage-pool=true"]);
-    let log = local.log();
+    // It is printed after the process has become ready.
+    let banner = |local: &Process| {
+        crate::support::poll("the banner", || Some(local.log()).filter(|log| log.contains("Next commands")).ok_or(local.log()))
+    };
+    let log = banner(&local);
     let backing = local.json(&["cluster"])["workers"][0]["backing"].as_str().unwrap().to_owned();
     assert!(log.contains(&backing), "{log}");
     assert_eq!(log.contains("vm.nr_hugepages"), backing != "hugetlb", "{backing}: {log}");
 
-    let log = Process::local(&["--hugepage-pool=false"]).log();
+    let log = banner(&Process::local(&["--hugepage-pool=false"]));
     assert!(!log.contains("hugetlb") && !log.contains("vm.nr_hugepages"), "{log}");
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use citius_understore::{Stat, StorePath, UnderStore};
-use citius_wire::{ExitCode, Failure, JobKind, JobSpec, MountId, NamespacePath, Status};
+use citius_wire::{ExitCode, Failure, JobKind, JobSpec, MountId, NamespacePath, Outcome, Status};
 use futures::StreamExt;
 use hashbrown::HashMap;
 use tokio::sync::Semaphore;
@@ -115,6 +115,17 @@ impl Service {
             return Err(Failure::new(Status::InvalidArgument, text));
         }
         Ok(())
+    }
+
+    /// Tells a POSIX mount that a path is a link, so that `rm -r` does not follow it.
+    pub(super) async fn link_target(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        let side = self.side(path)?;
+        let no_links = || Failure::new(Status::Unsupported, format!("{path} is not in a folder"));
+        let folder = folder_of_store(&*side.store).ok_or_else(no_links)?;
+        let link = side.below(&folder);
+        let target = compare_folders(move || way_to_target(&link, &folder)).await;
+        let silent = || Failure::new(Status::TimedOut, format!("the folder of {path} does not answer"));
+        target.map(Outcome::LinkTarget).ok_or_else(silent)
     }
 
     /// Whether `path` is `top` or lies inside it in their under-stores; `None` if it seems so, but nothing shows it.
@@ -239,8 +250,18 @@ async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
     (!has_same_name).then_some(false)
 }
 
+/// A relative path from the directory of a link to its target, if both are in `folder`.
+fn way_to_target(link: &Path, folder: &Path) -> Option<String> {
+    let directory = link.parent().filter(|_| link.is_symlink())?;
+    let [from, to, folder] = [directory.canonicalize().ok()?, link.canonicalize().ok()?, folder.canonicalize().ok()?];
+    let (up, shared) = from.ancestors().enumerate().find(|(_, it)| to.starts_with(it) && it.starts_with(&folder))?;
+    let way: PathBuf =
+        Path::new(&"../".repeat(up)).components().chain(to.strip_prefix(shared).ok()?.components()).collect();
+    way.to_str().map(|way| if way.is_empty() { "." } else { way }.to_owned())
+}
+
 /// Runs a comparison on a thread that may block. `None` if it takes too long.
-async fn compare_folders(compare: impl FnOnce() -> bool + Send + 'static) -> Option<bool> {
+async fn compare_folders<T: Send + 'static>(compare: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let compared = async {
         let permit = FOLDER_THREADS.acquire().await.ok()?;
         let compare = move || {

@@ -157,6 +157,7 @@ impl Service {
                 Ok(Outcome::Backlog(Box::new(info)))
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
+            Operation::LinkTarget { path } => Box::pin(self.link_target(&NamespacePath::parse(path)?)).await,
             Operation::AbortWrites(client) => Box::pin(self.abort_writes_of(*client)).await,
             Operation::ExtendedAttributes { path } => self.extended_attributes(&NamespacePath::parse(path)?),
             Operation::Locks(file) => Ok(Outcome::Locks(Box::new(self.state(|state| state.locks(file, now_ms))))),

@@ -702,6 +702,7 @@ fn posix(s: &mut Samples) {
     let operations = vec![
         Operation::ExtendedAttributes { path: "/a".into() },
         Operation::SetExtendedAttribute(Box::new(change)),
+        Operation::LinkTarget { path: "/a".into() },
         Operation::AbortWrites(file.holder),
         Operation::Locks(Box::new(file.clone())),
         Operation::SetLocks(Box::new(LockChange { file, locks: vec![lock], is_held: true })),
@@ -709,6 +710,7 @@ fn posix(s: &mut Samples) {
     s.ask("batch.posix", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![
         Ok(Outcome::ExtendedAttributes(vec![("user.b".into(), vec![7])])),
+        Ok(Outcome::LinkTarget(Some("../b".into()))),
         Ok(Outcome::Locks(Box::new(FileLocks { own: vec![lock], others: Vec::new() }))),
     ];
     s.answer::<Batch>("batch.posix", Ok(BatchReply { results }), &[]);

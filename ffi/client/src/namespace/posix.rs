@@ -1,4 +1,4 @@
-//! What a POSIX mount needs of the master besides files: extended attributes, advisory locks, and a clean start after a crash.
+//! The calls of a POSIX mount besides those on files: extended attributes, advisory locks, and a clean start after a crash.
 
 use super::parse_path;
 use crate::client::AsyncClient;
@@ -33,6 +33,18 @@ impl AsyncClient {
         }
         let change = ExtendedChange { path: path.to_string(), name: name.to_owned(), value: value.map(Vec::from) };
         self.execute_expecting_done(Operation::SetExtendedAttribute(Box::new(change)), &path).await
+    }
+
+    /// The relative target of a symbolic link in a mounted folder; `None` if the path is no link. Other calls follow links.
+    ///
+    /// # Errors
+    /// `Unsupported` for other under-stores, or another status that the master returns.
+    pub async fn link_target(&self, path: &str) -> Result<Option<String>, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::LinkTarget { path: path.to_string() }, &path).await? {
+            Outcome::LinkTarget(target) => Ok(target),
+            _ => Err(self.unexpected_outcome()),
+        }
     }
 
     /// The advisory locks on a file.

@@ -51,7 +51,7 @@ class Opening:
 
     def reason_of_close(self) -> Reason:
         """Why the calling code closes the file."""
-        if self._is_collected() or is_in_arrow_destructor():
+        if self._is_collected():
             return Reason.COLLECTED
         error = sys.exception()
         return Reason.DELIBERATE if error is None or self._knows(error) else _reason_during(error)
@@ -79,7 +79,7 @@ def reason_of_upload() -> Reason:
             names, rest, _, values = inspect.getargvalues(frame)
             kind = values[rest][0] if rest else values[names[1]]
             return Reason.DELIBERATE if kind is None else Reason.FAILED_BLOCK
-    if _is_in_finalizer() or is_in_arrow_destructor():
+    if _is_in_finalizer():
         return Reason.COLLECTED
     error = sys.exception()
     return Reason.DELIBERATE if error is None else _reason_during(error)
@@ -90,7 +90,7 @@ def _is_of_file_system(frame: FrameType) -> bool:
 
 
 def _is_in_finalizer() -> bool:
-    return any(frame.f_code.co_name == "__del__" for frame in callers())
+    return any(frame.f_code.co_name == "__del__" for frame in callers()) or is_in_arrow_destructor()
 
 
 def _reason_during(error: BaseException) -> Reason:

@@ -1,16 +1,20 @@
-"""Finds out whether a C++ destructor of Arrow is the caller. No frame of Python shows that.
+"""Finds out whether a destructor closes a file through Arrow. No frame of Python shows that, so the native stack is searched.
 
 Arrow's buffered and compressed streams close their file when they are destroyed, through `arrow::io::internal::CloseFromDestructor`
-(cpp/src/arrow/io/interfaces.cc). So its name is looked for on the native stack.
+(cpp/src/arrow/io/interfaces.cc). And Arrow does not pass on that a wrapper of `io` is being collected.
 """
 
+import collections
 import ctypes
 import functools
+import gc
 import sys
+import threading
+import typing
 
 # Between the destructor and this module are the interpreter, ctypes and a few nested streams.
 FRAMES_MAX = 64
-SYMBOL = b"CloseFromDestructor"
+SYMBOLS = (b"CloseFromDestructor", b"PyObject_CallFinalizer")
 
 
 class _SymbolInfo(ctypes.Structure):
@@ -20,11 +24,18 @@ class _SymbolInfo(ctypes.Structure):
 
 
 _libc = ctypes.CDLL(None)
+# The collector of cycles has no public symbol, so its callbacks record the details of each phase: of all threads, with the
+# last phase at the end, and of this thread. They are built-in methods, because a function of Python would swallow Ctrl-C.
+_phases: collections.OrderedDict[str, object] = collections.OrderedDict(stop=None)
+_own_phases = threading.local()
+gc.callbacks.extend([_own_phases.__setattr__, _phases.__setitem__, typing.cast(typing.Any, _phases.move_to_end)])
 
 
 def is_in_arrow_destructor() -> bool:
     if "pyarrow" not in sys.modules:
         return False
+    if list(_phases)[-1] == "start" and _phases["start"] is getattr(_own_phases, "start", None):
+        return True
     frames = (ctypes.c_void_p * FRAMES_MAX)()
     return any(map(_is_destructor, frames[: _libc.backtrace(frames, FRAMES_MAX)]))
 
@@ -33,4 +44,4 @@ def is_in_arrow_destructor() -> bool:
 @functools.lru_cache(maxsize=4096)
 def _is_destructor(address: int) -> bool:
     info = _SymbolInfo()
-    return bool(_libc.dladdr(ctypes.c_void_p(address), ctypes.byref(info))) and SYMBOL in (info.name or b"")
+    return bool(_libc.dladdr(ctypes.c_void_p(address), ctypes.byref(info))) and any(it in (info.name or b"") for it in SYMBOLS)

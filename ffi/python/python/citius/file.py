@@ -1,5 +1,6 @@
 """Open files as Python file objects."""
 
+import errno
 import io
 import os
 import re
@@ -40,6 +41,9 @@ class File(io.RawIOBase):
     _writer: _citius.Writer | None = None
     # Set if the reason of the next close is known.
     _reason: Reason | None = None
+    _is_in_block = False
+    # Whether a close has published or discarded it, or left that to a transaction.
+    _is_decided = False
 
     def __init__(
         self,
@@ -67,13 +71,18 @@ class File(io.RawIOBase):
     def __repr__(self) -> str:
         return f"<citius.File {self.name} in mode {self.mode!r}>"
 
+    def __enter__(self) -> "File":
+        self._is_in_block = True
+        return super().__enter__()
+
     def __exit__(self, kind, error, traceback) -> None:
+        self._is_in_block = False
         if self._writer is not None:
             self._reason = self._opening.reason_of_exit(error)
         self.close()
 
     def __del__(self) -> None:
-        self._reason = Reason.COLLECTED
+        self._reason, self._is_in_block = Reason.COLLECTED, False
         self.close()
 
     def _dealloc_warn(self, wrapper) -> None:
@@ -141,7 +150,7 @@ class File(io.RawIOBase):
             case _:
                 raise ValueError(f"invalid whence {whence}: use 0, 1 or 2")
         if position < 0:
-            raise ValueError(f"negative seek position {position}")
+            raise OSError(errno.EINVAL, f"negative seek position {position}")
         self._position = position
         return position
 
@@ -161,13 +170,15 @@ class File(io.RawIOBase):
 
     def close(self) -> None:
         """Closes the file. One that was written is complete in its under-store, and visible, when this returns from a deliberate close."""
-        if self.closed:
-            return
         self._reader = None
         super().close()
-        if self._writer is None:
+        if self._writer is None or self._is_decided:
             return
         reason = self._reason or self._opening.reason_of_close()
+        if reason is Reason.COLLECTED and self._is_in_block:
+            # Only a wrapper was collected. The end of the block decides.
+            return
+        self._is_decided = True
         if reason is Reason.DELIBERATE:
             if self._autocommit:
                 self._writer.close()

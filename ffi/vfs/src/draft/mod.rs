@@ -40,7 +40,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// The pauses while another client writes the path.
 const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 
-/// What a draft begins with.
+/// The first content of a draft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
     /// Nothing. [`CreateOptions::overwrite`] says whether the file may exist.
@@ -192,7 +192,14 @@ impl Draft {
     /// client has been writing it for the whole time limit. Otherwise as [`AsyncWriter::close`].
     pub async fn publish(&mut self) -> Result<(), Error> {
         self.begin()?;
-        let result = if self.is_dirty() { Box::pin(self.write_out()).await } else { Ok(()) };
+        let mut result = if self.is_dirty() { Box::pin(self.write_out()).await } else { Ok(()) };
+        if result.as_ref().is_err_and(|error| self.can_start_over(error)) {
+            self.abort_writer().await;
+            // In case the first attempt has succeeded after all, its bytes must not be appended again.
+            self.change = self.change.max(Change::Edited);
+            result = Box::pin(self.write_out()).await;
+        }
+        self.is_emptied = false;
         self.end(result)
     }
 
@@ -230,6 +237,12 @@ impl Draft {
         self.spool.clear();
     }
 
+    /// Whether an error has ended only the writer, as the restart of a worker does, and the spool has all that another needs.
+    fn can_start_over(&self, error: &Error) -> bool {
+        let is_spooled = !self.has_unspooled_bytes && (self.spool.bytes() > 0 || self.spool.has_room(1));
+        is_spooled && self.is_dirty() && matches!(error.status(), Status::Aborted | Status::NotFound | Status::DataLost | Status::Unavailable)
+    }
+
     fn streamed(&self) -> u64 {
         self.writer.as_ref().map_or(0, |writer| writer.position())
     }
@@ -264,8 +277,14 @@ impl Draft {
             // The end of the file moves if another client has appended.
             self.writer().await?;
             start = offset.unwrap_or(self.length);
-            self.stream_until(start).await?;
-            Box::pin(self.writer().await?.append(bytes)).await?;
+            match self.stream(start, bytes).await {
+                Err(error) if self.can_start_over(&error) => {
+                    self.abort_writer().await;
+                    self.note(Change::Edited);
+                    self.stream(start, bytes).await?;
+                }
+                streamed => streamed?,
+            }
             if !self.has_unspooled_bytes && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
                 self.has_unspooled_bytes = true;
                 self.spool.clear();
@@ -374,6 +393,11 @@ impl Draft {
         self.spool.write(self.kept, &appended, Need::OnlyCopy)
     }
 
+    async fn stream(&mut self, start: u64, bytes: &[u8]) -> Result<(), Error> {
+        self.stream_until(start).await?;
+        Box::pin(self.writer().await?.append(bytes)).await
+    }
+
     async fn stream_until(&mut self, end: u64) -> Result<(), Error> {
         let mut chunk = vec![0; (end - self.streamed()).min(CHUNK_BYTES) as usize];
         while self.streamed() < end {
@@ -387,8 +411,8 @@ impl Draft {
     async fn write_out(&mut self) -> Result<(), Error> {
         self.writer().await?;
         // New content unsets the time. The others come first, so that the file never appears without them.
-        let time = Attributes { modified_ms: self.attributes.modified_ms.take(), ..Attributes::default() };
-        let others = core::mem::take(&mut self.attributes);
+        let time = Attributes { modified_ms: self.attributes.modified_ms, ..Attributes::default() };
+        let others = Attributes { modified_ms: None, ..self.attributes.clone() };
         if self.is_dirty() {
             self.stream_until(self.length).await?;
             self.store_attributes(others).await?;
@@ -398,6 +422,7 @@ impl Draft {
             // Another client has created the file too, and this one has added nothing.
             self.abort_writer().await;
         }
+        self.attributes = Attributes::default();
         self.store_attributes(time).await
     }
 

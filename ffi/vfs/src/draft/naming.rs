@@ -1,4 +1,4 @@
-//! What happens to a draft besides reads and writes: its name is taken, moved or removed, or gets another version.
+//! The name of a draft: it is taken, moved or removed, or gets another version.
 
 use super::spool::Need;
 use super::{Base, CHUNK_BYTES, Change, Draft, open_if_there};

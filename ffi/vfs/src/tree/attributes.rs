@@ -6,8 +6,8 @@ use super::path_locks::Access;
 use super::{Entry, Handle, Metadata, MetadataChange, NodeId, Vfs};
 use crate::draft::FILE_BYTES_MAX;
 use crate::error::Result;
-use citius_client::{FileInfo, Persistence, Status};
-use citius_wire::is_at_or_below;
+use citius_client::{Attributes, EntryKind, FileInfo, Persistence, Status};
+use citius_wire::{SYMLINK_MODE, is_at_or_below};
 use rustix::fs::{FileType, XattrFlags};
 use rustix::io::Errno;
 
@@ -34,7 +34,7 @@ impl Vfs {
         let info = self.stat_if_there(path).await?;
         let is_read_in_another_version = |node: &&Node| {
             let is_other = node.record.version.zip(info.as_ref()).is_some_and(|((key, _), info)| key != info.version);
-            node.record.handles > 0 && !node.follows_versions() && is_other
+            node.record.handles > 0 && node.record.writers == 0 && !node.record.uses_locks && is_other
         };
         let outdated = self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|it| it.record.id);
         if let Some(node) = outdated {
@@ -92,7 +92,7 @@ impl Vfs {
         })?
     }
 
-    /// Changes metadata. A new length is published at once if nobody has the file open for writing, and otherwise when `author`
+    /// Changes metadata. A new length is published at once if it comes without a handle, and otherwise when `author`
     /// closes it; see [`Write::author`](super::Write::author).
     pub async fn set_metadata(
         &self,
@@ -190,8 +190,26 @@ impl Vfs {
     pub(super) async fn stat_if_there(&self, path: &str) -> Result<Option<FileInfo>> {
         match Box::pin(self.client.stat(path)).await {
             Err(error) if error.status() == Status::NotFound => Ok(None),
-            info => Ok(Some(info?)),
+            info => self.without_following(path, info?).await.map(Some),
         }
+    }
+
+    /// The cluster shows a folder's link to a directory as that directory, which `rm -r` would empty. Makes it a link again.
+    pub(super) async fn without_following(&self, path: &str, info: FileInfo) -> Result<FileInfo> {
+        let is_top = info.is_mount || path == self.config.root.as_str();
+        if info.kind == EntryKind::File || is_top || self.mounts_without_links.lock().contains(&info.mount) {
+            return Ok(info);
+        }
+        let target = match Box::pin(self.client.link_target(path)).await {
+            Err(error) if error.status() == Status::Unsupported => {
+                self.mounts_without_links.lock().insert(info.mount);
+                None
+            }
+            target => target?,
+        };
+        let Some(target) = target else { return Ok(info) };
+        let attributes = Some(Box::new(Attributes { mode: Some(SYMLINK_MODE), ..Attributes::default() }));
+        Ok(FileInfo { length: target.len() as u64, attributes, ..info })
     }
 }
 

@@ -112,6 +112,7 @@ impl Vfs {
                 return Err(Error::new(Status::Unsupported, text).with_path(path).into());
             }
             if info.path.len() <= super::NAME_BYTES_MAX {
+                let info = self.without_following(&format!("{path}/{}", info.path), info).await?;
                 by_offset.entry(id.of_child(&info.path).0).or_insert(Listed::Published(info));
             }
         }

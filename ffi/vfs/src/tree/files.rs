@@ -8,7 +8,7 @@ use super::metadata::{NS_PER_MS, now_ns};
 use super::nodes::Node;
 use super::path_locks::Access;
 use super::saved::Record;
-use super::{Entry, Metadata, NewNode, NodeId, Vfs};
+use super::{Call, Entry, Metadata, NewNode, NodeId, Vfs};
 use crate::draft::{Base, Draft, FILE_BYTES_MAX, OpenMode};
 use crate::error::{Error, Result};
 use citius_client::{Attributes, Status};
@@ -21,7 +21,8 @@ use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
 /// A shorter file is copied faster through the cache than by its under-store.
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
 
-/// An open file. It has no state of its own, so it is valid in the next process too: the epoch of its node, and a bit for writing.
+/// An open file. It has no state of its own, so it is valid in the next process too: the epoch of its node, and a bit each for
+/// `O_TRUNC` and for writing.
 #[derive(Clone, Copy, Debug)]
 pub struct Handle(pub u64);
 
@@ -31,9 +32,13 @@ impl Handle {
         self.0 & 1 == 1
     }
 
+    fn has_truncated(self) -> bool {
+        self.0 & 2 == 2
+    }
+
     /// Fails if bytes that it may have written are lost.
     fn check(self, node: &Node) -> Result<()> {
-        let is_valid = !self.can_write() || self.0 >> 1 == u64::from(node.record.epoch);
+        let is_valid = !self.can_write() || self.0 >> 2 == u64::from(node.record.epoch);
         if is_valid { Ok(()) } else { Err(node.failure.unwrap_or(Errno::IO).into()) }
     }
 }
@@ -45,6 +50,8 @@ pub struct OpenFlags {
     pub can_write: bool,
     /// `O_TRUNC`.
     pub truncates: bool,
+    /// `O_APPEND`.
+    pub appends: bool,
     /// `O_EXCL`.
     pub is_exclusive: bool,
     /// Whether the caller has just looked the path up again, because the last attempt has failed with `ESTALE`.
@@ -62,7 +69,7 @@ pub struct Write<'a> {
     pub author: Option<u64>,
 }
 
-/// What the handles of a node share.
+/// The state that the handles of a node share.
 #[derive(Default)]
 pub(super) struct Content {
     /// There while the node is open, but not before its first use by this process.
@@ -80,14 +87,15 @@ pub(super) struct Editor<'a> {
 
 impl Vfs {
     /// Opens the newest version of a file. `ESTALE` asks the caller to look its path up again, and to retry.
-    pub async fn open(&self, id: NodeId, flags: OpenFlags) -> Result<Handle> {
+    pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Handle> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         let known = file.record()?;
         let is_current = match file.draft_if_open() {
-            // Another reader has opened it since the lookup. The caller does not retry twice.
-            Some(_) if flags.is_retry && !flags.can_write && known.writers == 0 && !known.uses_locks => true,
+            // Another process has opened it since the lookup. The caller does not retry twice.
+            Some(_) if flags.is_retry && !known.uses_locks => true,
             Some(_) if path.is_none() => flags.is_retry,
+            None if path.is_none() => false,
             _ => file.revalidate().await? && (flags.is_retry || file.draft()?.length() == known.metadata.length),
         };
         if !is_current {
@@ -98,16 +106,20 @@ impl Vfs {
         if let Some(path) = path.filter(|_| flags.can_write || flags.truncates) {
             self.check_writable(&path).await?;
         }
-        file.add_handle(flags).await
+        file.add_handle(flags, call).await
     }
 
     /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
-    pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags) -> Result<(Entry, Handle)> {
+    pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Handle)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let mut draft = Draft::new(&self.client, &path, None, self.create_options(), self.config.spool.clone());
         match flags.is_exclusive {
             true => draft = self.create_exclusively(&path).await?,
             false => draft.create_unless_there().await?,
+        }
+        if flags.appends {
+            // A log stays open for long, and other hosts append too.
+            draft.yield_path().await;
         }
         let metadata = self.metadata_of_new(FileType::RegularFile, &new)?;
         if draft.base().is_none() {
@@ -116,7 +128,7 @@ impl Vfs {
         let id = self.insert_new(&new, metadata)?;
         let mut file = self.edit(id).await?;
         *file.draft = Some(Box::new(draft));
-        let handle = file.add_handle(flags).await?;
+        let handle = file.add_handle(flags, call).await?;
         drop(file);
         Ok((self.nodes.lock().get(id)?.entry(), handle))
     }
@@ -139,7 +151,7 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         file.check(handle)?;
-        file.draft()?.write(write.bytes, write.offset).await?;
+        file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         self.nodes.lock().change(id, |node| {
             node.record.metadata.touch();
             node.authors.insert(write.author);
@@ -184,16 +196,24 @@ impl Vfs {
     }
 
     /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
-    pub async fn release(&self, id: NodeId, handle: Handle, flock_owner: Option<u64>) -> Result<()> {
+    pub async fn release(&self, id: NodeId, handle: Handle, flock_owner: Option<u64>, call: Call) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
-        let Record { handles, writers, .. } = file.record()?;
+        let Record { handles, writers, released_by, .. } = file.record()?;
+        if released_by == call.id {
+            return Ok(());
+        }
         let (handles, writers) = (handles.saturating_sub(1), writers.saturating_sub(handle.can_write().into()));
-        self.nodes.lock().update(id, |node| node.is_closing = writers == 0)?;
-        let published = if writers == 0 { file.publish().await } else { Ok(()) };
+        // The bytes of another process wait for its own close.
+        let must_publish = self.nodes.lock().update(id, |node| {
+            node.is_closing = writers == 0 || handle.has_truncated() && node.authors.is_empty();
+            node.is_closing
+        })?;
+        let published = if must_publish { file.publish().await } else { Ok(()) };
         let unlocked = file.unlock_all(|lock| handles == 0 || Some(lock.owner) == flock_owner).await;
         self.nodes.lock().update(id, |Node { record, .. }| {
             (record.handles, record.writers, record.uses_locks) = (handles, writers, record.uses_locks && handles > 0);
+            record.released_by = call.id;
         })?;
         published.and(unlocked)
     }
@@ -278,29 +298,31 @@ impl Editor<'_> {
     pub(super) async fn publish(&mut self) -> Result<()> {
         if self.draft_if_open().is_some_and(|draft| draft.is_dirty()) {
             Box::pin(self.confirm_locks()).await?;
-            self.draft()?.publish().await?;
         }
-        Ok(())
+        let Some(draft) = self.draft_if_open() else { return Ok(()) };
+        draft.publish().await.map_err(Error::of_draft)
     }
 
-    /// Brings the draft to the newest version, unless it has changes. If the file is gone, or plain readers have an older version
-    /// open, the node loses its name instead, and this returns false.
+    /// Brings the draft to the newest version, unless it has changes. If the file is gone, or is open in an older version and uses
+    /// no locks, the node loses its name instead, and this returns false.
     pub(super) async fn revalidate(&mut self) -> Result<bool> {
         let (vfs, id) = (self.vfs, self.id);
-        let Some(path) = vfs.path((id, None)) else { return Ok(false) };
+        let Some(path) = vfs.last_path(id) else { return Ok(false) };
         let newer = match self.draft_if_open() {
             Some(draft) => draft.newer_version().await,
             None => Box::pin(vfs.client.open(&path)).await.map(Some),
         };
-        let can_switch = self.draft.is_none() || vfs.nodes.lock().get(id)?.follows_versions();
+        let can_switch = self.draft.is_none() || self.record()?.uses_locks;
         let newer = match newer {
             Ok(None) => return Ok(true),
             Err(error) if matches!(error.status(), Status::NotFound | Status::IsADirectory) => None,
             newer => newer?.map(|file| (Metadata::of(&file.info(), &vfs.config), file)),
         };
+        let last_path = newer.as_ref().map(|_| path.clone());
         let Some((metadata, file)) = newer.filter(|(it, _)| can_switch && it.kind() == FileType::RegularFile) else {
-            vfs.nodes.lock().relocate(id, None);
-            return Ok(false);
+            let mut nodes = vfs.nodes.lock();
+            nodes.relocate(id, None);
+            return nodes.update(id, |node| node.last_path = last_path).map(|()| false);
         };
         let info = file.info();
         vfs.nodes.lock().update(id, |node| {
@@ -318,11 +340,11 @@ impl Editor<'_> {
     pub(super) async fn truncate(&mut self, handle: Option<Handle>, length: u64) -> Result<()> {
         match handle {
             Some(handle) => self.check(handle)?,
-            None if !self.revalidate().await? => return Err(Errno::STALE.into()),
+            None if self.record()?.place.is_none() || !self.revalidate().await? => return Err(Errno::STALE.into()),
             None => {}
         }
         self.draft()?.set_length(length).await?;
-        if self.record()?.writers == 0 { self.publish().await } else { Ok(()) }
+        if handle.is_none() { self.publish().await } else { Ok(()) }
     }
 
     fn begin_with(&mut self, path: &str, base: Base) {
@@ -331,7 +353,7 @@ impl Editor<'_> {
             Some(Box::new(Draft::new(client, path, Some(base), self.vfs.create_options(), config.spool.clone())));
     }
 
-    async fn add_handle(&mut self, flags: OpenFlags) -> Result<Handle> {
+    async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Handle> {
         let draft = self.draft()?;
         if flags.truncates {
             draft.set_length(0).await?;
@@ -342,9 +364,11 @@ impl Editor<'_> {
             self.vfs.nodes.lock().change(self.id, |node| node.record.metadata.touch())?;
         }
         self.vfs.nodes.lock().update(self.id, |Node { record, .. }| {
-            (record.handles, record.writers) = (record.handles + 1, record.writers + u32::from(flags.can_write));
+            if core::mem::replace(&mut record.opened_by, call.id) != call.id {
+                (record.handles, record.writers) = (record.handles + 1, record.writers + u32::from(flags.can_write));
+            }
             record.has_failed &= !flags.can_write;
-            Handle(u64::from(record.epoch) << 1 | u64::from(flags.can_write))
+            Handle(u64::from(record.epoch) << 2 | u64::from(flags.truncates) << 1 | u64::from(flags.can_write))
         })
     }
 }
@@ -377,7 +401,7 @@ fn describe(draft: &mut Draft, node: &mut Node) -> bool {
     node.record.has_stale_pages |= draft.take_rebased();
     if let Err(error) = draft.check() {
         draft.revert();
-        node.fail(Error::from(error).errno());
+        node.fail(Error::of_draft(error).errno());
         if node.record.version.is_none() {
             return false;
         }

@@ -110,8 +110,8 @@ impl Vfs {
     }
 
     fn locked_file(&self, id: NodeId) -> LockedFile {
-        // No other mount can reach a file without a name.
-        let path = self.path((id, None)).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0));
+        // No other mount can reach a deleted file.
+        let path = self.last_path(id).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0));
         LockedFile { holder: self.holder, number: id.0, path }
     }
 }

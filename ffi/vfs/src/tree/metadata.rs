@@ -1,4 +1,4 @@
-//! What `stat` shows, and how it maps to the attributes that the cluster keeps.
+//! The result of `stat`, and how it maps to the attributes that the cluster keeps.
 
 use super::Config;
 use crate::error::Result;

@@ -30,12 +30,13 @@ pub use nodes::NodeId;
 use crate::SpoolSpace;
 use crate::error::Result;
 use citius_client::{AsyncClient, CreateOptions, NamespacePath, WriteType};
-use citius_wire::ClientId;
+use citius_wire::{ClientId, MountId};
 use nodes::Nodes;
 use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
 use rustix::io::Errno;
 use saved::SavedNodes;
+use std::collections::HashSet;
 use std::fs::File;
 use std::io;
 
@@ -68,6 +69,15 @@ pub struct Entry {
     pub is_draft: bool,
 }
 
+/// A call that must take effect only once, also if a process dies before it has answered.
+#[derive(Clone, Copy, Debug)]
+pub struct Call {
+    /// Its number in the mount, which is not 0.
+    pub id: u64,
+    /// Whether the previous process has got it too.
+    pub is_resent: bool,
+}
+
 /// A file or directory to create.
 #[derive(Clone, Copy, Debug)]
 pub struct NewNode<'a> {
@@ -94,6 +104,7 @@ pub struct Vfs {
     nodes: Mutex<Nodes>,
     paths: PathLocks,
     listings: directories::Listings,
+    mounts_without_links: Mutex<HashSet<MountId>>,
 }
 
 /// A node, or a name in it.
@@ -112,6 +123,7 @@ impl Vfs {
             nodes: Mutex::new(Nodes::new(saved, left.records)),
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
+            mounts_without_links: Mutex::default(),
             client,
             config,
         })
@@ -147,6 +159,11 @@ impl Vfs {
         let (root, below) = (self.config.root.as_str().trim_end_matches('/'), self.nodes.lock().path(node)?);
         let is_root = root.is_empty() && below.is_empty();
         Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
+    }
+
+    /// The path of a node, or the one that it has lost to a newer version.
+    fn last_path(&self, id: NodeId) -> Option<String> {
+        self.path((id, None)).or_else(|| self.nodes.lock().get(id).ok()?.last_path.clone())
     }
 
     async fn lock_paths<const N: usize>(

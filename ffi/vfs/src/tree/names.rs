@@ -3,7 +3,7 @@
 use super::files::{Editor, exists_if_busy};
 use super::metadata::now_ns;
 use super::path_locks::Access;
-use super::{Entry, NewNode, NodeId, Vfs};
+use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{Attributes, EntryKind, Status};
 use citius_wire::is_at_or_below;
@@ -38,7 +38,12 @@ impl Vfs {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else {
             return Err(Errno::STALE.into());
         };
-        let file = self.client.open(&path).await?;
+        let file = match self.client.open(&path).await {
+            Err(error) if error.status() == Status::IsADirectory => {
+                return Ok(self.client.link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes());
+            }
+            file => file?,
+        };
         if super::Metadata::of(&file.info(), &self.config).kind() != FileType::Symlink {
             return Err(Errno::STALE.into());
         }
@@ -66,21 +71,29 @@ impl Vfs {
         let is_new = victim.as_mut().and_then(Editor::draft_if_open).is_some_and(|draft| draft.base().is_none());
         match self.client.delete(&path, false).await {
             Err(missing) if missing.status() == Status::NotFound && is_new => {}
+            // The cluster has looked into the target of a link. A recursive delete removes only the link.
+            Err(full)
+                if full.status() == Status::NotEmpty && matches!(self.client.link_target(&path).await, Ok(Some(_))) =>
+            {
+                self.client.delete(&path, true).await?
+            }
             deleted => deleted?,
         }
         self.finish_removal(parent, victim).await
     }
 
-    /// Renames a file or directory. Its open files are published first, and stay open. With `may_be_done`, the previous process
-    /// has got the same call, and may have had the cluster carry it out.
-    pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, may_be_done: bool) -> Result<()> {
+    /// Renames a file or directory. Its open files are published first, and stay open.
+    pub async fn rename(&self, from: Name<'_>, to: Name<'_>, overwrite: bool, call: Call) -> Result<()> {
         let ([old, new], _guard) =
             self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
         let source = self.nodes.lock().child(from.0, from.1).map(|node| node.entry());
-        let source = source.ok_or(Errno::NOENT)?;
+        let Some(source) = source else {
+            let is_done = self.nodes.lock().child(to.0, to.1).is_some_and(|it| it.record.renamed_by == call.id);
+            return if is_done { Ok(()) } else { Err(Errno::NOENT.into()) };
+        };
         self.edit(source.node).await?.publish_for_new_name().await?;
         let is_done =
-            may_be_done && self.stat_if_there(&old).await?.is_none() && self.stat_if_there(&new).await?.is_some();
+            call.is_resent && self.stat_if_there(&old).await?.is_none() && self.stat_if_there(&new).await?.is_some();
         let mut moved = Vec::new();
         for (id, path) in self.open_at_or_below(&old) {
             let mut file = self.edit(id).await?;
@@ -98,8 +111,11 @@ impl Vfs {
         }
         let mut nodes = self.nodes.lock();
         nodes.change(from.0, |parent| parent.record.metadata.touch())?;
+        nodes.change(source.node, |node| {
+            (node.record.metadata.changed_ns, node.record.renamed_by) = (now_ns(), call.id)
+        })?;
         nodes.relocate(source.node, Some((to.0, to.1.to_owned())));
-        nodes.change(source.node, |node| node.record.metadata.changed_ns = now_ns())
+        Ok(())
     }
 
     async fn rename_in_cluster(&self, old: &str, new: &str, kind: FileType, overwrite: bool) -> Result<()> {
@@ -156,16 +172,19 @@ impl Vfs {
 
 impl Editor<'_> {
     /// Many programs ignore the result of `close`, and then commit the file by a rename or link. So that fails if the draft was
-    /// lost: while the file is open for writing, and once afterwards.
+    /// lost: while the file is open for writing, and once afterwards. So does one rename of a directory above it.
     async fn publish_for_new_name(&mut self) -> Result<()> {
-        let failure = self.vfs.nodes.lock().update(self.id, |node| {
-            let failure = node.record.has_failed.then_some(Errno::IO);
+        let has_failed = self.vfs.nodes.lock().update(self.id, |node| {
+            let has_failed = node.record.has_failed;
             node.record.has_failed &= node.record.writers > 0;
-            failure
+            has_failed
         })?;
-        match failure {
-            Some(errno) => Err(errno.into()),
-            None => self.publish().await,
+        let lacks_a_file = self.vfs.nodes.lock().take_losses_below(self.id);
+        if has_failed || lacks_a_file {
+            let text = "a write of it has failed, so it gets no new name: write it again, or repeat this call";
+            let path = self.vfs.last_path(self.id).unwrap_or_default();
+            return Err(citius_client::Error::new(Status::Aborted, text).with_path(path).into());
         }
+        self.publish().await
     }
 }

@@ -12,8 +12,11 @@ use crate::error::Result;
 use citius_wire::{FileInfo, FileKey, MountId};
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+
+/// Lost drafts that are remembered.
+const LOST_MAX: usize = 4096;
 
 /// The number of a node, and its `st_ino`. It stays the same through renames in this mount.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -40,11 +43,13 @@ pub(super) struct Node {
     pub(super) children: BTreeMap<String, NodeId>,
     /// Its last change, or that of an entry of it.
     pub(super) changed_at: Stamp,
-    /// What its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
+    /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     pub(super) content: Arc<Content>,
     /// Whether its last writer is being released. The program thinks that this is over.
     pub(super) is_closing: bool,
+    /// The path that it has lost to a newer version, which may be the same file. Its locks are still those of this path.
+    pub(super) last_path: Option<String>,
     /// Why its last draft was lost.
     pub(super) failure: Option<Errno>,
     /// The processes whose close publishes it, as owners of locks; `None` stands for all.
@@ -55,11 +60,6 @@ impl Node {
     pub(super) fn entry(&self) -> Entry {
         let Record { id, metadata, is_private: is_draft, .. } = self.record;
         Entry { node: id, metadata, has_name: self.record.place.is_some() || id == NodeId::ROOT, is_draft }
-    }
-
-    /// Whether its handles see the versions of other clients, at the next open or lock. Plain readers never do.
-    pub(super) fn follows_versions(&self) -> bool {
-        self.record.writers > 0 || self.record.uses_locks
     }
 
     /// Takes the cluster's metadata. An open file keeps the length of its own version.
@@ -94,6 +94,8 @@ pub(super) struct Nodes {
     by_id: HashMap<NodeId, Node>,
     open: HashSet<NodeId>,
     saved: SavedNodes,
+    /// The places of the last drafts that were lost, until they are written again.
+    lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,
 }
 
@@ -107,13 +109,18 @@ impl Nodes {
         }
         let node =
             |(slot, record): &(_, Record)| (record.id, Node { record: record.clone(), slot: *slot, ..Node::default() });
-        let mut nodes = Self { by_id: records.iter().map(node).collect(), open: HashSet::new(), saved, stamp: 0 };
+        let mut nodes = Self {
+            by_id: records.iter().map(node).collect(),
+            open: HashSet::new(),
+            saved,
+            lost: VecDeque::new(),
+            stamp: 0,
+        };
         for (_, Record { id, place, is_private, version, .. }) in records {
-            let place = place.filter(|_| !is_private || version.is_some());
-            nodes.attach(id, place);
             if is_private {
                 drop(nodes.update(id, |node| node.fail(Errno::IO)));
             }
+            nodes.attach(id, place.filter(|_| !is_private || version.is_some()));
         }
         nodes
     }
@@ -149,6 +156,12 @@ impl Nodes {
             // They are lost with the draft, so a write needs no system call here.
             before.metadata = node.record.metadata;
         }
+        if before.epoch != node.record.epoch {
+            self.lost.drain(..self.lost.len().saturating_sub(LOST_MAX - 1));
+            self.lost.extend(node.record.place.clone());
+        } else if before.writers < node.record.writers {
+            self.lost.retain(|place| Some(place) != node.record.place.as_ref());
+        }
         if before != node.record {
             self.saved.save(node.slot, &node.record);
         }
@@ -167,6 +180,13 @@ impl Nodes {
             self.by_id.entry(id).and_modify(|node| node.changed_at = self.stamp);
         }
         self.update(id, change)
+    }
+
+    /// Whether a draft was lost below a directory since the last call.
+    pub(super) fn take_losses_below(&mut self, directory: NodeId) -> bool {
+        let (count, parent) = (self.lost.len(), |id: &NodeId| Some(self.by_id.get(id)?.record.place.as_ref()?.0));
+        self.lost.retain(|(at, _)| !core::iter::successors(Some(*at), parent).any(|id| id == directory));
+        self.lost.len() < count
     }
 
     /// Adds a node with one lookup. It replaces one of that name.

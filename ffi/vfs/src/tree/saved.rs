@@ -44,6 +44,10 @@ pub(super) struct Record {
     pub(super) handles: u32,
     /// Those of the handles that can write.
     pub(super) writers: u32,
+    /// The ids of its last calls of these kinds.
+    pub(super) opened_by: u64,
+    pub(super) released_by: u64,
+    pub(super) renamed_by: u64,
     /// Grows when a draft is lost. Older handles can write no more.
     pub(super) epoch: u32,
     /// Whether some of its content is only in this process.
@@ -62,7 +66,7 @@ pub(super) struct SavedNodes {
     free_slots: Vec<usize>,
 }
 
-/// What an earlier process has left.
+/// The state that an earlier process has left.
 #[derive(Default)]
 pub(super) struct Inheritance {
     pub(super) header: Option<Header>,

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
-pub struct Keeper {
+pub struct Supervisor {
     dir: PathBuf,
     /// Tells this mount from a later one at the same directory.
     number: Option<String>,
@@ -27,13 +27,13 @@ pub struct Keeper {
     server: Child,
 }
 
-impl Keeper {
+impl Supervisor {
     /// Mounts at a canonical path, and starts `command`, which must call [`serve`](crate::serve). Calls wait until it does.
     ///
     /// # Errors
     /// If either fails.
     pub fn start(dir: &Path, options: &MountOptions, mut command: Command) -> io::Result<Self> {
-        // In a group of its own, so that Ctrl-C reaches only the keeper.
+        // In a group of its own, so that Ctrl-C reaches only the supervisor.
         command.stdout(memfd_create("citius-nodes", MemfdFlags::CLOEXEC)?).process_group(0);
         let device = mount(dir, options)?;
         let server =
@@ -62,7 +62,7 @@ impl Keeper {
         }
     }
 
-    /// Has the server end once that loses nothing. [`Keeper::run`] then starts the program anew, which may have been upgraded.
+    /// Has the server end once that loses nothing. [`Supervisor::run`] then starts the program anew, which may have been upgraded.
     pub fn retire_server(&mut self) {
         if matches!(self.server.try_wait(), Ok(None)) {
             let _ = kill_process(Pid::from_child(&self.server), Signal::TERM);
@@ -101,7 +101,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         drop(self.unmount());
         drop(self.server.kill());
