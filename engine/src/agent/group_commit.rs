@@ -78,7 +78,8 @@ impl<File, Done> GroupCommit<File, Done> {
                 drop(turn);
                 break done.await;
             }
-            let turn = Turn { _permit: turn.ok().and_then(Result::ok).map(Arc::new), underway: Some(watch::Sender::new(())) };
+            let turn =
+                Turn { _permit: turn.ok().and_then(Result::ok).map(Arc::new), underway: Some(watch::Sender::new(())) };
             for (sender, result) in senders.into_iter().zip(call(files).await) {
                 drop(sender.send((result, turn.clone())));
             }

@@ -205,7 +205,9 @@ impl<'a> Publication<'a> {
         self.node.store(source.mount).await.map_err(StepError::Store)?;
         let bucket = self.node.view().shared_bucket([source.mount, self.mount]).ok_or_else(apart)?;
         let [from, to] = bucket.paths(&source.path, &to).map_err(|_| apart())?;
-        if !bucket.has_same_options && bucket.store.stat(&from).await.is_err_and(|it| it.status() == Status::PermissionDenied) {
+        if !bucket.has_same_options
+            && bucket.store.stat(&from).await.is_err_and(|it| it.status() == Status::PermissionDenied)
+        {
             return Err(apart());
         }
         let staged = bucket.store.stage(&to, FileId(self.id.0), None).await;

@@ -30,8 +30,7 @@ impl SharedBucket {
         let (uri, prefixes) = split(&from.uri, &to.uri).filter(|_| !target.capabilities().real_directories)?;
         let spec = MountSpec { uri, options: to.options.iter().cloned().collect(), read_only: to.read_only };
         let store = registry.reopen(&spec, Some(target.traffic())).ok()?;
-        let has_same_options =
-            spec.options == from.options.iter().cloned().collect();
+        let has_same_options = spec.options == from.options.iter().cloned().collect();
         Some(Self { store, has_same_options, prefixes })
     }
 

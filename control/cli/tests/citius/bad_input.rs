@@ -461,7 +461,9 @@ fn missing_hugepages_are_reported_with_a_fix() {
     let local = Process::local(&["--hugepage-pool=true"]);
     // It is printed after the process has become ready.
     let banner = |local: &Process| {
-        crate::support::poll("the banner", || Some(local.log()).filter(|log| log.contains("Next commands")).ok_or(local.log()))
+        crate::support::poll("the banner", || {
+            Some(local.log()).filter(|log| log.contains("Next commands")).ok_or(local.log())
+        })
     };
     let log = banner(&local);
     let backing = local.json(&["cluster"])["workers"][0]["backing"].as_str().unwrap().to_owned();

@@ -240,7 +240,9 @@ impl Draft {
     /// Whether an error has ended only the writer, as the restart of a worker does, and the spool has all that another needs.
     fn can_start_over(&self, error: &Error) -> bool {
         let is_spooled = !self.has_unspooled_bytes && (self.spool.bytes() > 0 || self.spool.has_room(1));
-        is_spooled && self.is_dirty() && matches!(error.status(), Status::Aborted | Status::NotFound | Status::DataLost | Status::Unavailable)
+        is_spooled
+            && self.is_dirty()
+            && matches!(error.status(), Status::Aborted | Status::NotFound | Status::DataLost | Status::Unavailable)
     }
 
     fn streamed(&self) -> u64 {
