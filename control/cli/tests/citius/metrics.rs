@@ -16,7 +16,8 @@ const WRITTEN_BYTES: usize = 70_001;
 #[test]
 fn copies_of_small_files_share_log_syncs() {
     const FILES: u64 = 1500;
-    const SYNCS_PER_FILE_MAX: f64 = 0.1;
+    // A file alone costs three. The size of a group depends on scheduling: 0.07 to 0.26 were seen.
+    const SYNCS_PER_FILE_MAX: f64 = 0.75;
     let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let name = |i: u64| format!("{}/{i}", i % 3);
     (0..FILES).for_each(|i| put(source.path().join(name(i)), &noise(i as usize, i)));
