@@ -21,7 +21,7 @@ use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, Failure,
     FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
     PUT_BYTES_MAX, Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status,
-    Warm, Write,
+    Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -308,23 +308,16 @@ impl Connection {
                 },
             ),
             Kind::Put => self.put(shard, id, head.read()?),
-            Kind::Load => self.spawn_request(
-                shard,
-                id,
-                head.read::<Load>()?,
-                |request| request.handle,
-                |shard, file, request| async move { shard.load(&file, request.index).await.map(|()| Done {}) },
-            ),
-            Kind::Warm => {
-                let request: Warm = head.read()?;
+            Kind::Load => {
+                let request: Load = head.read()?;
                 match AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms()) {
                     Ok(file) => {
-                        self.spawn_task(shard, Kind::Warm, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
+                        self.spawn_task(shard, Kind::Load, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
                             let result = shard.load(&Rc::new(file), request.index).await.map(|()| Done {});
-                            this.answer::<Warm>(&shard, id, &result);
+                            this.answer::<Load>(&shard, id, &result);
                         })
                     }
-                    Err(failure) => self.fail(shard, Kind::Warm, id, &failure),
+                    Err(failure) => self.fail(shard, Kind::Load, id, &failure),
                 }
             }
             Kind::Free => self.spawn_request(

@@ -1,6 +1,6 @@
 //! Disk tiers: moves down and up, restarts, and devices that fail.
 
-use crate::cluster::{Cluster, HOUR_MS, noise, wait_until};
+use crate::cluster::{Cluster, HOUR_MS, KEY, noise, wait_until};
 use citius_engine::cache::policy::Eviction;
 use citius_engine::tier::disk::{DeviceConfig, Fault, Faults, TierConfig};
 use citius_wire::{Access, Epoch, Free, Load, Origin, Read, ReadMode, Resident, ResidentBlock, Right, Seal, WriteType};
@@ -49,8 +49,7 @@ impl Rig {
     fn load(&self, files: std::ops::Range<usize>) {
         let mut peer = self.cluster.tcp();
         for (right, _) in &self.files[files] {
-            let handle = peer.attach(right);
-            peer.ask(&Load { handle, index: 0 }).unwrap();
+            peer.ask(&Load { capability: right.sign(&KEY), index: 0 }).unwrap();
         }
     }
 

@@ -6,7 +6,7 @@ use crate::cluster::{BLOCK_BYTES, Cluster, HOUR_MS, KEY, MEMORY_BYTES, noise};
 use crate::peer::Peer;
 use citius_engine::index::verify_sectors;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
-use citius_wire::{Free, Handle, Load, Map, MapMode, MapWrite, Resident, Right, Seal, Status, Warm, Work, WriteType};
+use citius_wire::{Free, Handle, Load, Map, MapMode, MapWrite, Resident, Right, Seal, Status, Work, WriteType};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -121,7 +121,7 @@ fn loads_a_block_of_many_pieces() {
     right.block_bytes = 64 << 20;
     let mut peer = cluster.unix();
     let handle = peer.attach(&right);
-    peer.ask(&Load { handle, index: 0 }).unwrap();
+    peer.ask(&Load { capability: right.sign(&KEY), index: 0 }).unwrap();
     let resident = peer.ask(&Resident { handle }).unwrap().blocks;
     assert_eq!((resident.len(), resident[0].memory_bytes, resident[0].complete), (1, 48 << 20, true));
     assert_eq!(cluster.counters().fetched_bytes, 48 << 20);
@@ -187,7 +187,7 @@ fn loads_blocks_one_by_one_if_they_do_not_fit_together() {
         let loads: Vec<_> = rights
             .iter()
             .map(|right| {
-                let (mut peer, warm) = (cluster.unix(), Warm { capability: right.sign(&KEY), index: 0 });
+                let (mut peer, warm) = (cluster.unix(), Load { capability: right.sign(&KEY), index: 0 });
                 scope.spawn(move || peer.ask(&warm))
             })
             .collect();

@@ -4,7 +4,7 @@ use crate::cluster::{BLOCK_BYTES, Cluster, KEY, LATE_MOUNT, MEMORY_BYTES, noise,
 use citius_engine::index::verify_sectors;
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{
-    Detach, Done, Free, Handle, MacKey, Place, Read, ReadMode, Resident, Right, Status, TRANSFER_BYTES_MAX, Warm,
+    Detach, Done, Free, Handle, Load, MacKey, Place, Read, ReadMode, Resident, Right, Status, TRANSFER_BYTES_MAX,
 };
 use std::io::{Seek, SeekFrom, Write};
 
@@ -187,7 +187,7 @@ fn warm_loads_a_block_without_a_handle() {
     let bytes = noise(100_000, 9);
     let right = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let mut warm = |capability, index| peer.ask(&Warm { capability, index }).map_err(|failure| failure.status);
+    let mut warm = |capability, index| peer.ask(&Load { capability, index }).map_err(|failure| failure.status);
     assert_eq!(warm(right.sign(&MacKey([1; 32])), 0), Err(Status::CapabilityForged));
     let expired = Right { expires_ms: 1, ..right.clone() };
     assert_eq!(warm(expired.sign(&KEY), 0), Err(Status::CapabilityExpired));

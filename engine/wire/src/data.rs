@@ -301,39 +301,24 @@ impl Request for Commit {
     type Reply = Done;
 }
 
-/// Loads one complete block into memory.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub struct Load {
-    /// The file.
-    pub handle: Handle,
-    /// The block.
-    pub index: u32,
-}
-
-impl Request for Load {
-    const KIND: Kind = Kind::Load;
-    type Reply = Done;
-}
-
-/// Loads one complete block into memory without attaching the file, for clients that do not read it on this connection.
-/// The capability is used once and gets no handle.
+/// Loads one complete block into memory. It carries its capability instead of a handle, since no read may follow.
 #[derive(Archive, Serialize, Deserialize, Clone)]
-pub struct Warm {
+pub struct Load {
     /// The capability from `open`.
     pub capability: Vec<u8>,
     /// The block.
     pub index: u32,
 }
 
-impl fmt::Debug for Warm {
+impl fmt::Debug for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let capability = Redacted(&self.capability);
-        f.debug_struct("Warm").field("capability", &capability).field("index", &self.index).finish()
+        f.debug_struct("Load").field("capability", &capability).field("index", &self.index).finish()
     }
 }
 
-impl Request for Warm {
-    const KIND: Kind = Kind::Warm;
+impl Request for Load {
+    const KIND: Kind = Kind::Load;
     type Reply = Done;
 }
 

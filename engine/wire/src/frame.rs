@@ -99,8 +99,6 @@ kinds! {
     Stage = 21,
     /// Publishes a file whose blocks are all sealed.
     Publish = 22,
-    /// Loads a block into memory.
-    Load = 23,
     /// Drops the clean blocks of a file from the cache.
     Free = 24,
     /// Lists the cached blocks of a file.
@@ -113,8 +111,8 @@ kinds! {
     Staged = 28,
     /// Requests the counters of a shard.
     Counters = 29,
-    /// Loads a block into memory without attaching its file.
-    Warm = 30,
+    /// Loads a block into memory.
+    Load = 30,
     /// Has the under-store fill a new file with a copy of another one.
     StageCopy = 31,
     /// Waits until the worker wants its clients to unmap other blocks (Unix socket only).

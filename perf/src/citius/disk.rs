@@ -61,8 +61,9 @@ impl DiskTier {
     /// Loads blocks of the filler as long as `goes_on` says so, and frees them again.
     fn push_down(&self, goes_on: impl Fn(u32) -> bool) -> Result<()> {
         let (mut connection, handle) = self.0.attach("/data/filler")?;
+        let capability = self.0.open("/data/filler")?.capability;
         for index in (0..).take_while(|index| goes_on(*index)) {
-            connection.call(&Load { handle, index }, Deadline::after(CALL_TIMEOUT))?;
+            connection.call(&Load { capability: capability.clone(), index }, Deadline::after(CALL_TIMEOUT))?;
         }
         connection.call(&Free { handle }, Deadline::after(CALL_TIMEOUT))?;
         // Lets the last move and the deletions end.

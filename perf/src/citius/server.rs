@@ -6,7 +6,7 @@ use crate::memory::word_at;
 use anyhow::{Context as _, Result, bail, ensure};
 use citius_client::raw::{Address, Connection, Deadline};
 use citius_client::{Client, Config, CreateOptions, Endpoint, File, Operation, Outcome, WriteType};
-use citius_wire::{Access, ClientId, Credentials, Handle, Target};
+use citius_wire::{Access, ClientId, Credentials, Handle, Opened, Target};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -235,15 +235,20 @@ impl Citius {
     pub(crate) fn attach(&self, path: &str) -> Result<(Connection, Handle)> {
         let (client, deadline) = (self.client(Config::default())?, Deadline::after(CALL_TIMEOUT));
         let place = client.open(path)?.locations(0..1)?.pop().context("the file has no owner")?;
-        let open = Operation::Open { path: path.to_owned(), stale: None };
-        let opened = match client.batch(vec![open]).pop().context("no reply to an open")?? {
-            Outcome::Opened(opened) => opened,
-            other => bail!("opening a file returned {other:?}"),
-        };
+        let opened = self.open(path)?;
         let mut connection =
             Connection::connect(&Address::Tcp(place.address), &self.credentials(Target::Shard(0))?, deadline)?;
         let handle = connection.attach(opened.info.version, Access::Read, &opened.capability, deadline)?;
         Ok((connection, handle))
+    }
+
+    /// Opens a file, for its capability.
+    pub(crate) fn open(&self, path: &str) -> Result<Opened> {
+        let open = Operation::Open { path: path.to_owned(), stale: None };
+        match self.client(Config::default())?.batch(vec![open]).pop().context("no reply to an open")?? {
+            Outcome::Opened(opened) => Ok(*opened),
+            other => bail!("opening a file returned {other:?}"),
+        }
     }
 
     /// The credentials of a connection of its own.

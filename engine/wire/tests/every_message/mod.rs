@@ -52,7 +52,6 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Publish => either::<Publish>(head),
         Kind::Put => either::<Put>(head),
         Kind::Get => either::<Get>(head),
-        Kind::Load => either::<Load>(head),
         Kind::Free => either::<Free>(head),
         Kind::Resident => either::<Resident>(head),
         Kind::Map => either::<Map>(head),
@@ -60,7 +59,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Counters => either::<CountersRequest>(head),
         Kind::Staged => either::<Staged>(head),
         Kind::Commit => either::<Commit>(head),
-        Kind::Warm => either::<Warm>(head),
+        Kind::Load => either::<Load>(head),
         Kind::StageCopy => either::<StageCopy>(head),
         Kind::Recall => either::<Recall>(head),
         kind @ Kind::Unknown(_) => Err(FrameError::Archive(kind)),
@@ -261,10 +260,8 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Put>("put", Ok(Published { file }), &[]);
     s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);
-    s.ask("load", &Load { handle, index: 1 }, &[]);
+    s.ask("load", &Load { capability: vec![7; 40], index: 1 }, &[]);
     s.answer::<Load>("load", Ok(Done {}), &[]);
-    s.ask("warm", &Warm { capability: vec![7; 40], index: 1 }, &[]);
-    s.answer::<Warm>("warm", Ok(Done {}), &[]);
     s.ask("free", &Free { handle }, &[]);
     s.answer::<Free>("free", Ok(Freed { bytes: 1 << 40 }), &[]);
     s.ask("resident", &Resident { handle }, &[]);

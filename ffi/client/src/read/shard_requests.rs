@@ -6,7 +6,7 @@ use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Attach, Free, Get, Handle, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status, Warm, WorkerId,
+    Attach, Free, Get, Handle, Load, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status, WorkerId,
 };
 use rustix::fd::OwnedFd;
 
@@ -126,11 +126,11 @@ impl ShardRequest for LoadRequest {
     }
 
     fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {
-        channel.queue(&Warm { capability: capability.to_vec(), index: self.index });
+        channel.queue(&Load { capability: capability.to_vec(), index: self.index });
     }
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {
-        channel.reply::<Warm>().map(drop)
+        channel.reply::<Load>().map(drop)
     }
 }
 

@@ -13,7 +13,7 @@ const DELAY: InjectedFault = InjectedFault::Delay(Duration::from_secs(15));
 fn load_ends_without_reporting_its_file_as_loaded() {
     let server = Server::start(1, "x");
     server.put("/f", pattern(100), BLOCK);
-    server.inject(Kind::Warm, [DELAY]);
+    server.inject(Kind::Load, [DELAY]);
     let client = connect(&server, config(Local::Never));
     let mut paths = ["/f"].into_iter();
     interruptible(|| true, || client.load_all(1, |_| paths.next(), |_, loaded| assert!(loaded.is_err())));

@@ -76,7 +76,7 @@ fn a_failing_file_does_not_affect_others() {
     paths.insert(7, "/missing".to_owned());
     paths.insert(20, "no path".to_owned());
     let refused = Failure::new(Status::PermissionDenied, "the store says no");
-    server.inject(Kind::Warm, [InjectedFault::Fail(refused)]);
+    server.inject(Kind::Load, [InjectedFault::Fail(refused)]);
     let mut results = load(&connect(&server, config(Local::Never)), 4, &paths);
     assert_eq!(results.remove("/missing").unwrap().unwrap_err().status(), Status::NotFound);
     assert_eq!(results.remove("no path").unwrap().unwrap_err().status(), Status::InvalidArgument);
@@ -93,10 +93,10 @@ fn retryable_failures_are_not_reported() {
     let busy = || InjectedFault::Fail(Failure::new(Status::Busy, "not now"));
     let expired = || InjectedFault::Fail(Failure::new(Status::CapabilityExpired, "too late"));
     for (kind, faults) in [
-        (Kind::Warm, vec![busy(), expired(), busy()]),
-        (Kind::Warm, vec![InjectedFault::CloseBefore]),
-        (Kind::Warm, vec![InjectedFault::CloseAfter, busy(), InjectedFault::CloseBefore, InjectedFault::CloseAfter]),
-        (Kind::Warm, (0..200).map(|_| busy()).collect()),
+        (Kind::Load, vec![busy(), expired(), busy()]),
+        (Kind::Load, vec![InjectedFault::CloseBefore]),
+        (Kind::Load, vec![InjectedFault::CloseAfter, busy(), InjectedFault::CloseBefore, InjectedFault::CloseAfter]),
+        (Kind::Load, (0..200).map(|_| busy()).collect()),
         (Kind::Batch, vec![InjectedFault::CloseBefore]),
     ] {
         let server = Server::start(2, "x");
@@ -110,7 +110,7 @@ fn retryable_failures_are_not_reported() {
 fn protocol_violations_are_reported() {
     let server = Server::start(1, "x");
     let paths = put_files(&server, 200);
-    server.inject(Kind::Warm, [InjectedFault::WrongId]);
+    server.inject(Kind::Load, [InjectedFault::WrongId]);
     let results = load(&connect(&server, config(Local::Never)), 8, &paths);
     let failed: Vec<_> = results.values().filter_map(|result| result.as_ref().err()).collect();
     assert!(!failed.is_empty() && failed.len() <= 8, "only files with a request on that connection: {failed:?}");
@@ -121,7 +121,7 @@ fn protocol_violations_are_reported() {
 fn times_out_on_a_silent_worker() {
     let server = Server::start(1, "x");
     let paths = put_files(&server, 3);
-    server.inject(Kind::Warm, [InjectedFault::Delay(Duration::from_secs(20))]);
+    server.inject(Kind::Load, [InjectedFault::Delay(Duration::from_secs(20))]);
     let short = Duration::from_secs(2);
     let client = connect(&server, Config { timeout: short, transfer_timeout: short, ..config(Local::Never) });
     let results = load(&client, 8, &paths);
@@ -153,7 +153,7 @@ fn fails_with_a_reason_if_no_worker_runs() {
 fn does_not_wait_for_a_worker_that_left_the_ring() {
     let server = Server::start(2, "x");
     let paths = put_files(&server, 100);
-    server.inject(Kind::Warm, [InjectedFault::Delay(Duration::from_secs(3600))]);
+    server.inject(Kind::Load, [InjectedFault::Delay(Duration::from_secs(3600))]);
     let client = connect(&server, Config { transfer_timeout: Duration::from_secs(30), ..config(Local::Never) });
     let results = std::thread::scope(|scope| {
         let results = scope.spawn(|| load(&client, 16, &paths));

@@ -234,7 +234,7 @@ fn a_timeout_after_several_failures_reports_their_cause() {
     let config = Config { timeout, transfer_timeout: 2 * timeout, ..config(Local::Never) };
     let file = connect(&server, config).open("/f").unwrap();
     let away = InjectedFault::Fail(Failure::new(Status::Unavailable, "the store is away"));
-    server.inject(Kind::Warm, [away.clone(), away, InjectedFault::Delay(5 * timeout)]);
+    server.inject(Kind::Load, [away.clone(), away, InjectedFault::Delay(5 * timeout)]);
     let error = file.load().unwrap_err();
     assert!(error.to_string().contains("the store is away"), "{error}");
 }
@@ -341,7 +341,7 @@ fn loads_frees_and_locates_blocks() {
     let client = tcp(&server);
     let file = client.open("/f").unwrap();
     file.load().unwrap();
-    assert_eq!(server.requests(Kind::Warm), 5);
+    assert_eq!(server.requests(Kind::Load), 5);
     let resident = file.resident().unwrap();
     assert_eq!(resident.iter().map(|r| r.block.index).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     assert_eq!(file.free().unwrap(), 40, "two workers of two shards");

@@ -79,7 +79,7 @@ pub(crate) struct State {
     executed: Mutex<HashMap<(ClientId, u64), Result<Outcome, Failure>>>,
     /// Executed changes, each counted once even if it was requested again.
     pub(crate) mutations: Mutex<Vec<Operation>>,
-    /// Blocks loaded by `Warm` requests.
+    /// Blocks loaded by `Load` requests.
     pub(crate) warmed: Mutex<Vec<(String, u32)>>,
     /// Blocks that are incomplete in memory until they are mapped with another mode than `Resident`.
     pub(crate) partial: Mutex<BTreeSet<(FileKey, u32)>>,
@@ -418,7 +418,7 @@ impl Session<'_> {
             Kind::StageCopy => reply!(StageCopy, self.stage_copy(&head.read::<StageCopy>().unwrap())),
             Kind::Publish => reply!(Publish, self.publish(&head.read::<Publish>().unwrap())),
             Kind::Put => reply!(Put, self.put(&head.read::<Put>().unwrap())),
-            Kind::Warm => reply!(Warm, self.warm(&head.read::<Warm>().unwrap())),
+            Kind::Load => reply!(Load, self.load(&head.read::<Load>().unwrap())),
             // This worker never needs its memory back.
             Kind::Recall => reply!(citius_wire::Recall, Err(Failure::new(Status::Unsupported, "no recalls"))),
             Kind::Counters => reply!(citius_wire::CountersRequest, Ok(citius_wire::Counters::default())),
@@ -443,10 +443,10 @@ impl Session<'_> {
         Ok(Read { handle: self.attach(&get.file)?.handle, ..get.read() })
     }
 
-    fn warm(&self, warm: &Warm) -> Result<Done, Failure> {
-        let right = Right::check(&warm.capability, &[KEY], now_ms())?;
-        self.stored(&right, warm.index)?;
-        self.state.warmed.lock().unwrap().push((right.path, warm.index));
+    fn load(&self, load: &Load) -> Result<Done, Failure> {
+        let right = Right::check(&load.capability, &[KEY], now_ms())?;
+        self.stored(&right, load.index)?;
+        self.state.warmed.lock().unwrap().push((right.path, load.index));
         Ok(Done {})
     }
 
