@@ -19,11 +19,13 @@
 //! | `net` | listeners, connections, replies |
 //! | `agent` | registration, heartbeats, publishing to under-stores, copies for other workers, draining |
 //! | `journal` | durable copies of `async-through` blocks, until they are persisted |
+//! | `block_format` | a block in a file, for the journal and the disk tiers |
 //! | `warm_restart` | the process that keeps the memory tier over a restart |
 //! | `fault` | fault injection for tests |
 //! | `inbox` | message queue from other threads to a shard |
 
 mod agent;
+mod block_format;
 pub mod cache;
 mod error;
 mod executor;

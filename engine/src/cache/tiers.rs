@@ -7,6 +7,7 @@
 use super::Cache;
 use super::entries::{Class, Entry, Location, State};
 use super::event::{Command, EntryId, Key, Retention, Size};
+use crate::block_format;
 use crate::index::key_hash;
 use citius_wire::units::SECTOR_BYTES;
 use std::collections::{BTreeMap, VecDeque};
@@ -70,7 +71,7 @@ impl Tiers {
 fn file_bytes(entry: &Entry) -> u64 {
     let (bytes, sector) = (entry.size.bytes, SECTOR_BYTES as u64);
     match entry.location {
-        Location::Memory { .. } => bytes + (bytes / sector * size_of::<u32>() as u64).max(1).next_multiple_of(sector),
+        Location::Memory { .. } => bytes + (block_format::file_bytes(bytes) - bytes).next_multiple_of(sector),
         Location::Device(_) => bytes,
     }
 }

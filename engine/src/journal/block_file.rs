@@ -1,13 +1,7 @@
-//! One block in a file of the journal.
-//!
-//! ```text
-//!  0       length
-//!  | bytes | CRC32 of each sector, u32 … | "CITIUSJ1" | file key [16] | index u32 | length u32 |
-//! ```
-//! Little endian. The bytes come first, so that they go from their pages to the disk by direct I/O. A file that a crash
-//! has torn needs no recovery: it fails its checks when it is read, and nobody was told that it was synced.
+//! Writes, syncs and reads the files of the journal, whose layout is in `block_format`.
 
-use crate::index::verify_sectors;
+use crate::block_format::Footer;
+use crate::index::{sectors_of, verify_sectors};
 use citius_wire::BlockId;
 use citius_wire::units::SECTOR_BYTES;
 use rustix::fs::{OFlags, fcntl_setfl};
@@ -17,8 +11,6 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-const MAGIC: [u8; 8] = *b"CITIUSJ1";
-const CRC_BYTES: usize = size_of::<u32>();
 /// Shorter blocks go through the page cache, where one write to the disk takes bytes and checksums together.
 const DIRECT_BYTES_MIN: usize = 1 << 20;
 
@@ -37,9 +29,7 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
 
 /// Adds checksums and footer to a file that has the bytes of a block, and syncs it.
 pub(super) fn finish(file: &File, block: BlockId, length: u32, crcs: &[u32]) -> io::Result<()> {
-    let mut trailer: Vec<u8> = crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect();
-    trailer.extend(footer(block, length));
-    file.write_all_at(&trailer, u64::from(length))?;
+    file.write_all_at(&Footer { block, length }.encode_trailer(crcs), u64::from(length))?;
     file.sync_data()
 }
 
@@ -69,15 +59,13 @@ pub(super) fn read(path: &Path, block: BlockId, length: u32, range: Range<u32>) 
         let mut bytes = vec![0; count];
         file.read_exact_at(&mut bytes, offset as u64).map(|()| bytes)
     };
-    let crc_bytes = |bytes: usize| bytes.div_ceil(SECTOR_BYTES) * CRC_BYTES;
-    let (footer, length, start) = (footer(block, length), length as usize, range.start as usize);
-    if read(length + crc_bytes(length), footer.len())? != footer {
-        return Err(io::Error::new(ErrorKind::InvalidData, "it does not hold this block"));
-    }
-    let crcs = read(length + crc_bytes(start), crc_bytes(range.len()))?;
-    let crcs: Vec<u32> = crcs.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+    let (footer, start) = (Footer { block, length }, range.start as usize);
+    let trailer = footer.trailer_range();
+    let crcs = footer.decode_trailer(&read(trailer.start, trailer.len())?);
+    let crcs = crcs.as_ref().and_then(|crcs| crcs.get(sectors_of(&range)));
+    let crcs = crcs.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it does not hold this block"))?;
     let bytes = read(start, range.len())?;
-    verify_sectors(&bytes, &crcs).map_err(|sector| {
+    verify_sectors(&bytes, crcs).map_err(|sector| {
         let sector = start / SECTOR_BYTES + sector;
         io::Error::new(ErrorKind::InvalidData, format!("sector {sector} does not match its checksum"))
     })?;
@@ -90,10 +78,6 @@ pub(super) fn read_whole(path: &Path, block: BlockId) -> io::Result<Vec<u8>> {
     file.read_exact_at(&mut length, file.metadata()?.len().saturating_sub(size_of::<u32>() as u64))?;
     let length = u32::from_le_bytes(length);
     read(path, block, length, 0..length)
-}
-
-fn footer(block: BlockId, length: u32) -> Vec<u8> {
-    [&MAGIC[..], &block.file.0, &block.index.to_le_bytes(), &length.to_le_bytes()].concat()
 }
 
 #[cfg(test)]

@@ -1,16 +1,12 @@
-//! The file of one block. It is written once, and never changed.
-//!
-//! ```text
-//! 0                                        length     whole sectors
-//! | bytes | hole: not cached | bytes ...   | zeros | table: CRC32 of each sector, u32 LE | zeros |
-//! ```
-//!
-//! Bytes have the same offsets as in the block. The index knows which ranges exist, and the checksum of the table.
+//! The file of one block on a device, whose layout is in `block_format`. The index knows which ranges exist, and the checksum
+//! of the trailer.
 
 use super::buffer::Buffer;
 use super::folder::{DiskError, Folder};
+use crate::block_format::Footer;
 use crate::index::{sectors_of, verify_sectors};
 use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{BlockId, FileKey};
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::fs::OFlags;
 use std::fs::File;
@@ -25,7 +21,7 @@ pub(crate) struct BlockFile {
     pub(crate) length: u32,
     /// The bytes that it has: whole grains, sorted, not adjacent.
     pub(crate) ranges: Vec<Range<u32>>,
-    pub(super) table_crc: u32,
+    pub(super) trailer_crc: u32,
 }
 
 /// Valid bytes of a block in memory, at an address that is a multiple of a sector.
@@ -48,10 +44,6 @@ pub(crate) fn verify(bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
     verify_sectors(bytes, crcs).map_err(|_| DiskError::Damaged("a sector does not match its checksum"))
 }
 
-fn padded(bytes: usize) -> u64 {
-    bytes.next_multiple_of(SECTOR_BYTES) as u64
-}
-
 impl BlockFile {
     /// Bytes of the block that it has.
     pub(crate) fn valid_bytes(&self) -> u64 {
@@ -60,7 +52,8 @@ impl BlockFile {
 
     /// The space that it takes.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        padded(self.valid_bytes() as usize) + padded(self.table_bytes())
+        let end = self.end_range();
+        self.valid_bytes() / SECTOR_BYTES as u64 * SECTOR_BYTES as u64 + end.len().next_multiple_of(SECTOR_BYTES) as u64
     }
 
     pub(crate) fn contains(&self, range: &Range<u32>) -> bool {
@@ -78,17 +71,25 @@ impl BlockFile {
     /// Opens the file, and reads the checksums of its sectors. Blocks.
     pub(crate) fn open(&self, folder: &Folder) -> Result<(File, Vec<u32>), DiskError> {
         let file = folder.open(&name_of(self.number), OFlags::RDONLY | OFlags::DIRECT | OFlags::NOATIME)?;
-        let mut buffer = Buffer::new(self.table_bytes());
-        folder.read(&file, &mut buffer, padded(self.length as usize))?;
-        let table = &buffer[..self.table_bytes()];
-        if crc32fast::hash(table) != self.table_crc {
-            return Err(DiskError::Damaged("its table of checksums is corrupt"));
-        }
-        Ok((file, table.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()))
+        let end = self.end_range();
+        let mut buffer = Buffer::new(end.len());
+        folder.read(&file, &mut buffer, end.start as u64)?;
+        let trailer = &buffer[self.length as usize - end.start..end.len()];
+        let crcs = self.footer().decode_trailer(trailer).filter(|_| crc32fast::hash(trailer) == self.trailer_crc);
+        Ok((file, crcs.ok_or(DiskError::Damaged("its table of checksums is corrupt"))?))
     }
 
-    fn table_bytes(&self) -> usize {
-        (self.length as usize).div_ceil(SECTOR_BYTES) * size_of::<u32>()
+    /// A block gets another key when its file is persisted, so the number of this file stands for it.
+    fn footer(&self) -> Footer {
+        Footer {
+            block: BlockId { file: FileKey(u128::from(self.number).to_le_bytes()), index: 0 },
+            length: self.length,
+        }
+    }
+
+    /// The trailer, and the bytes of the block that share a sector with it.
+    fn end_range(&self) -> Range<usize> {
+        self.length as usize / SECTOR_BYTES * SECTOR_BYTES..self.footer().trailer_range().end
     }
 }
 
@@ -97,6 +98,8 @@ pub(super) struct FileWriter<'a> {
     folder: &'a Folder,
     file: File,
     crcs: Vec<u32>,
+    /// The bytes after the last whole sector, which are written with the trailer.
+    tail: Vec<u8>,
     /// Its content so far.
     pub(super) written: BlockFile,
 }
@@ -105,7 +108,8 @@ impl<'a> FileWriter<'a> {
     pub(super) fn create(folder: &'a Folder, number: u64, length: u32) -> Result<Self, DiskError> {
         let file = folder.open(&name_of(number), OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::DIRECT)?;
         let crcs = vec![0; (length as usize).div_ceil(SECTOR_BYTES)];
-        Ok(Self { folder, file, crcs, written: BlockFile { number, length, ranges: Vec::new(), table_crc: 0 } })
+        let tail = vec![0; length as usize % SECTOR_BYTES];
+        Ok(Self { folder, file, crcs, tail, written: BlockFile { number, length, ranges: Vec::new(), trailer_crc: 0 } })
     }
 
     /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied.
@@ -116,7 +120,7 @@ impl<'a> FileWriter<'a> {
             self.folder.write(&self.file, sectors, u64::from(offset))?;
         }
         if !tail.is_empty() {
-            self.folder.write(&self.file, &Buffer::padded(tail), u64::from(offset) + sectors.len() as u64)?;
+            self.tail.copy_from_slice(tail);
         }
         let range = offset..offset + bytes.len() as u32;
         self.crcs[sectors_of(&range)].copy_from_slice(crcs);
@@ -130,9 +134,10 @@ impl<'a> FileWriter<'a> {
         if self.written.ranges.is_empty() {
             return Err(DiskError::Damaged("none of its bytes could be read"));
         }
-        let table: Vec<u8> = self.crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect();
-        self.folder.write(&self.file, &Buffer::padded(&table), padded(self.written.length as usize))?;
-        Ok(BlockFile { table_crc: crc32fast::hash(&table), ..self.written })
+        let trailer = self.written.footer().encode_trailer(&self.crcs);
+        let end = Buffer::padded(&[&self.tail[..], &trailer].concat());
+        self.folder.write(&self.file, &end, self.written.end_range().start as u64)?;
+        Ok(BlockFile { trailer_crc: crc32fast::hash(&trailer), ..self.written })
     }
 }
 
@@ -142,7 +147,7 @@ mod tests {
 
     #[test]
     fn cuts_ranges_at_the_edges_of_its_parts() {
-        let file = BlockFile { number: 1, length: 50, ranges: vec![10..20, 30..50], table_crc: 0 };
+        let file = BlockFile { number: 1, length: 50, ranges: vec![10..20, 30..50], trailer_crc: 0 };
         let parts = file.cut(5..40);
         assert_eq!(parts, [5..10, 10..20, 20..30, 30..40]);
         assert_eq!(parts.iter().map(|part| file.contains(part)).collect::<Vec<_>>(), [false, true, false, true]);

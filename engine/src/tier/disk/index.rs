@@ -1,7 +1,7 @@
 //! The index of a device: a log of the files that were added and deleted.
 //!
 //! ```text
-//! | "CITIUSD1" | owner, 16 bytes | change | change | ...        change: | length u32 LE | CRC32 u32 LE | rkyv archive |
+//! | "CITIUSD2" | owner, 16 bytes | change | change | ...        change: | length u32 LE | CRC32 u32 LE | rkyv archive |
 //! ```
 //!
 //! Replay ends at the first change that is torn or corrupt. A lost addition leaves an unknown file, which is removed; a lost
@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 use std::collections::BTreeMap;
 use std::fs::File;
 
-const MAGIC: &[u8; 8] = b"CITIUSD1";
+const MAGIC: &[u8; 8] = b"CITIUSD2";
 const NAME: &str = "index";
 const NAME_NEW: &str = "index.new";
 /// The log is rewritten when it has this many changes more than twice its files.
@@ -146,7 +146,7 @@ mod tests {
     use citius_wire::FileKey;
 
     fn add(number: u64) -> Change {
-        let file = BlockFile { number, length: 9, ranges: vec![0..2, 4..9], table_crc: 7 };
+        let file = BlockFile { number, length: 9, ranges: vec![0..2, 4..9], trailer_crc: 7 };
         Change::Add(Record {
             file,
             block: BlockId { file: FileKey([3; 16]), index: 1 },
