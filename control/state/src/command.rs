@@ -17,7 +17,7 @@ use super::jobs::JobChange;
 use super::lineage::LineageChange;
 use citius_wire::{
     Attributes, ClientId, ClusterId, Epoch, ExtendedChange, Failure, FileKey, Incarnation, JobId, LineageId,
-    LockChange, MacKey, Member, MountId, Place, Ring, Secret, Serial, Status, WorkerId, WriteType,
+    LockChange, MacKey, Member, MountId, Place, Ring, Secret, Serial, StableId, Status, WorkerId, WriteType,
 };
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -250,6 +250,8 @@ pub enum Change {
     },
     /// Changes or renews advisory locks. Returns [`Reply::Done`].
     SetLocks(Box<LockChange>),
+    /// Gives this path an id, unless it has one. Returns [`Reply::Identified`].
+    Identify(String),
 }
 
 /// The parameters of a new write.
@@ -383,6 +385,8 @@ pub enum Reply {
     Job(JobId),
     /// The id of a new lineage record.
     Lineage(LineageId),
+    /// The id of the path.
+    Identified(StableId),
 }
 
 /// A consequence of a change for workers, writers or under-stores. Effects are not part of the state. If the leader

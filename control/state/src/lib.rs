@@ -13,6 +13,7 @@
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode, times and extended attributes that users set |
 //! | `locks` | advisory locks on files |
+//! | `stable_ids` | the ids that follow files through renames |
 //! | `cache_rules` | pins and quotas |
 //! | `jobs`, `ttls` | jobs with their tasks; times to live, which start jobs |
 //! | `lineage/` | commands from which lost files are recomputed; checkpointing |
@@ -64,6 +65,7 @@ mod read;
 mod recovery;
 mod sessions;
 mod snapshot;
+mod stable_ids;
 mod tree_snapshot;
 mod ttls;
 mod workers;
@@ -133,6 +135,7 @@ pub struct State {
     intents: Intents,
     attributes: AttributeTable,
     locks: locks::LockTable,
+    stable_ids: stable_ids::StableIds,
     rules: RuleTable,
     jobs: Jobs,
     ttls: TtlTable,
@@ -165,6 +168,7 @@ impl State {
             intents: Intents::new(),
             attributes: AttributeTable::default(),
             locks: locks::LockTable::default(),
+            stable_ids: stable_ids::StableIds::default(),
             rules: RuleTable::default(),
             jobs: Jobs::default(),
             ttls: TtlTable::default(),
@@ -248,6 +252,7 @@ impl State {
                 self.set_attributes(path, *mount, attributes, *content_modified_ms, now_ms)?
             }
             Change::SetExtendedAttribute { mount, change } => self.set_extended_attribute(*mount, change)?,
+            Change::Identify(path) => self.identify(path)?,
             Change::SetLocks(change) => self.locks.change(change, now_ms)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
@@ -277,6 +282,7 @@ impl State {
         self.intents.validate();
         self.attributes.validate();
         self.locks.validate();
+        self.stable_ids.validate();
         self.rules.validate();
         self.jobs.validate();
         self.lineage.validate();

@@ -27,10 +27,13 @@ use super::locks::{HeldLocks, LockKey, LockTable};
 use super::mounts::{Mount, Mounts};
 use super::recovery::Recovery;
 use super::sessions::{Answer, Session};
+use super::stable_ids::StableIds;
 use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
-use citius_wire::{ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, WorkerId};
+use citius_wire::{
+    ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
+};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -95,6 +98,10 @@ enum Section {
     AttributeDetails(Vec<(MountId, String, Details)>),
     /// Since version 7.
     Locks(Vec<(LockKey, HeldLocks)>),
+    /// Since version 7.
+    LastStableId(StableId),
+    /// Since version 7.
+    StableIds(Vec<(String, StableId)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -207,6 +214,8 @@ impl State {
         let attributes = self.attributes.clone();
         to.defer(move |to| write_attributes(to, &attributes));
         write_all(to, self.locks.0.clone().into_iter(), |(_, held)| held.bytes(), Section::Locks)?;
+        let stable_ids = self.stable_ids.clone();
+        to.defer(move |to| write_stable_ids(to, &stable_ids));
         let sessions: Vec<_> = self.sessions.iter().map(|(client, session)| (*client, Arc::clone(session))).collect();
         to.defer(move |to| write_all(to, session_records(&sessions), SessionRecord::bytes, Section::Sessions));
         write_section(to, &Section::End)
@@ -274,6 +283,13 @@ fn write_attributes(to: &mut dyn Write, attributes: &AttributeTable) -> io::Resu
     write_all(to, details, |(_, path, details)| path.len() + details.bytes(), Section::AttributeDetails)
 }
 
+fn write_stable_ids(to: &mut dyn Write, table: &StableIds) -> io::Result<()> {
+    if table.last != StableId(0) {
+        write_section(to, &Section::LastStableId(table.last))?;
+    }
+    write_all(to, table.ids.iter().cloned(), |(place, _)| place.len(), Section::StableIds)
+}
+
 fn write_conditions(to: &mut dyn Write, Conditions { by_file, conflicts }: Conditions) -> io::Result<()> {
     let token_bytes = |(_, condition): &(_, PersistCondition)| match condition {
         PersistCondition::Version(token) => token.len(),
@@ -314,6 +330,7 @@ struct Contents {
     attributes: Vec<(MountId, String, AttributeEntry)>,
     details: BTreeMap<(MountId, String), Details>,
     locks: LockTable,
+    stable_ids: StableIds,
     rules: Vec<(MountId, String, Rule)>,
     jobs: Vec<JobRecord>,
     lineage: super::lineage::Records,
@@ -352,6 +369,8 @@ impl Contents {
             Section::AttributeDetails(items) => {
                 self.details.extend(items.into_iter().map(|(mount, path, details)| ((mount, path), details)))
             }
+            Section::LastStableId(id) => self.stable_ids.last = id,
+            Section::StableIds(items) => items.into_iter().for_each(|(place, id)| self.stable_ids.insert(place, id)),
             Section::Locks(items) => self.locks.0.extend(items),
             Section::Rules(items) => self.rules.extend(items),
             Section::Jobs(items) => self.jobs.extend(items),
@@ -372,7 +391,7 @@ impl Contents {
         state.time_of_day_offset_ms = self.time_of_day_offset_ms;
         state.lineage = self.lineage;
         state.conditions = self.conditions;
-        state.locks = self.locks;
+        (state.locks, state.stable_ids) = (self.locks, self.stable_ids);
         state.recovery = self.recovery;
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {

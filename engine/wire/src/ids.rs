@@ -116,6 +116,11 @@ id_number! {
     Epoch(u64)
 }
 id_number! {
+    /// Identifies a file or directory through renames and new versions, until it is deleted or a rename replaces it. Under-stores
+    /// have no such id, so the log keeps it, and only for paths whose id was asked for. Numbers are never reused.
+    StableId(u64)
+}
+id_number! {
     /// Identifies a lineage record. Numbers begin at 1 and are never reused.
     LineageId(u64)
 }

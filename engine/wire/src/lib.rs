@@ -95,7 +95,8 @@ pub use hello::{
     ServerHandshake, Target, USER_BYTES_MAX, Welcome,
 };
 pub use ids::{
-    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, WorkerId,
+    BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, StableId,
+    WorkerId,
 };
 pub use jobs::{
     Cursor, JobId, JobInfo, JobKind, JobOperation, JobOutcome, JobSpec, JobState, Moved, Share, Tally, TaskId,

@@ -13,7 +13,7 @@ use crate::checkup::MountCheckup;
 use crate::cluster::Counters;
 use crate::codec::Request;
 use crate::frame::Kind;
-use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, WorkerId};
+use crate::ids::{ClientId, ClusterId, Epoch, FileKey, Incarnation, MountId, Place, Serial, StableId, WorkerId};
 use crate::jobs::{JobOperation, JobOutcome};
 use crate::leases::{LeaseGrant, RecallPoll, Recalls};
 use crate::lineage::{LineageInfo, LineageOperation};
@@ -312,6 +312,10 @@ pub enum Operation {
         /// The path, which other operations follow if it is a symbolic link.
         path: String,
     },
+    /// Gives this path an id, unless it has one. Returns [`Outcome::Identified`].
+    Identify(String),
+    /// Returns [`Outcome::Located`].
+    Locate(StableId),
 }
 
 impl Operation {
@@ -331,6 +335,7 @@ impl Operation {
                 | Self::PollRecalls(_)
                 | Self::ExtendedAttributes { .. }
                 | Self::Locks(_)
+                | Self::Locate(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
                 | Self::MountList
@@ -396,6 +401,8 @@ impl fmt::Debug for Operation {
             Self::ExtendedAttributes { path } => ("ExtendedAttributes", path),
             Self::SetExtendedAttribute(change) => ("SetExtendedAttribute", &change.path),
             Self::LinkTarget { path } => ("LinkTarget", path),
+            Self::Identify(path) => ("Identify", path),
+            Self::Locate(id) => ("Locate", id),
             Self::Locks(file) => ("Locks", &file.path),
             Self::SetLocks(change) => ("SetLocks", &change.file.path),
             Self::AbortWrites(client) => ("AbortWrites", client),
@@ -502,6 +509,10 @@ pub enum Outcome {
     Locks(Box<FileLocks>),
     /// The way from the directory of a symbolic link to its target; `None` for anything else.
     LinkTarget(Option<String>),
+    /// The id of a path.
+    Identified(StableId),
+    /// The path that has an id now; `None` if the id has ended.
+    Located(Option<String>),
 }
 
 /// The type of a directory entry.

@@ -69,8 +69,8 @@ pub use citius_wire::{
     Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
     FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageInfo, LineageSpec, LineageState,
     MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamespacePath, Operation, Outcome,
-    PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, RunInfo, Secret, StateDigest, Status, StepResult, Tally,
-    TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WorkerState, WorkerStatus, WriteType, WriterInfo,
+    PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, RunInfo, Secret, StableId, StateDigest, Status, StepResult,
+    Tally, TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WorkerState, WorkerStatus, WriteType, WriterInfo,
     units::{block_count, block_length},
 };
 

@@ -216,3 +216,15 @@ def test_an_open_log_takes_lines_of_another_host_also_after_it_is_emptied(here, 
             log.write(b"A")
             os.fsync(log)
             assert (there / "log").read_text() == "BA"
+
+
+@pytest.mark.parametrize("rotate, rotated", [("mv d/log d/log.1", "d/log.1"), ("mv d e; mkdir d", "e/log")])
+def test_appends_follow_a_log_that_another_host_rotates(here, there, stored, rotate, rotated):
+    shell("mkdir d; printf 1 >d/log", there.path)
+    with open(here / "d/log", "ab", buffering=0) as log:
+        shell(f"{rotate}; printf new >d/log", there.path)
+        log.write(b"2")
+        os.fsync(log)
+        log.write(b"3")
+    for top in here, there, stored():
+        assert ((top / rotated).read_text(), (top / "d/log").read_text()) == ("123", "new")

@@ -66,6 +66,7 @@ impl Class {
             | Operation::Delete { .. }
             | Operation::SetAttributes { .. }
             | Operation::SetExtendedAttribute(_)
+            | Operation::Identify(_)
             | Operation::SetPinned { .. }
             | Operation::SetQuota { .. }
             | Operation::Rename { .. } => Self::Name,
@@ -257,7 +258,12 @@ impl Service {
         let recorded = self.state(|state| match state.answer(item.caller) {
             Ok(Some(Ok(reply))) => Some(Ok(reply.clone())),
             Ok(Some(Err(failure))) => Some(Err(failure.clone())),
-            Ok(None) => None,
+            Ok(None) => match (&item.operation, item.lock_requests.as_deref()) {
+                (Operation::Identify(_), Ok([request])) => {
+                    state.stable_id(&request.path).map(Reply::Identified).map(Ok)
+                }
+                _ => None,
+            },
             Err(failure) => Some(Err(failure)),
         });
         match recorded {
@@ -307,6 +313,9 @@ impl Service {
             Operation::SetExtendedAttribute(change) => {
                 let resolved = self.resolve_existing_or_written(&lock_requests[0].path).await?;
                 Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: change.clone() })
+            }
+            Operation::Identify(path) => {
+                self.resolve_existing_or_written(&lock_requests[0].path).await.map(|_| Change::Identify(path.clone()))
             }
             Operation::SetLocks(change) => Ok(Change::SetLocks(change.clone())),
             Operation::SetPinned { path: _, is_pinned } => {
@@ -416,6 +425,7 @@ fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> 
     let request = |path: &str, scope| NamespacePath::parse(path).map(|path| LockRequest { path, scope });
     Ok(match operation {
         Operation::Mkdir { path, .. }
+        | Operation::Identify(path)
         | Operation::SetAttributes { path, .. }
         | Operation::SetPinned { path, .. }
         | Operation::SetQuota { path, .. } => {

@@ -160,6 +160,7 @@ impl Service {
             Operation::LinkTarget { path } => Box::pin(self.link_target(&NamespacePath::parse(path)?)).await,
             Operation::AbortWrites(client) => Box::pin(self.abort_writes_of(*client)).await,
             Operation::ExtendedAttributes { path } => self.extended_attributes(&NamespacePath::parse(path)?),
+            Operation::Locate(id) => Ok(Outcome::Located(self.state(|state| Some(state.locate(*id)?.to_string())))),
             Operation::Locks(file) => Ok(Outcome::Locks(Box::new(self.state(|state| state.locks(file, now_ms))))),
             Operation::PersistCondition { attempt } => self.attempt_condition(*attempt),
             Operation::WaitReason { path } => self.wait_reason(caller, &NamespacePath::parse(path)?),

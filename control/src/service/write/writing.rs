@@ -190,6 +190,7 @@ impl Service {
             Reply::Created { file, .. } => self.outcome_of_retried_create(file),
             Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
+            Reply::Identified(id) => Ok(Outcome::Identified(id)),
             Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
             Reply::Lineage(id) => self.read_lineage(&citius_wire::LineageOperation::Get(id)),
             Reply::Mount(mount) => self.mount_info(mount).map(|info| Outcome::Mount(Box::new(info))),

@@ -18,6 +18,7 @@ mod recovery;
 mod reference_model;
 mod sessions;
 mod snapshot;
+mod stable_ids;
 mod write;
 
 use super::sessions::Sessions;

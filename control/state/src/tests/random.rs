@@ -489,6 +489,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::SetTimeOfDay { .. } => "SetTimeOfDay",
         Change::SetQuota { .. } => "SetQuota",
         Change::SetExtendedAttribute { .. } => "SetExtendedAttribute",
+        Change::Identify(_) => "Identify",
         Change::SetLocks(_) => "SetLocks",
         Change::Job(change) if matches!(**change, JobChange::Finish(..)) => "TaskFinish",
         Change::Job(_) => "Job",

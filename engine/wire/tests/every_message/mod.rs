@@ -711,4 +711,8 @@ fn posix(s: &mut Samples) {
         Ok(Outcome::Locks(Box::new(FileLocks { own: vec![lock], others: Vec::new() }))),
     ];
     s.answer::<Batch>("batch.posix", Ok(BatchReply { results }), &[]);
+    let operations = vec![Operation::Identify("/a".into()), Operation::Locate(StableId(3))];
+    s.ask("stable-ids", &Batch { first: Serial(1), operations }, &[]);
+    let results = vec![Ok(Outcome::Identified(StableId(3))), Ok(Outcome::Located(Some("/b".into())))];
+    s.answer::<Batch>("stable-ids", Ok(BatchReply { results }), &[]);
 }

@@ -1,11 +1,11 @@
-//! The calls of a POSIX mount besides those on files: extended attributes, advisory locks, and a clean start after a crash.
+//! The calls of a POSIX mount besides those on files: extended attributes, stable ids, advisory locks, and a clean start after a crash.
 
 use super::parse_path;
 use crate::client::AsyncClient;
 use crate::error::Error;
 use citius_wire::{
     ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileLocks, LOCKS_MAX, LockChange, LockedFile, NamespacePath,
-    Operation, Outcome, Status,
+    Operation, Outcome, StableId, Status,
 };
 
 impl AsyncClient {
@@ -43,6 +43,30 @@ impl AsyncClient {
         let path = parse_path(path)?;
         match self.execute(Operation::LinkTarget { path: path.to_string() }, &path).await? {
             Outcome::LinkTarget(target) => Ok(target),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// The id of a file or directory, which stays through renames and new versions. The first call for it costs a log entry.
+    ///
+    /// # Errors
+    /// `NotFound`, or another status that the master returns.
+    pub async fn identify(&self, path: &str) -> Result<StableId, Error> {
+        let path = parse_path(path)?;
+        match self.execute(Operation::Identify(path.to_string()), &path).await? {
+            Outcome::Identified(id) => Ok(id),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// The path that has an id now. `None` if its file was deleted or replaced by a rename, or a million newer ids exist. Renames
+    /// that bypass Citius are not followed.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn locate(&self, id: StableId) -> Result<Option<String>, Error> {
+        match self.0.execute(Operation::Locate(id), self.0.deadline()).await? {
+            Outcome::Located(path) => Ok(path),
             _ => Err(self.unexpected_outcome()),
         }
     }

@@ -13,7 +13,7 @@
 //! Invariants:
 //! - After a change has failed or was cancelled, nothing is published.
 //! - A publication never drops what another client has published since the base, unless the draft was emptied first. Appended bytes
-//!   go after the other's version; any other change fails with `Conflict`.
+//!   go after the other's version, also if that has renamed the file; any other change fails with `Conflict`.
 //!
 //! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file.
 
@@ -26,7 +26,7 @@ pub(crate) use base::{Base, open_if_there};
 pub use blocking::BlockingDraft;
 pub use spool::SpoolSpace;
 
-use citius_client::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, Status};
+use citius_client::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, StableId, Status};
 use citius_rpc::{Backoff, Deadline};
 use core::time::Duration;
 use spool::{Need, Spool};
@@ -67,6 +67,10 @@ enum Change {
 pub struct Draft {
     client: AsyncClient,
     path: String,
+    /// Finds the file after a rename by another client. Only files that may be appended to have one.
+    stable_id: Option<StableId>,
+    /// Whether it has followed such a rename.
+    is_moved: bool,
     options: CreateOptions,
     /// `None` until a new file is published.
     base: Option<Base>,
@@ -118,6 +122,7 @@ impl Draft {
                 None => draft.create_unless_there().await?,
             },
         }
+        draft.identify().await;
         Ok(draft)
     }
 
@@ -132,6 +137,8 @@ impl Draft {
         Self {
             client: client.clone(),
             path: path.to_owned(),
+            stable_id: None,
+            is_moved: false,
             options: CreateOptions { overwrite: true, ..options },
             base,
             kept: length,
@@ -192,12 +199,16 @@ impl Draft {
     /// client has been writing it for the whole time limit. Otherwise as [`AsyncWriter::close`].
     pub async fn publish(&mut self) -> Result<(), Error> {
         self.begin()?;
+        let has_appended = self.change == Change::Appended;
         let mut result = if self.is_dirty() { Box::pin(self.write_out()).await } else { Ok(()) };
         if result.as_ref().is_err_and(|error| self.can_start_over(error)) {
             self.abort_writer().await;
             // In case the first attempt has succeeded after all, its bytes must not be appended again.
             self.change = self.change.max(Change::Edited);
             result = Box::pin(self.write_out()).await;
+        }
+        if has_appended && result.is_ok() {
+            self.identify().await;
         }
         self.is_emptied = false;
         self.end(result)
@@ -347,8 +358,22 @@ impl Draft {
         }
     }
 
-    /// The version is compared once the writer exists, because no client can publish another one then.
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
+        self.follow_stable_id().await?;
+        loop {
+            match self.start_writer_at_path().await {
+                Err(error) if matches!(error.status(), Status::Conflict | Status::NotFound) => {
+                    if !self.follow_stable_id().await? {
+                        return Err(error);
+                    }
+                }
+                started => return started,
+            }
+        }
+    }
+
+    /// The version is compared once the writer exists, because no client can publish another one then.
+    async fn start_writer_at_path(&mut self) -> Result<Box<AsyncWriter>, Error> {
         let config = self.client.config();
         let (deadline, mut backoff) = (Deadline::on(config.runtime, config.timeout), BUSY_BACKOFF);
         let writer = loop {

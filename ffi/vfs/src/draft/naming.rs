@@ -2,7 +2,7 @@
 
 use super::spool::Need;
 use super::{Base, CHUNK_BYTES, Change, Draft, open_if_there};
-use citius_client::{AsyncFile, Attributes, CreateOptions, Error, Status};
+use citius_client::{AsyncFile, Attributes, CreateOptions, Error, NamespacePath, Status};
 
 impl Draft {
     /// Creates a file that was missing just now. Another client may be doing the same.
@@ -15,6 +15,29 @@ impl Draft {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Prepares for renames by other clients, as when they rotate a log. If this fails, appends go to the path.
+    pub(crate) async fn identify(&mut self) {
+        if self.stable_id.is_none() && self.base.is_some() && !self.is_unlinked {
+            self.stable_id = Box::pin(self.client.identify(&self.path)).await.ok();
+        }
+    }
+
+    /// Goes to the path that the file has now, if the draft only appends. Returns whether that is another one.
+    pub(super) async fn follow_stable_id(&mut self) -> Result<bool, Error> {
+        let Some(id) = self.stable_id else { return Ok(false) };
+        match Box::pin(self.client.locate(id)).await? {
+            Some(path) if NamespacePath::parse(&self.path)?.as_str() == path => return Ok(false),
+            Some(path) if self.change == Change::Appended => (self.path, self.is_moved) = (path, true),
+            _ => self.stable_id = None,
+        }
+        Ok(self.stable_id.is_some())
+    }
+
+    /// Its path, if it has followed a rename by another client since the last call.
+    pub(crate) fn take_moved(&mut self) -> Option<String> {
+        core::mem::take(&mut self.is_moved).then(|| self.path.clone())
     }
 
     /// Lets other clients publish the file, unless that would waste bytes or break an exclusive create.
@@ -43,7 +66,8 @@ impl Draft {
     /// Goes on with a [newer version](Draft::newer_version).
     pub(crate) fn switch_to(&mut self, file: AsyncFile) {
         self.reset(Some(Base::of(file)));
-        (self.is_rebased, self.attributes) = (true, Attributes::default());
+        // It may be another file than the one that had this path.
+        (self.is_rebased, self.attributes, self.stable_id) = (true, Attributes::default(), None);
     }
 
     /// Whether it has taken over another client's version since the last call.

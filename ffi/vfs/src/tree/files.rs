@@ -355,6 +355,9 @@ impl Editor<'_> {
 
     async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Handle> {
         let draft = self.draft()?;
+        if flags.appends {
+            draft.identify().await;
+        }
         if flags.truncates {
             draft.set_length(0).await?;
             if !draft.is_dirty() {
@@ -377,6 +380,10 @@ impl Drop for Editor<'_> {
     fn drop(&mut self) {
         let mut nodes = self.vfs.nodes.lock();
         if let Some(draft) = &mut *self.draft {
+            if let Some(path) = draft.take_moved() {
+                nodes.relocate(self.id, None);
+                drop(nodes.update(self.id, |node| node.last_path = Some(path)));
+            }
             let was_private = nodes.get(self.id).is_ok_and(|node| node.record.is_private);
             let (is_changed, describe) = (was_private || draft.is_private(), |node: &mut Node| describe(draft, node));
             let has_content =

@@ -221,6 +221,7 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::SetQuota { .. }
         | Change::SetExtendedAttribute { .. }
         | Change::SetLocks(_)
+        | Change::Identify(_)
         | Change::Job(_)
         | Change::SetTimeOfDay { .. }
         | Change::FinishRecovery => Vec::new(),

@@ -1,6 +1,5 @@
 package org.citius.contract;
 
-import java.io.IOException;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.contract.AbstractContractAppendTest;
 import org.apache.hadoop.fs.contract.AbstractContractCopyFromLocalTest;
@@ -17,7 +16,6 @@ import org.apache.hadoop.fs.contract.AbstractContractSetTimesTest;
 import org.apache.hadoop.fs.contract.AbstractContractStreamIOStatisticsTest;
 import org.apache.hadoop.fs.contract.AbstractContractUnbufferTest;
 import org.apache.hadoop.fs.contract.AbstractFSContract;
-import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.Test;
 
 /**
@@ -33,14 +31,6 @@ public final class ContractTests {
         @Override
         protected AbstractFSContract createContract(Configuration conf) {
             return new CitiusContract(conf);
-        }
-
-        /** Citius breaks this part of the contract: the stream does not follow its file. Its close must say so. */
-        @Override
-        @Test
-        public void testRenameFileBeingAppended() {
-            IOException error = Assertions.assertThrows(IOException.class, super::testRenameFileBeingAppended);
-            Assertions.assertTrue(error.getMessage().contains("these changes are discarded"), error.getMessage());
         }
     }
 
