@@ -4,8 +4,8 @@ use crate::client::{Client, status};
 use crate::rig::{Rig, eventually, register, store_path};
 use citius_understore::{Condition, FileId, StagedRecord, VersionToken};
 use citius_wire::{
-    Access, Created, Failure, FileKey, Incarnation, Operation, Origin, Outcome, Persistence, Right, Status, WorkerId,
-    WriteType,
+    Access, ClientId, Created, Failure, FileKey, Incarnation, Operation, Origin, Outcome, Persistence, Right, Status,
+    WorkerId, WriteType,
 };
 use std::fs;
 
@@ -249,4 +249,15 @@ fn memory_only_files_of_a_gone_worker_are_lost() {
     let created = client.create_as("/b", WriteType::MustCache, true, false).unwrap();
     client.done(Operation::Complete { file: created.file, length: 6 }).unwrap();
     assert_eq!(client.stat("/b").unwrap().persistence, Persistence::MemoryOnly);
+}
+
+/// The create of a mount's killed server ended after the next server had aborted its writes. The path stayed busy for a minute.
+#[test]
+fn a_late_create_of_a_dead_client_does_not_keep_its_path() {
+    let rig = Rig::new();
+    let (mut dead, mut next) = (rig.client_as(8), rig.client_as(9));
+    register(&mut next, 1, 1);
+    next.done(Operation::AbortWrites(ClientId([8; 16]))).unwrap();
+    dead.create("/f", WriteType::Through).unwrap();
+    next.create("/f", WriteType::Through).unwrap();
 }

@@ -117,6 +117,7 @@ impl Service {
             }
             results.extend(self.execute_group(class, group).await);
         }
+        self.abort_late_creates(client, &results).await;
         Ok(BatchReply { results })
     }
 

@@ -22,6 +22,7 @@ pub(super) mod writing;
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) client_addresses: writers::ClientAddresses,
+    dead_clients: writers::DeadClients,
     pub(super) persisting: backlog::Persisting,
     pub(super) waiting_markers: markers::WaitingMarkers,
     pub(super) copying: copies::Copying,

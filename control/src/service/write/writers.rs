@@ -1,5 +1,6 @@
 //! Reports the files that are being written and the machines of their writers, and aborts those of a dead client.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 
@@ -11,6 +12,11 @@ use crate::service::Service;
 use crate::state::{AbortReason, Change, Command};
 
 const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
+const DEAD_CLIENTS_MAX: usize = 1024;
+
+/// The clients that were last reported dead. Their creates may still be in a socket, or wait for an under-store.
+#[derive(Default)]
+pub(super) struct DeadClients(Mutex<VecDeque<ClientId>>);
 
 /// The addresses of the clients that have connected most recently. They are not logged.
 pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);
@@ -32,8 +38,26 @@ impl ClientAddresses {
 }
 
 impl Service {
-    /// Files that are being published already are left to their workers.
+    /// Aborts the writes of a client that has died, also those that it is yet to be granted.
     pub(crate) async fn abort_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
+        {
+            let mut dead = self.writes.dead_clients.0.lock();
+            dead.truncate(DEAD_CLIENTS_MAX - 1);
+            dead.push_front(client);
+        }
+        self.abort_current_writes_of(client).await
+    }
+
+    /// Aborts the files that a batch has created, if its client has died. If this fails, their leases end them.
+    pub(crate) async fn abort_late_creates(&self, client: ClientId, results: &[Result<Outcome, Failure>]) {
+        let has_created = results.iter().any(|result| matches!(result, Ok(Outcome::Created(_))));
+        if has_created && self.writes.dead_clients.0.lock().contains(&client) {
+            drop(Box::pin(self.abort_current_writes_of(client)).await);
+        }
+    }
+
+    /// Files that are being published already are left to their workers.
+    async fn abort_current_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
         let commands: Vec<_> = self.state(|state| {
             let own = state.being_written().filter(|file| state.write_of(*file).is_some_and(|it| it.client == client));
             let abort = |file| Command { caller: None, change: Change::Abort { file, reason: AbortReason::Writer } };
