@@ -5,8 +5,8 @@
 
 use crate::error::Error;
 use citius_wire::{
-    FileInfo, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, RecallPoll, Recalls, SESSION_TERM,
-    SESSION_TIMEOUT, SessionId,
+    FileInfo, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, RECALL_POLL_INTERVAL, RecallPoll, Recalls,
+    SESSION_TERM, SESSION_TIMEOUT, SessionId,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -61,8 +61,11 @@ pub(crate) struct MetadataCache {
     /// Grows whenever something is dropped.
     generation: u64,
     session: Option<Session>,
-    /// Whether a lookup has found its answer since the last poll. Until then the session is not worth a renewal.
+    /// Whether lookups have found their answers more often than polls are sent, at some time since the last poll. Otherwise a
+    /// renewal would cost the master more requests than it saves.
     was_useful: bool,
+    /// When a lookup has last found its answer.
+    found_at: Option<Instant>,
     is_polling: bool,
 }
 
@@ -119,7 +122,7 @@ impl MetadataCache {
             && now < *until
             && !matches!((query, answer), (Query::Open, Answer::Info(_)))
         {
-            self.was_useful = true;
+            self.was_useful |= self.found_at.replace(now).is_some_and(|before| now < before + RECALL_POLL_INTERVAL);
             if self.session.as_ref().is_some_and(|session| now < session.live_until) {
                 return Lookup::Hit(answer.clone());
             }
@@ -242,7 +245,7 @@ mod tests {
             let mut rig = Self { cache: MetadataCache::new(8), now: Instant::now() };
             ["/a/x", "/b/x"].iter().for_each(|path| rig.fetch(path, GRANT));
             assert!(!rig.cache.start_polling(), "a client that reads each name once delays no writer");
-            assert!(!rig.hits("/a/x") && rig.cache.start_polling() && !rig.cache.start_polling());
+            assert!(!rig.hits("/a/x") && !rig.hits("/b/x") && rig.cache.start_polling() && !rig.cache.start_polling());
             rig.poll(&[]);
             rig
         }
@@ -285,6 +288,7 @@ mod tests {
         assert!(!rig.cache.next_poll(rig.now).unwrap().is_renewal, "it listens while the master may wait for it");
         rig.now += SESSION_TERM;
         assert_eq!(rig.cache.next_poll(rig.now), None);
+        assert!(!rig.hits("/b/x") && !rig.cache.start_polling(), "rare lookups are cheaper without a session");
         assert!(!rig.hits("/b/x") && rig.cache.start_polling());
         rig.poll(&["/a"]);
         assert!(!rig.hits("/a/x") && rig.hits("/b/x"));
