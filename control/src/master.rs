@@ -161,6 +161,13 @@ impl MasterConfig {
             fault: None,
         }
     }
+
+    /// For a process without a worker, which can spend most of its file descriptors on clients.
+    #[must_use]
+    pub fn without_worker(self) -> Self {
+        let rpc_connections_max = part_of_open_files(1, 0..=u64::from(u32::MAX)) / 3 * 2;
+        Self { rpc_connections_max: rpc_connections_max.min(*RPC_CONNECTIONS_RANGE.end() as usize), ..self }
+    }
 }
 
 /// A running master. Dropping it without [`Master::shutdown`] has the effect of a crash.

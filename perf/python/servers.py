@@ -31,7 +31,7 @@ class Bucket:
 
 @dataclass(frozen=True)
 class Citius:
-    """A running `citius local`."""
+    """A running `citius local` or `citius master`."""
 
     program: str
     home: Path
@@ -55,14 +55,21 @@ class Citius:
         self.run("mount", "add", path, f"s3://{bucket.name}", *flags)
 
 
+def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0") -> contextlib.AbstractContextManager[Citius]:
+    return _citius(folder, "local", f"--listen={address}", f"--memory={memory_mib}MiB", "--keep-memory=0", *flags)
+
+
+def citius_master(folder: Path) -> contextlib.AbstractContextManager[Citius]:
+    return _citius(folder, "master", "--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0")
+
+
 @contextlib.contextmanager
-def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0") -> Iterator[Citius]:
+def _citius(folder: Path, *arguments: str) -> Iterator[Citius]:
     """Runs the program that CITIUS_BIN names, and sets CITIUS_HOME for this process and its children."""
     program = os.path.abspath(os.environ.get("CITIUS_BIN") or sys.exit("set CITIUS_BIN to the program to measure"))
     home = folder / "home"
     os.environ["CITIUS_HOME"] = str(home)
-    command = [program, "local", f"--listen={address}", f"--memory={memory_mib}MiB", "--keep-memory=0", *flags]
-    with _running(command, folder / "citius.log", (home / "endpoint").exists):
+    with _running([program, *arguments], folder / "citius.log", (home / "endpoint").exists):
         yield Citius(program, home)
 
 

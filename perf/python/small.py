@@ -4,13 +4,12 @@
     perf/python/small.py --build OLD/python OLD/citius --build NEW/python NEW/citius [--rounds 5]
 
 A build is a Python that has its package, and its program. Stats and reads go to 2,000 cached files of 100 KB in turn: in a bucket,
-and in a folder with the default sync interval. Writes are files of 4 KiB, into that folder. `--idle N` measures instead what so many
-idle clients with a lease cost the server of the last build.
+and in a folder with the default sync interval. Writes are files of 4 KiB, into that folder.
 """
 
 import argparse
 import os
-import resource
+import re
 import statistics
 import subprocess
 import sys
@@ -22,7 +21,7 @@ from pathlib import Path
 
 from servers import citius_local, seaweedfs
 
-FILES, FILE_BYTES, WRITTEN_BYTES, THREADS, IDLE_SECONDS = 2000, 100_000, 4096, 16, 30
+FILES, FILE_BYTES, WRITTEN_BYTES, THREADS = 2000, 100_000, 4096, 16
 
 
 def rate(work) -> float:
@@ -53,33 +52,12 @@ def measure(kind: str, directory: str) -> float:
     return statistics.median([rate(lambda: list(map(call, paths))) for _ in range(passes)][1:])
 
 
-def usage(home: Path) -> tuple[float, int]:
-    """CPU seconds and resident bytes of a server."""
-    fields = Path(f"/proc/{(home / 'lock').read_text().strip()}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), int(fields[21]) * resource.getpagesize()
-
-
-def measure_idle(count: int) -> str:
-    import citius
-
-    home = Path(os.environ["CITIUS_HOME"])
-    bytes_before = usage(home)[1]
-    clients = [citius.connect() for _ in range(count)]
-    for client in clients:
-        client.stat("/s3/files/0")
-    seconds_before = usage(home)[0]
-    time.sleep(IDLE_SECONDS)
-    seconds, resident = usage(home)
-    return f"{(seconds - seconds_before) / IDLE_SECONDS:.1%} of a core, {(resident - bytes_before) / count / 1000:.1f} KB for each client"
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", nargs=2, action="append", required=True, metavar=("PYTHON", "PROGRAM"))
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--idle", type=int, metavar="N")
+    parser.add_argument("--only", default="", metavar="REGEX", help="the rows to measure")
     arguments = parser.parse_args()
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         for name, length in [("files", FILE_BYTES), ("small", WRITTEN_BYTES)]:
@@ -105,11 +83,11 @@ def main() -> None:
                 return rate(lambda: build[1].run("cp", "--recursive", f"file:{folder}/data/small", directory))
             return float(run(build, "measure", kind, directory))
 
-        if arguments.idle:
-            return print(run(builds[-1], "idle", str(arguments.idle)), end="")
         print("| operation | files a second, by build | last to first, median | range |\n|---|---|--:|---|")
         reads = [(kind, mount) for kind in ("stat", "read") for mount in ("/s3", "/folder")]
         for kind, mount in [*reads, ("write", "/folder"), ("cp -r", "/folder"), ("cp -r", "/s3")]:
+            if not re.search(arguments.only, f"{kind} {mount}"):
+                continue
             rounds = [[once(build, kind, mount) for build in builds] for _ in range(arguments.rounds)]
             rates, ratios = "; ".join(f"{statistics.median(side):,.0f}" for side in zip(*rounds)), [it[-1] / it[0] for it in rounds]
             print(f"| {kind} {mount} | {rates} | {statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |", flush=True)
@@ -119,7 +97,5 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["measure", kind, directory]:
             print(measure(kind, directory))
-        case ["idle", count]:
-            print(measure_idle(int(count)))
         case _:
             main()

@@ -119,7 +119,7 @@ pub(crate) fn run_master(
     let (cores, _) = Cores::divide(Some(1));
     let all = Cores { runtime: cores.runtime.iter().chain(&cores.shards).copied().collect(), shards: Vec::new() };
     run_on(&all, async {
-        let mut config = MasterConfig::new(home.state(), token.clone());
+        let mut config = MasterConfig::new(home.state(), token.clone()).without_worker();
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
         let master = start_master(&home, config, &args.listen, &mounts, settings).await?;
         let endpoint = master.rpc_address().to_string();
