@@ -156,7 +156,7 @@ public class CitiusFileSystem extends FileSystem {
         if (isChosen(permission, FILE_PERMISSION)) {
             out.setMode(masked(permission).toShort());
         }
-        return new HadoopOutputStream(out, statistics, 0, false);
+        return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
     }
 
     @Override

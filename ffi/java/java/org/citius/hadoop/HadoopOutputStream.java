@@ -12,7 +12,7 @@ import org.apache.hadoop.fs.statistics.impl.IOStatisticsBinding;
 final class HadoopOutputStream extends FSDataOutputStream {
     private final CitiusOutputStream file;
     private final long start;
-    /** Only a stream that appends is. Spark flushes its new event log all the time, and each time would cost the whole file. */
+    /** A new file only is on request. Spark flushes its event log all the time, and each time may cost the whole file. */
     private final boolean isSyncable;
 
     HadoopOutputStream(CitiusOutputStream file, FileSystem.Statistics statistics, long start, boolean isSyncable) {

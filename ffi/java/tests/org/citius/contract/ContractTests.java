@@ -47,12 +47,19 @@ public final class ContractTests {
             return new CitiusContract(conf);
         }
 
-        /** The oldest Hadoop lets only an object store hide an open file. Claiming that for all tests would leave others out. */
+        /** With the setting that makes the stream of a new file syncable. */
         @Override
         @Test
         public void testSyncable() throws Throwable {
-            getContract().getConf().setBoolean(getContract().getConfKey(IS_BLOBSTORE), true);
-            super.testSyncable();
+            for (String promise : new String[] {SUPPORTS_HFLUSH, SUPPORTS_HSYNC, METADATA_UPDATED_ON_HSYNC}) {
+                getContract().getConf().setBoolean(getContract().getConfKey(promise), true);
+            }
+            getFileSystem().getConf().setBoolean("fs.citius.syncable", true);
+            try {
+                super.testSyncable();
+            } finally {
+                getFileSystem().getConf().unset("fs.citius.syncable");
+            }
         }
     }
 
