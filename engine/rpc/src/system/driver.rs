@@ -1,13 +1,14 @@
 //! Waits for sockets, timers and wakers on behalf of the futures of one thread, with one `poll(2)`.
 
 use super::io_thread::IoThread;
+use super::spin::spin_then_poll;
 use core::cell::{Cell, RefCell};
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use parking_lot::Mutex;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -127,11 +128,11 @@ impl Driver {
         };
         let until_timer = first_timer.map(|at| at.saturating_duration_since(Instant::now()));
         let limits = [wait_max, until_timer, eventfd.is_none().then_some(WAKE_CHECK_INTERVAL)];
-        let timeout = limits.into_iter().flatten().min().and_then(|time| Timespec::try_from(time).ok());
+        let timeout = limits.into_iter().flatten().min();
         let sockets = sources.iter().map(|(source, events)| PollFd::new(&source.socket, *events));
         let mut polled: Vec<_> = sockets.chain(eventfd.map(|fd| PollFd::new(fd, PollFlags::IN))).collect();
         // After a signal, the caller's loop comes back here.
-        let _ = poll(&mut polled, timeout.as_ref());
+        spin_then_poll(&mut polled, timeout);
         self.signal.store(WOKEN, Ordering::SeqCst);
         if let Some(eventfd) = eventfd.filter(|_| !polled[sources.len()].revents().is_empty()) {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);

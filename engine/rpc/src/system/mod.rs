@@ -11,6 +11,7 @@
 mod driver;
 mod io_thread;
 mod socket;
+mod spin;
 mod uptime;
 
 use crate::runtime::{Address, Runtime, Socket};
