@@ -106,8 +106,8 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
 
 @contextlib.contextmanager
-def delayed(bucket: Bucket, seconds: float) -> Iterator[Bucket]:
-    """The bucket behind a proxy that delays the start of each response."""
+def delayed(bucket: Bucket, seconds: float, sent=None) -> Iterator[Bucket]:
+    """The bucket behind a proxy that delays the start of each response. `sent`, a `multiprocessing.Value`, counts the bytes of requests."""
 
     def relay(client: socket.socket, *_: object) -> None:
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", int(bucket.endpoint.split(":")[2]))) as store:
@@ -119,6 +119,9 @@ def delayed(bucket: Bucket, seconds: float) -> Iterator[Bucket]:
                     time.sleep(seconds)
                 (client if source is store else store).sendall(data)
                 previous = source
+                if sent is not None and source is client:
+                    with sent.get_lock():
+                        sent.value += len(data)
 
     class Proxy(socketserver.ThreadingTCPServer):
         daemon_threads, request_queue_size = True, 128

@@ -10,7 +10,7 @@ use super::Node;
 use super::master::unexpected_workers_outcome;
 use citius_wire::units::{block_count, block_length};
 use citius_wire::{
-    BlockId, CopyJob, CopyOrders, CopyReport, Epoch, Failure, FileKey, Status, WorkersOperation, WorkersOutcome,
+    BlockId, CopyJob, CopyOrders, CopyReport, Epoch, Failure, FileKey, Right, Status, WorkersOperation, WorkersOutcome,
 };
 use futures::{FutureExt, StreamExt, stream};
 use std::ops::Range;
@@ -70,12 +70,7 @@ impl Node {
     }
 
     async fn copy_file(&self, CopyJob { source, epoch }: &CopyJob, ordered_in: Epoch) -> Result<(), Failure> {
-        let ring = self.ring_of(*epoch).await?;
-        for index in 0..block_count(source.length, source.block_bytes) as u32 {
-            let holders = [ring.owner(source.place, index), ring.replica(source.place, index)];
-            if !holders.iter().flatten().any(|holder| ring.members[holder.member].worker == self.worker) {
-                continue;
-            }
+        for index in self.held_blocks(source, *epoch).await? {
             if self.is_past(ordered_in) {
                 return Err(Failure::new(Status::Aborted, "the ring has changed"));
             }
@@ -87,6 +82,16 @@ impl Node {
             self.journal.copy(BlockId { file: source.file, index }, length, &read).await?;
         }
         Ok(())
+    }
+
+    /// The blocks of a file that this worker holds in the ring of an epoch.
+    pub(crate) async fn held_blocks(&self, file: &Right, epoch: Epoch) -> Result<Vec<u32>, Failure> {
+        let ring = self.ring_of(epoch).await?;
+        let is_held = |index: &u32| {
+            let holders = [ring.owner(file.place, *index), ring.replica(file.place, *index)];
+            holders.iter().flatten().any(|holder| ring.members[holder.member].worker == self.worker)
+        };
+        Ok((0..block_count(file.length, file.block_bytes) as u32).filter(is_held).collect())
     }
 
     fn is_past(&self, epoch: Epoch) -> bool {

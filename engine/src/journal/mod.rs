@@ -4,6 +4,7 @@
 //!  Seal --> append: verify, write, sync (not on the shard's core) --> the block may leave memory
 //!  Commit --> fails if an append has failed; waits for the appends if there is no copy on another host, or if too many
 //!             acknowledged blocks are unsynced. An append that fails after it is retried
+//!  Extend --> extend: write and sync blocks that share the bytes of a pending version. They never are in memory
 //!  order of the master --> copy: verify the block here, or fetch it from its holders
 //!  persisted or deleted --> remove
 //! ```
@@ -12,6 +13,7 @@
 //! no crash leaves any behind.
 
 mod block_file;
+mod extend;
 pub(crate) mod rescue;
 mod table;
 
@@ -63,7 +65,11 @@ impl Journal {
             if let Some(block) = entry.file_name().to_str().and_then(parse_name) {
                 table.add_synced(block);
             } else if entry.path().extension().is_some_and(|extension| extension == COPY_EXTENSION) {
-                remove_partial(&entry.path());
+                drop(std::fs::remove_file(entry.path()));
+            } else if entry.path().extension().is_some_and(|extension| extension == block_file::BASE_EXTENSION)
+                && !entry.path().with_extension("").try_exists()?
+            {
+                drop(std::fs::remove_file(entry.path()));
             }
         }
         let (table, append_slots) = (Mutex::new(table), Semaphore::new(APPENDS_MAX));
@@ -101,12 +107,14 @@ impl Journal {
             return AppendEnd::Release;
         }
         let written = self.blocking(move |journal| journal.write(block, &content)).await;
-        let mut table = self.lock();
-        if let (Err(failure), None) = (&written, table.failure_of(block)) {
+        if let (Err(failure), None) = (&written, self.lock().failure_of(block)) {
             tracing::error!(%block, %failure, "cannot journal a block");
         }
-        let end = table.end_append(block, written);
-        drop(table);
+        self.end_append(block, written)
+    }
+
+    fn end_append(self: &Arc<Self>, block: BlockId, written: Result<(), Failure>) -> AppendEnd {
+        let end = self.lock().end_append(block, written);
         if end == AppendEnd::Unlink {
             self.unlink(block.file, HashSet::from([block.index]));
         }
@@ -159,11 +167,7 @@ impl Journal {
     where
         Read: Future<Output = Result<Bytes, Failure>>,
     {
-        let append_result = |table: &mut Table| match table.failure_of(block) {
-            Some(failure) => Some(Err(failure.clone())),
-            None => (!table.is_appending(block)).then_some(Ok(())),
-        };
-        self.wait_for(append_result).await?;
+        self.wait_for_append(block).await?;
         if self.has(block) && self.write_step(move |journal| journal.verify(block, length)).await.is_ok() {
             return Ok(());
         }
@@ -181,6 +185,9 @@ impl Journal {
             self.write_step(move |journal| {
                 block_file::finish(&file, block, length, &crcs.finish())?;
                 std::fs::rename(path, journal.path(block))?;
+                sync_dir(&journal.dir)?;
+                // It may be the damaged part.
+                block_file::remove_base(&journal.path(block))?;
                 sync_dir(&journal.dir)
             })
             .await
@@ -206,6 +213,15 @@ impl Journal {
         step: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         self.blocking(move |journal| step(journal).map_err(|error| journal.write_failure(&error))).await
+    }
+
+    /// Waits until a block is no longer on its way to the disk. Fails if it cannot get there at present.
+    async fn wait_for_append(&self, block: BlockId) -> Result<(), Failure> {
+        let result = |table: &mut Table| match table.failure_of(block) {
+            Some(failure) => Some(Err(failure.clone())),
+            None => (!table.is_appending(block)).then_some(Ok(())),
+        };
+        self.wait_for(result).await
     }
 
     async fn wait_for<T>(&self, check: impl Fn(&mut Table) -> Option<T>) -> T {
@@ -243,9 +259,8 @@ impl Journal {
             for path in indexes.into_iter().map(|index| journal.path(BlockId { file, index })) {
                 // Thousands of files may end at once, and must not take all blocking threads.
                 let _slot = journal.append_slots.acquire().await;
-                if let Err(error) = tokio::fs::remove_file(&path).await
-                    && error.kind() != ErrorKind::NotFound
-                {
+                let removed = path.clone();
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || block_file::remove(&removed)).await {
                     tracing::warn!(?path, %error, "cannot remove a journal file; the next start tries again");
                 }
             }
@@ -315,7 +330,7 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Removes an incomplete file. If that fails too, the file does no harm: it fails its checks.
 fn remove_partial(path: &Path) {
-    let _ = std::fs::remove_file(path);
+    let _ = block_file::remove(path);
 }
 
 /// The parts in which a block is copied and verified.

@@ -18,10 +18,10 @@ use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
-    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, Failure,
-    FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,
-    PUT_BYTES_MAX, Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy, Staged, Status,
-    Write,
+    Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX,
+    Extend, Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX,
+    PRELUDE_BYTES, PUT_BYTES_MAX, Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy,
+    Staged, Status, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -150,7 +150,7 @@ impl Connection {
                         self.fail(shard, prelude.kind, id, &Failure::unknown_request(prelude.kind));
                     }
                 }
-                kind if head.header.len() > HEADER_BYTES_MAX + if kind == Kind::Put { PUT_BYTES_MAX } else { 0 } => {
+                kind if head.header.len() > HEADER_BYTES_MAX + content_bytes_max(kind) => {
                     return self
                         .close_with_error(shard, prelude.request_id, kind, "the header of the request is too long")
                         .map(|()| true);
@@ -307,6 +307,7 @@ impl Connection {
                     shard.publish(&file, request.length).await.map(|file| Published { file })
                 },
             ),
+            Kind::Extend => self.extend(shard, id, head.read()?),
             Kind::Put => self.put(shard, id, head.read()?),
             Kind::Load => {
                 let request: Load = head.read()?;
@@ -359,6 +360,20 @@ impl Connection {
             drop(held);
             this.answer::<Put>(&shard, id, &result);
         });
+    }
+
+    fn extend(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Extend) {
+        let held = ExpectedReply::new(self, request.added.len());
+        self.spawn_with_file::<Extend>(
+            shard,
+            id,
+            request.handle,
+            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| {
+                let result = shard.extend(&file, request).await.map(|()| Done {});
+                drop(held);
+                this.answer::<Extend>(&shard, id, &result);
+            },
+        );
     }
 
     fn map(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: Map) {
@@ -656,4 +671,13 @@ async fn discard(stream: &mut Stream, input: &mut FrameBuffer, length: usize) ->
         }
     }
     Ok(())
+}
+
+/// The bytes of a file that the header of a request may carry.
+fn content_bytes_max(kind: Kind) -> usize {
+    match kind {
+        Kind::Put => PUT_BYTES_MAX,
+        Kind::Extend => EXTEND_BYTES_MAX,
+        _ => 0,
+    }
 }

@@ -11,7 +11,7 @@ use crate::uring::{Span, SpanMut};
 use bytes::Bytes;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{BlockId, Failure, Origin, ReadReply, Status, WriteType};
+use citius_wire::{BlockId, Extend, Failure, Origin, ReadReply, Right, Status, WriteType};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -38,6 +38,34 @@ impl Shard {
         let _timer = Timer::start("journal-commit", || subject_of(&file.right));
         let journal = Arc::clone(&self.journal);
         self.on_agent(move |_| async move { journal.commit(key, must_sync).await }).await
+    }
+
+    /// Answers [`Extend`], for all shards of the worker.
+    ///
+    /// Within one epoch no worker has restarted, so the source's blocks were written or verified by this process, and are not torn.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the files do not have the same holders; the failure of the journal.
+    pub(crate) async fn extend(&self, file: &AttachedFile, request: Extend) -> Result<(), Failure> {
+        let source = Right::check(&request.source.capability, &self.view().keys, self.now_ms())?;
+        let target = Right { length: source.length + request.added.len() as u64, ..Right::clone(file.for_writing()?) };
+        let epoch = match (&source.origin, &target.origin) {
+            (Origin::Backlog { epoch }, Origin::Writer { write_type: WriteType::AsyncThrough, epoch: own })
+                if (epoch, source.place, source.block_bytes) == (own, target.place, target.block_bytes) =>
+            {
+                *epoch
+            }
+            _ => {
+                return Err(Failure::new(Status::InvalidArgument, format!("{} cannot reuse these blocks", target.path)));
+            }
+        };
+        let _timer = Timer::start("journal-commit", || subject_of(&file.right));
+        let journal = Arc::clone(&self.journal);
+        self.on_agent(move |node| async move {
+            let indexes = node.held_blocks(&target, epoch).await?;
+            journal.extend(&source, target.file, indexes, request.added.into()).await
+        })
+        .await
     }
 
     /// Fetches a range of a block from the journal or from another worker, and returns it with its checksums.

@@ -25,6 +25,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub const TRANSFER_BYTES_MAX: u32 = 4 << 20;
 /// The most bytes of a small file: one that a [`Put`] writes.
 pub const PUT_BYTES_MAX: usize = 256 << 10;
+/// The most bytes that an [`Extend`] adds.
+pub const EXTEND_BYTES_MAX: usize = 2 << 20;
 
 const _: () = assert!(TRANSFER_BYTES_MAX as usize + crate::units::SECTOR_BYTES * 2 <= crate::frame::PAYLOAD_BYTES_MAX);
 
@@ -284,6 +286,30 @@ impl fmt::Debug for Put {
 impl Request for Put {
     const KIND: Kind = Kind::Put;
     type Reply = Published;
+}
+
+/// Writes all of an `async-through` file that is a pending one with more bytes at its end. Both must have the same epoch, place and
+/// block size, and so the same holders. Each of them gets this request, reuses the blocks in its journal, and replies when its blocks
+/// of the new file are synced. It fails with `NotFound` if the source has left the journal.
+#[derive(Archive, Serialize, Deserialize, Clone)]
+pub struct Extend {
+    /// The file being written.
+    pub handle: Handle,
+    /// The pending file.
+    pub source: Attach,
+    /// At most [`EXTEND_BYTES_MAX`].
+    pub added: Vec<u8>,
+}
+
+impl fmt::Debug for Extend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Extend({}, {} bytes)", self.handle, self.added.len())
+    }
+}
+
+impl Request for Extend {
+    const KIND: Kind = Kind::Extend;
+    type Reply = Done;
 }
 
 /// Has a worker promise to keep its sealed blocks of an `async-through` file until the file is persisted. The writer

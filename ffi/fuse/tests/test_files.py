@@ -228,3 +228,29 @@ def test_appends_follow_a_log_that_another_host_rotates(here, there, stored, rot
         log.write(b"3")
     for top in here, there, stored():
         assert ((top / rotated).read_text(), (top / "d/log").read_text()) == ("123", "new")
+
+
+def test_two_hosts_append_to_a_large_log_while_it_is_persisted(fuse, cluster, directory, stored):
+    mounts, content = [fuse("--write-type=async-through") for _ in range(2)], os.urandom(5 * MIB)
+    (mounts[0] / "log").write_bytes(content)
+    for number in range(30):
+        with open(mounts[number % 2] / "log", "ab") as log:
+            log.write(line := os.urandom(number * 100))
+        content += line
+        if number % 15 == 14:
+            assert (mounts[0] / "log").read_bytes() == content
+            cluster.run("persist", directory)
+            assert (stored() / "log").read_bytes() == content
+
+
+@on_a_folder
+def test_an_append_to_a_pending_file_shares_its_blocks(fuse, cluster, directory, tmp_path):
+    (tmp_path / "store").mkdir()
+    # It takes the name of the folder for temporary files, so nothing is persisted.
+    (tmp_path / "store/.citius-staging").touch()
+    cluster.run("mount", "add", f"{directory}/store", tmp_path / "store")
+    here = fuse("--write-type=async-through")
+    shell("seq 99999 >store/log; echo end >>store/log", here.path)
+    assert (here / "store/log").read_text().endswith("99999\nend\n") and list(cluster.home.glob("journal/*/*.base"))
+    (here / "store/log").unlink()
+    wait_until(lambda: not list(cluster.home.glob("journal/*/*.base")))

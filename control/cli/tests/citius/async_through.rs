@@ -401,3 +401,41 @@ fn files_become_plain_objects_and_stay_cached() {
     wait_for_empty_journal(&local);
     assert_eq!(local.json(&["stat", "/data/f"])["cached_bytes"], bytes.len());
 }
+
+/// Publishes /data/f with more bytes at its end, from the blocks that the workers have.
+fn extend(client: &Client, added: &[u8]) -> Result<(), Error> {
+    citius_client::wait(Box::pin(async {
+        let client = client.as_async();
+        let source = client.open("/data/f").await?;
+        let mut writer = client.create("/data/f", options(WriteType::AsyncThrough)).await?;
+        // Its failure is final, so `close` reports it.
+        drop(writer.extend(&source, added).await);
+        writer.close().await.map(drop)
+    }))?
+}
+
+#[test]
+fn an_extended_file_survives_a_lost_worker_and_a_crash_of_the_others() {
+    let store = Store::refusing();
+    let master = store.master();
+    let mut workers = vec![worker(&master), worker(&master), worker(&master)];
+    let (client, mut bytes) = (master.client(), noise(LENGTH, 5));
+    write(&client, "/data/f", &bytes);
+    // Within a sector, up to the end of a block, into a new one, and across an end.
+    for count in [1, BLOCK_BYTES as usize - 12_346, 5000, BLOCK_BYTES as usize] {
+        let added = noise(count, 6);
+        extend(&client, &added).unwrap();
+        bytes.extend(added);
+        assert_reads(&master, "/data/f", &bytes);
+    }
+    assert_eq!(extend(&client, &bytes).unwrap_err().status(), Status::InvalidArgument);
+
+    workers.iter_mut().for_each(Process::kill);
+    workers.remove(0);
+    workers.iter_mut().for_each(Process::restart);
+    assert_reads(&master, "/data/f", &bytes);
+    store.accept();
+    master.run(&["persist", "/data/f"]);
+    store.assert_holds(&[("f", &bytes)]);
+    workers.iter().for_each(wait_for_empty_journal);
+}

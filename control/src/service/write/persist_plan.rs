@@ -2,9 +2,9 @@
 //!
 //! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
 //! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
-//! the earlier files of its directory.
+//! the earlier files of its directory. A file that keeps growing is uploaded in proportion to time, and not at each close.
 
-use citius_wire::{Failure, FileKey, MountId, WorkerId};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId};
 use hashbrown::HashMap;
 
 use crate::state::{State, WrittenFile};
@@ -17,6 +17,9 @@ const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
 /// Pause after the first failure of a file; each further one doubles it, up to [`BACKOFF_MS_MAX`].
 const BACKOFF_MS_MIN: u64 = 250;
 const BACKOFF_MS_MAX: u64 = 30_000;
+/// After an upload has begun, a longer version of its file waits as if the upload went at this rate, up to [`PAUSE_MS_MAX`].
+const REUPLOAD_BYTES_PER_SECOND: u64 = 4 << 20;
+const PAUSE_MS_MAX: u64 = 60_000;
 
 /// Workers, by mount.
 pub(crate) type Excluded = HashMap<MountId, Vec<WorkerId>>;
@@ -38,12 +41,30 @@ impl Failures {
 #[derive(Default)]
 pub(crate) struct PersistPlan {
     pub(crate) failures: HashMap<FileKey, Failures>,
+    /// By the paths of the large files that were begun lately.
+    pauses: HashMap<NamespacePath, Pause>,
+}
+
+/// Holds back the versions of a file that are longer than `length`.
+struct Pause {
+    length: u64,
+    until_ms: u64,
 }
 
 impl PersistPlan {
     pub(crate) fn record_failure(&mut self, file: FileKey, last: Failure, now_ms: u64) {
         let count = self.failure_count(file).saturating_add(1);
         self.failures.insert(file, Failures { count, last_ms: now_ms, last });
+    }
+
+    /// Lets the files at and below a path begin at once.
+    pub(crate) fn end_pauses(&mut self, top: &NamespacePath) {
+        self.pauses.retain(|path, _| !path.is_under(top));
+    }
+
+    fn is_paused(&self, state: &State, file: WrittenFile) -> bool {
+        file.length > REUPLOAD_BYTES_PER_SECOND
+            && self.pauses.get(&state.path_of(file)).is_some_and(|pause| file.length > pause.length)
     }
 
     fn failure_count(&self, file: FileKey) -> u32 {
@@ -60,6 +81,8 @@ impl PersistPlan {
     ) -> Vec<FileKey> {
         let (backlog, ring) = (state.backlog(), state.persisting_ring());
         self.failures.retain(|file, _| backlog.get(*file).is_some());
+        let is_draining = state.ring().member(worker).is_none();
+        self.pauses.retain(|_, pause| now_ms < pause.until_ms && !is_draining);
         let mut used: HashMap<MountId, u64> = HashMap::new();
         let running = backlog.attempts().filter(|(_, it)| it.publisher.is_some_and(|it| it.worker == worker));
         for file in running.filter_map(|(key, _)| state.file(key)) {
@@ -71,6 +94,7 @@ impl PersistPlan {
             let mut turns = ring.members[first..].iter().chain(&ring.members[..first]).map(|member| member.worker);
             let is_able = |it: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(it));
             turns.find(is_able) == Some(worker)
+                && !self.is_paused(state, *file)
                 && state.can_persist(*file)
                 && state.files_awaited_by(*file).next().is_none()
         };
@@ -93,6 +117,11 @@ impl PersistPlan {
                 *used += slots(file);
                 chosen.push(file.key);
             }
+        }
+        for file in chosen.iter().filter_map(|key| state.file(*key)).filter(|it| it.length >= REUPLOAD_BYTES_PER_SECOND)
+        {
+            let until_ms = now_ms + (file.length / REUPLOAD_BYTES_PER_SECOND * 1000).min(PAUSE_MS_MAX);
+            self.pauses.insert(state.path_of(file), Pause { length: file.length, until_ms });
         }
         chosen
     }

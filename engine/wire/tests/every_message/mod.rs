@@ -50,6 +50,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Seal => either::<Seal>(head),
         Kind::Stage => either::<Stage>(head),
         Kind::Publish => either::<Publish>(head),
+        Kind::Extend => either::<Extend>(head),
         Kind::Put => either::<Put>(head),
         Kind::Get => either::<Get>(head),
         Kind::Free => either::<Free>(head),
@@ -255,6 +256,8 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Commit>("commit", Ok(Done {}), &[]);
     s.ask("publish", &Publish { handle, length: 5 }, &[]);
     s.answer::<Publish>("publish", Ok(Published { file }), &[]);
+    s.ask("extend", &Extend { handle, source: Attach { capability: vec![7; 40] }, added: b"more".to_vec() }, &[]);
+    s.answer::<Extend>("extend", Ok(Done {}), &[]);
     let content = b"content".to_vec();
     s.ask("put", &Put { capability: vec![7; 40], incarnation: Incarnation(3), must_sync: true, content }, &[]);
     s.answer::<Put>("put", Ok(Published { file }), &[]);

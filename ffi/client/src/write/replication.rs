@@ -5,7 +5,8 @@ use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::write::block_writer::{Target, no_worker_for_file};
 use citius_rpc::Usage;
-use citius_wire::{Commit, Created, Owner, Place, Ring, WriteType};
+use citius_wire::{Attach, Commit, Created, Extend, Handle, Owner, Place, Request, Ring, WriteType};
+use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
 /// The shards to write a block to. They are in the order of the ring, so that two writers do not each hold the memory
@@ -22,16 +23,31 @@ pub(super) fn holders(routes: &Routes, created: &Created, index: u32) -> Result<
 /// Waits until all `blocks` sealed blocks of a file would survive the crash of any one machine.
 pub(super) async fn commit(target: Target<'_>, blocks: u32) -> Result<(), Error> {
     for (holder, must_sync) in commits(target.routes.ring(), target.created.place, blocks) {
-        let deadline = target.client.transfer_deadline();
-        let mut retry = Retry::new(deadline, target.client);
-        let call = || async {
-            let (mut channel, handle) = target.attach(holder, Usage::Bulk, deadline).await?;
-            let called = deadline.limit(channel.call(&Commit { handle, must_sync })).await;
-            called.map_err(|fault| (fault, channel.was_idle()))
-        };
-        while let Err(failed) = call().await {
-            target.before_retry(&mut retry, holder, failed).await?;
-        }
+        call(target, holder, |handle| Commit { handle, must_sync }).await?;
+    }
+    Ok(())
+}
+
+/// Has all holders of a file of `blocks` blocks make it from a pending one, whose capability is `source`.
+pub(super) async fn extend(target: Target<'_>, blocks: u32, source: &[u8], added: &[u8]) -> Result<(), Error> {
+    let request = |handle| Extend { handle, source: Attach { capability: source.to_vec() }, added: added.to_vec() };
+    let mut calls = Vec::new();
+    for (holder, _) in commits(target.routes.ring(), target.created.place, blocks) {
+        calls.push(call(target, holder, request));
+    }
+    try_join_all(calls).await.map(drop)
+}
+
+async fn call<R: Request>(target: Target<'_>, holder: Owner, request: impl Fn(Handle) -> R) -> Result<(), Error> {
+    let deadline = target.client.transfer_deadline();
+    let mut retry = Retry::new(deadline, target.client);
+    let attempt = || async {
+        let (mut channel, handle) = target.attach(holder, Usage::Bulk, deadline).await?;
+        let called = deadline.limit(channel.call(&request(handle))).await;
+        called.map(drop).map_err(|fault| (fault, channel.was_idle()))
+    };
+    while let Err(failed) = attempt().await {
+        target.before_retry(&mut retry, holder, failed).await?;
     }
     Ok(())
 }

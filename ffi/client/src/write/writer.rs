@@ -27,9 +27,10 @@ use crate::write::put::put;
 use crate::write::replication;
 use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::{Deadline, yield_now};
-use citius_wire::units::is_block_bytes;
+use citius_wire::units::{block_count, is_block_bytes};
 use citius_wire::{
-    Created, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status, WriteType,
+    Created, EXTEND_BYTES_MAX, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status,
+    WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
@@ -84,6 +85,8 @@ pub struct AsyncWriter {
     block_filled: u32,
     buffer: Vec<u8>,
     length: u64,
+    /// Whether all of its content is with the workers, by [`AsyncWriter::extend`].
+    is_extended: bool,
     failed: Option<Error>,
     /// Set during each step, so that it stays set if one is cancelled. Nobody knows then which bytes were written.
     is_interrupted: bool,
@@ -155,6 +158,7 @@ impl AsyncClient {
             block_filled: 0,
             buffer: Vec::new(),
             length: 0,
+            is_extended: false,
             failed: None,
             is_interrupted: false,
             unfinished,
@@ -268,6 +272,37 @@ impl AsyncWriter {
         Ok(())
     }
 
+    /// Whether [`AsyncWriter::extend`] is worth a try: this is an empty `async-through` file, `source` is a pending version of it that
+    /// is not small, and at most 2 MiB are added.
+    pub fn can_extend(&self, source: &AsyncFile, added_bytes: u64) -> bool {
+        let (info, created) = (source.info(), &self.created);
+        (self.length, created.write_type, info.persistence) == (0, WriteType::AsyncThrough, Persistence::Pending)
+            && (source.0.current().place(), info.block_bytes) == (created.place, created.block_bytes)
+            && info.length > PUT_BYTES_MAX as u64
+            && added_bytes <= EXTEND_BYTES_MAX as u64
+    }
+
+    /// Gives the file all of its content: that of `source`, and then `added`. The workers reuse the blocks that they have, so only
+    /// `added` is sent. The file is cached when it is read.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless [`AsyncWriter::can_extend`], or if workers have come or gone since `source` was written; `NotFound`
+    /// if it has been persisted meanwhile. As every failure, these end the writer: write all bytes with a new one.
+    pub async fn extend(&mut self, source: &AsyncFile, added: &[u8]) -> Result<(), Error> {
+        self.check_failure()?;
+        self.is_interrupted = true;
+        let length = source.len() + added.len() as u64;
+        let result = if self.can_extend(source, added.len() as u64) {
+            let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
+            let blocks = block_count(length, self.created.block_bytes) as u32;
+            replication::extend(target, blocks, &source.0.current().access().capability, added).await
+        } else {
+            Err(Error::new(Status::InvalidArgument, "the file cannot reuse these blocks: write all of its bytes"))
+        };
+        (self.length, self.is_extended) = (length, true);
+        self.record_failure(result).await
+    }
+
     /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
     ///
     /// Waits until then, for at most [`Config::transfer_timeout`](crate::Config::transfer_timeout) while nothing
@@ -328,6 +363,9 @@ impl AsyncWriter {
 
     /// Writes bytes that fit into the current block, and ends the block when it is full.
     async fn fill_block(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+        if self.is_extended {
+            return Err(Error::new(Status::InvalidArgument, "the file has all of its content: close it"));
+        }
         // The worker may have no room before other writers' blocks have reached their under-store.
         let deadline = self.client.transfer_deadline();
         self.block_filled += bytes.len() as u32;
@@ -431,6 +469,7 @@ impl AsyncWriter {
         let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
         let key = match self.created.write_type {
             _ if is_small => put(target, core::mem::take(&mut self.buffer)).await?,
+            _ if self.is_extended => self.created.file,
             WriteType::MustCache => self.created.file,
             WriteType::AsyncThrough => replication::commit(target, self.index).await.map(|()| self.created.file)?,
             _ => self.publisher.publish(target, self.length).await?,

@@ -15,7 +15,8 @@
 //! - A publication never drops what another client has published since the base, unless the draft was emptied first. Appended bytes
 //!   go after the other's version, also if that has renamed the file; any other change fails with `Conflict`.
 //!
-//! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file.
+//! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file, unless it adds a
+//! little to a pending version: that costs what is added.
 
 mod base;
 mod blocking;
@@ -435,8 +436,30 @@ impl Draft {
         Ok(())
     }
 
+    /// Gives the writer all content by reusing the base, if bytes were only added and the cluster can do that.
+    async fn extend_base(&mut self) -> Result<(), Error> {
+        let is_unchanged = self.spool.gaps(0..self.kept).first() == Some(&(0..self.kept));
+        let Some(base) = self.base.as_ref().filter(|base| base.length == self.kept && is_unchanged) else {
+            return Ok(());
+        };
+        let (file, count) = (base.file(&self.client, &self.path).await?.clone(), self.length - self.kept);
+        if !self.writer().await?.can_extend(&file, count) {
+            return Ok(());
+        }
+        let mut added = vec![0; count as usize];
+        self.spool.overlay(self.kept, &mut added)?;
+        if self.writer().await?.extend(&file, &added).await.is_err() {
+            // Writing all bytes either works, or finds the reason.
+            self.abort_writer().await;
+            self.writer().await?;
+        }
+        Ok(())
+    }
+
     async fn write_out(&mut self) -> Result<(), Error> {
-        self.writer().await?;
+        if self.writer().await?.position() == 0 && self.is_dirty() {
+            Box::pin(self.extend_base()).await?;
+        }
         // New content unsets the time. The others come first, so that the file never appears without them.
         let time = Attributes { modified_ms: self.attributes.modified_ms, ..Attributes::default() };
         let others = Attributes { modified_ms: None, ..self.attributes.clone() };
