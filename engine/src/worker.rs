@@ -341,7 +341,10 @@ async fn take_over(takeover: Takeover, grant: Grant, node: &Node, shards: &[Arc<
         };
         takeover.divide(view.cluster_digest(), &grant, count, shard_of)
     };
-    let shares = tokio::task::spawn_blocking(divide).await.unwrap_or_default();
+    let (mut shares, joined_pages) = tokio::task::spawn_blocking(divide).await.unwrap_or_default();
+    if !node.cache.reserve_kept(u64::from(joined_pages) * PAGE_BYTES as u64).await {
+        shares.iter_mut().for_each(|share| share.parts.clear());
+    }
     // When the keeper answers, it has closed the memfds that do not stay.
     let kept = keeper.measure().await;
     for (mut share, shard) in shares.into_iter().zip(shards) {

@@ -55,8 +55,8 @@ class Citius:
         self.run("mount", "add", path, f"s3://{bucket.name}", *flags)
 
 
-def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0") -> contextlib.AbstractContextManager[Citius]:
-    return _citius(folder, "local", f"--listen={address}", f"--memory={memory_mib}MiB", "--keep-memory=0", *flags)
+def citius_local(folder: Path, memory_mib: int, *flags: str, address: str = "127.0.0.1:0", keep_memory: str = "0") -> contextlib.AbstractContextManager[Citius]:
+    return _citius(folder, "local", f"--listen={address}", f"--memory={memory_mib}MiB", f"--keep-memory={keep_memory}", *flags)
 
 
 def citius_master(folder: Path) -> contextlib.AbstractContextManager[Citius]:

@@ -191,6 +191,8 @@ pub(crate) enum Event {
     Unmapped(EntryId),
     /// A block left memory, or a copy on a device is damaged or unwanted. Also answers [`Command::Evict`].
     Removed(EntryId),
+    /// A block of a joined file is being evicted. That frees nothing until the others have left memory too.
+    JoinedFileLeaving(FileKey),
     /// A written file is persisted under a new key.
     Rekeyed {
         from: FileKey,

@@ -4,9 +4,10 @@
 //! only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an evicted block.
 
 use super::Cache;
-use super::entries::{Class, Entry};
+use super::entries::{Class, Entry, Location};
 use super::event::{Command, EntryId, MemoryUsage, Purpose, Refusal, Ticket};
 use super::writers::{Growth, WriteRequest};
+use citius_wire::FileKey;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long writers and loads wait for memory that others will release, while none of their kind gets any.
@@ -209,6 +210,22 @@ impl Cache {
             let may_move_pins = lacks_memfds || is_short && self.must_move_pins();
             let Some(victim) = self.victim().or_else(|| self.pinned_victim().filter(|_| may_move_pins)) else { return };
             self.demote(victim);
+        }
+    }
+
+    /// Takes the clean blocks of a file out of memory. If only some have fitted below the limit of pins, they go too, and are loaded
+    /// again: they would hold the memory of all.
+    pub(super) fn demote_file(&mut self, file: FileKey) {
+        let can_go = |(_, entry): &(EntryId, &Entry)| {
+            matches!((entry.location, entry.class()), (Location::Memory { .. }, Class::Evictable | Class::Pinned))
+        };
+        let blocks = self.entries.of_file(file).filter(can_go);
+        let blocks: Vec<_> = blocks.map(|(id, entry)| (id, entry.is_pinned && !self.can_leave_memory(entry))).collect();
+        for (id, loses_pin) in blocks {
+            if loses_pin {
+                self.entries.update(id, |entry| (entry.is_pinned, entry.is_over_pin_limit) = (false, true));
+            }
+            self.demote(id);
         }
     }
 

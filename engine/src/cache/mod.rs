@@ -204,6 +204,7 @@ impl Cache {
                 self.entries.evict_first(id, FirstVictim { unless_used_after: self.events, is_obsolete: false });
             }
             Event::Removed(id) => self.remove(id),
+            Event::JoinedFileLeaving(file) => self.demote_file(file),
             Event::Rekeyed { from, to } => self.rekey(from, to),
             Event::Restored { id, device, block, file, bytes } => {
                 let size = Size { bytes, has_file: true };

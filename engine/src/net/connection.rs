@@ -19,9 +19,9 @@ use crate::tier::mem::Changes;
 use crate::uring::Fd;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX,
-    Extend, Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapWrite, PAYLOAD_BYTES_MAX,
-    PRELUDE_BYTES, PUT_BYTES_MAX, Publish, Published, Put, Read, Recall, Request, Resident, Seal, Stage, StageCopy,
-    Staged, Status, Write,
+    Extend, Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PAYLOAD_BYTES_MAX,
+    PRELUDE_BYTES, PUT_BYTES_MAX, Publish, Published, Put, Read, ReadAhead, Recall, Request, Resident, Seal, Stage,
+    StageCopy, Staged, Status, Write,
 };
 use futures::future::{Either, select};
 use std::cell::{Cell, RefCell};
@@ -335,6 +335,8 @@ impl Connection {
                 |request| request.handle,
                 |shard, file, _| async move { Ok(shard.resident(&file)) },
             ),
+            Kind::ReadAhead => self.read_ahead(shard, id, head.read()?),
+            Kind::MapFile if self.transport == Transport::Unix => self.map_file(shard, id, head.read()?),
             Kind::Map if self.transport == Transport::Unix => self.map(shard, id, head.read()?),
             Kind::MapWrite if self.transport == Transport::Unix => self.map_write(shard, id, head.read()?),
             Kind::Recall if self.transport == Transport::Unix => self.recall(shard, id, head.read()?),
@@ -381,9 +383,7 @@ impl Connection {
             shard,
             id,
             request.handle,
-            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| match shard
-                .map(&file, request.index, request.mode)
-                .await
+            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| match shard.map(&file, request).await
             {
                 Ok((reply, descriptor)) => {
                     increment(&shard.counters.requests);
@@ -392,6 +392,28 @@ impl Connection {
                 Err(failure) => this.fail(&shard, Kind::Map, id, &failure),
             },
         );
+    }
+
+    fn read_ahead(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: ReadAhead) {
+        self.spawn_request(
+            shard,
+            id,
+            request,
+            |request| request.handle,
+            |shard, file, request| async move { shard.read_ahead(&file, request).await.map(|()| Done {}) },
+        );
+    }
+
+    fn map_file(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: MapFile) {
+        let work =
+            async move |this: Rc<Self>, shard: Rc<Shard>, file: Rc<AttachedFile>| match shard.map_file(&file).await {
+                Ok(descriptor) => {
+                    increment(&shard.counters.requests);
+                    this.outbox.borrow_mut().reply_descriptor(Kind::MapFile, id, &Done {}, descriptor);
+                }
+                Err(failure) => this.fail(&shard, Kind::MapFile, id, &failure),
+            };
+        self.spawn_with_file::<MapFile>(shard, id, request.handle, work);
     }
 
     fn map_write(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, request: MapWrite) {

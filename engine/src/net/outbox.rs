@@ -330,7 +330,7 @@ mod tests {
         const ANSWERS: u64 = 64;
         for id in 0..ANSWERS {
             // Long headers, so that the socket fills up within them.
-            let reply = Mapped { length: id as u32, crcs: vec![7; 20_000] };
+            let reply = Mapped { length: id as u32, crcs: vec![7; 20_000], offset: 0 };
             outbox.reply_descriptor(Kind::Map, id, &reply, file.try_clone().unwrap().into());
         }
         assert_eq!(outbox.queued_descriptors(), ANSWERS as usize);

@@ -56,7 +56,10 @@ impl Shard {
                 *epoch
             }
             _ => {
-                return Err(Failure::new(Status::InvalidArgument, format!("{} cannot reuse these blocks", target.path)));
+                return Err(Failure::new(
+                    Status::InvalidArgument,
+                    format!("{} cannot reuse these blocks", target.path),
+                ));
             }
         };
         let _timer = Timer::start("journal-commit", || subject_of(&file.right));

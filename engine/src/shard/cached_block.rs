@@ -97,7 +97,7 @@ impl CacheLink {
 }
 
 fn size_of(memory: &Memory) -> Size {
-    Size { bytes: memory.bytes_allocated(), has_file: matches!(memory, Memory::Block(_)) }
+    Size { bytes: memory.bytes_allocated(), has_file: !matches!(memory, Memory::Object(_)) }
 }
 
 /// A block in the index. The memory is dropped first, so its pages are on their way back when the cache hears of it.

@@ -8,6 +8,7 @@ use super::cached_block::CachedBlock;
 use super::{Shard, add};
 use crate::cache::{EntryId, Event, Key, Retention};
 use crate::index::{BlockStat, BlockState};
+use crate::tier::mem::Memory;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{BlockId, FileKey, Freed, Origin, Recalled, Right};
 use std::rc::Rc;
@@ -38,6 +39,9 @@ impl Shard {
         } else if let Some(inode) = cached.memory.mapped_inode() {
             self.start_recall(cached, inode);
         } else {
+            if matches!(&cached.memory, Memory::Part(part) if part.file().begin_eviction()) {
+                self.cache.send([Event::JoinedFileLeaving(cached.entry.block.get().file)]);
+            }
             add(&self.counters.evictions, 1);
             self.remove_block(cached.entry.block.get());
         }
@@ -50,6 +54,27 @@ impl Shard {
         if let Some(inode) = cached.memory.mapped_inode() {
             self.start_recall(cached, inode);
         }
+    }
+
+    /// Gives a complete block other memory with the same bytes. Returns false if the block is not here.
+    pub(super) fn move_block(self: &Rc<Self>, block: BlockId, memory: &Memory) -> bool {
+        let replace = || {
+            let mut blocks = self.blocks.borrow_mut();
+            let entry = Rc::clone(&blocks.crcs(block).and(blocks.memory(block))?.entry);
+            blocks.replace_memory(block, CachedBlock { memory: memory.clone(), entry })
+        };
+        let Some(CachedBlock { memory: old, entry }) = replace() else { return false };
+        entry.resize(memory);
+        if old.record().take().is_some() {
+            self.keep(block);
+        }
+        if let Some(inode) = old.mapped_inode() {
+            // The old memory counts as a block of its own until clients have unmapped it.
+            let hold = self.cache.insert_fetched(block, Key::Temporary, entry.place, entry.file.clone(), &old);
+            self.cache.send([Event::Mapped(hold.id)]);
+            self.start_recall(CachedBlock { memory: old, entry: Rc::clone(&hold) }, inode);
+        }
+        true
     }
 
     fn remove_blocks(self: &Rc<Self>, file: FileKey, test: impl Fn(&BlockStat) -> bool) {
@@ -83,7 +108,10 @@ impl Shard {
         }
         recalled.send_modify(|recalled| {
             recalled.version += 1;
-            recalled.inodes.retain(|other| *other != inode);
+            // The blocks of a joined file have the same inode, and each has listed it.
+            if let Some(at) = recalled.inodes.iter().position(|other| *other == inode) {
+                recalled.inodes.remove(at);
+            }
         });
         entry.is_in_file_map.set(false);
         match self.indexed(entry.id) {

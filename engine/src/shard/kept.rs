@@ -90,6 +90,7 @@ impl Shard {
         self.executor.spawn(async move { pool.free_released().await });
 
         let mut blocks = self.pool.adopt(&self.slab, share.memfds, share.pages);
+        blocks.extend(share.parts.into_iter().filter_map(|part| part.adopt(&self.pool)));
         // The cache learns of them in their former order, which determines evictions and the version that a pin holds.
         blocks.sort_unstable_by_key(|(label, _)| label.serial);
         let order: Vec<_> = blocks.iter().map(|(label, _)| label.block).collect();
@@ -162,5 +163,5 @@ impl Shard {
 }
 
 fn is_immutable(memory: &Memory) -> bool {
-    matches!(memory, Memory::Block(block) if block.is_exported())
+    matches!(memory, Memory::Block(block) if block.is_exported()) || matches!(memory, Memory::Part(_))
 }

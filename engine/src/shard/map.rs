@@ -1,6 +1,6 @@
 //! Exports complete blocks to local clients: a sealed, read-only memfd and the checksums of its sectors.
 
-use super::cached_block::{CachedBlock, Hold};
+use super::cached_block::Hold;
 use super::fetch::{Fill, keeps_being_freed};
 use super::memory::failure_of;
 use super::{AttachedFile, BlockRange};
@@ -8,7 +8,8 @@ use super::{Shard, add};
 use crate::cache::{Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, MemError, Memory};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Failure, MapMode, Mapped, Status};
+use citius_wire::{Failure, Map, MapMode, Mapped, Status};
+use std::mem::discriminant;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,8 +29,7 @@ impl Shard {
     pub(crate) async fn map(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
-        index: u32,
-        mode: MapMode,
+        Map { index, mode, accepts_offset, .. }: Map,
     ) -> Result<(Mapped, OwnedFd), Failure> {
         let wanted = file.whole_block(index)?;
         self.verify_kept(wanted.block).await;
@@ -53,7 +53,7 @@ impl Shard {
                 MapMode::Copy => self.load_rested(file, &wanted, mode).await?,
                 MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode).await?,
             };
-            if let Some(exported) = self.export(&hold).await? {
+            if let Some(exported) = self.export(&hold, accepts_offset).await? {
                 hold.record_read(wanted.block_length);
                 hold.is_in_file_map.update(|before| before || mode == MapMode::Copy);
                 add(&self.counters.maps, 1);
@@ -112,10 +112,14 @@ impl Shard {
 
     /// Exports a complete block. Returns `None` if the block was removed or is being changed; the caller loads it
     /// again.
-    async fn export(&self, hold: &Hold) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
+    async fn export(self: &Rc<Self>, hold: &Hold, accepts_offset: bool) -> Result<Option<(Mapped, OwnedFd)>, Failure> {
         let _growing = hold.growing.lock().await;
         let Some((memory, length)) = self.complete_memory(hold) else { return Ok(None) };
         let memory = match memory {
+            Memory::Part(part) if accepts_offset => {
+                let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
+                return Ok(self.mark_exported(hold, length, part.offset() as u64).zip(Some(descriptor)));
+            }
             Memory::Block(memory) if memory.is_exported() || has_exact_length(&memory, length) => memory,
             other => {
                 let Some(own) = self.move_to_own_memfd(hold, &other, length).await? else { return Ok(None) };
@@ -127,15 +131,14 @@ impl Shard {
             Err(MemError::Busy) => return Ok(None),
             Err(error) => return Err(Failure::new(Status::Internal, error.to_string())),
         }
-        let descriptor = memory
-            .descriptor()
-            .map_err(|error| Failure::new(Status::Busy, format!("{error}: raise `ulimit -n` of the worker")))?;
+        let descriptor = memory.descriptor().map_err(|error| no_descriptor(&error))?;
+        Ok(self.mark_exported(hold, length, 0).zip(Some(descriptor)))
+    }
+
+    fn mark_exported(&self, hold: &Hold, length: u32, offset: u64) -> Option<Mapped> {
         let (mut blocks, block) = (self.blocks.borrow_mut(), hold.block.get());
-        if !blocks.set_exported(block) {
-            return Ok(None);
-        }
-        let crcs = blocks.crcs(block).expect("an exported block is complete").to_vec();
-        Ok(Some((Mapped { length, crcs }, descriptor)))
+        blocks.set_exported(block);
+        Some(Mapped { length, crcs: blocks.crcs(block)?.to_vec(), offset })
     }
 
     fn complete_memory(&self, hold: &Hold) -> Option<(Memory, u32)> {
@@ -146,7 +149,7 @@ impl Shard {
 
     /// Moves a block to a memfd of its own with the exact length. This is the only copy that a map may cost.
     async fn move_to_own_memfd(
-        &self,
+        self: &Rc<Self>,
         hold: &Hold,
         from: &Memory,
         length: u32,
@@ -163,17 +166,14 @@ impl Shard {
             #[allow(unsafe_code)]
             target.bytes_mut().copy_from_slice(unsafe { source.bytes() });
         }
-        if self.complete_memory(hold).is_none() {
-            return Ok(None);
-        }
-        let cached = CachedBlock { memory: Memory::Block(Rc::clone(&own)), entry: Rc::clone(hold) };
-        hold.resize(&cached.memory);
-        let old = self.blocks.borrow_mut().replace_memory(hold.block.get(), cached);
-        if from.record().take().is_some() {
-            self.keep(hold.block.get());
-        }
-        Ok(old.map(|_| own))
+        // Its file may have been joined meanwhile.
+        let is_same = self.complete_memory(hold).is_some_and(|(now, _)| discriminant(&now) == discriminant(from));
+        Ok((is_same && self.move_block(hold.block.get(), &Memory::Block(Rc::clone(&own)))).then_some(own))
     }
+}
+
+pub(super) fn no_descriptor(error: &MemError) -> Failure {
+    Failure::new(Status::Busy, format!("{error}: raise `ulimit -n` of the worker"))
 }
 
 /// Whether a memfd has exactly the length of its block, so that a client sees no page of another block.

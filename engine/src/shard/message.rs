@@ -1,5 +1,6 @@
 //! Messages from other threads to a shard.
 
+use super::join::JoinStep;
 use super::shared_block::SharedBlock;
 use super::shared_cache::Move;
 use crate::agent::Node;
@@ -46,6 +47,8 @@ pub(crate) enum ShardMessage {
         block: BlockId,
         reply: oneshot::Sender<Result<SharedBlock, Failure>>,
     },
+    /// A shard joins the file of this block.
+    Join(BlockId, JoinStep),
     /// Asks for the shard's counters.
     Counters {
         reply: oneshot::Sender<Counters>,

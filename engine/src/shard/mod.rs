@@ -24,6 +24,7 @@
 //! | `spill` | keeps unfinished blocks on disk while memory is short |
 //! | `backlog` | journals and fetches blocks of `async-through` files |
 //! | `map` | exports complete blocks to local clients |
+//! | `join` | moves the blocks of a file into one memfd, for FUSE passthrough |
 //! | `files` | open files of local under-stores |
 //! | `shared_block` | complete blocks that the publisher is reading |
 //!
@@ -39,6 +40,7 @@ mod files;
 mod handles;
 mod in_flight;
 mod inboxes;
+mod join;
 mod kept;
 mod map;
 mod memory;
@@ -283,6 +285,10 @@ impl Shard {
                 self.cache.send_reads();
                 self.pool.reserve_again();
                 let _ = reply.send(self.snapshot_counters());
+            }
+            ShardMessage::Join(block, step) => {
+                let this = Rc::clone(self);
+                self.executor.spawn(async move { this.take_join_step(block, step).await });
             }
             ShardMessage::Evict(id) => self.evict(id),
             ShardMessage::Demote(id, to) => self.demote(id, to),

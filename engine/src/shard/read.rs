@@ -14,7 +14,8 @@ use super::{Shard, add};
 use crate::index::{Located, verify_sectors};
 use crate::net::outbox::Outbox;
 use crate::uring::{Span, SpanMut};
-use citius_wire::{Failure, Kind, Read, ReadMode, ReadReply, ReadReplyView, Status};
+use citius_wire::units::SECTOR_BYTES;
+use citius_wire::{Failure, Kind, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
 use std::rc::Rc;
 
 /// A hot block moves into memory in steps of this size, one at a time, so that it does not fill the queue of its device.
@@ -123,6 +124,23 @@ impl Shard {
         }
         // Boxed, so that the task of a read from a disk tier is small.
         Box::pin(self.read_missing(file, &wanted, read.mode)).await
+    }
+
+    /// Fetches bytes that a client expects to read.
+    ///
+    /// # Errors
+    /// As [`Shard::read_cold`]; `NoSpace`.
+    pub(crate) async fn read_ahead(self: &Rc<Self>, file: &Rc<AttachedFile>, ahead: ReadAhead) -> Result<(), Failure> {
+        let mut wanted = file.read_range(ahead.offset, 1, |_| None)?;
+        let end = wanted.range.start + ahead.length.clamp(1, wanted.block_length);
+        wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
+        if self.is_cached(&wanted)
+            || self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
+        {
+            return Ok(());
+        }
+        self.check_owner(file, wanted.block.index).await?;
+        self.fetch_missing(file, &wanted, Fill::Load).await.map(drop)
     }
 
     /// Serves a read whose bytes are in a disk tier, and moves them up if the mode or the use of the block asks for it.

@@ -1,7 +1,7 @@
 //! Divides the memory of the previous worker among the shards of this one, and frees what does not fit.
 
 use super::{HeldMemfd, Keeper, Label, MemfdId, Record};
-use crate::tier::mem::{Grant, KeptMemfd, hugepages_in};
+use crate::tier::mem::{Grant, KeptMemfd, KeptPart, hugepages_in};
 use citius_wire::ClusterId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ pub(crate) struct ShardShare {
     pub(crate) memfds: Vec<KeptMemfd>,
     /// The pages of the memfds, and hugepages that were freed and must be reserved again.
     pub(crate) pages: u32,
+    /// Its blocks in joined files, which it may share with other shards.
+    pub(crate) parts: Vec<KeptPart>,
 }
 
 impl Takeover {
@@ -29,14 +31,15 @@ impl Takeover {
         self.memfds.values().map(hugepages_in).sum()
     }
 
-    /// Keeps the newest blocks of `cluster` that fit into `grant`. Blocks while the others are freed.
+    /// Keeps the newest blocks of `cluster` that fit into `grant`. Blocks while the others are freed. Also returns the pages of
+    /// the joined files, which are in no share.
     pub(crate) fn divide(
         self,
         cluster: ClusterId,
         grant: &Grant,
         shards: u16,
         shard_of: impl Fn(&Label) -> u16,
-    ) -> Vec<ShardShare> {
+    ) -> (Vec<ShardShare>, u32) {
         let Self { keeper, memfds } = self;
         let mut records = keeper.catalog.open(cluster);
         records.sort_unstable_by_key(|(label, _)| Reverse(label.serial));
@@ -48,13 +51,20 @@ impl Takeover {
         };
         let mut memfds: BTreeMap<_, _> = memfds.into_iter().filter_map(open).collect();
         let mut pages_left = grant.pages;
+        let empty = |_| ShardShare { keeper: Arc::clone(&keeper), memfds: Vec::new(), pages: 0, parts: Vec::new() };
+        let mut shares: Vec<_> = (0..shards).map(empty).collect();
+        let mut joined = BTreeMap::new();
         for (label, record) in records {
-            if let Some(memfd) = memfds.get_mut(&label.memfd).filter(|_| owners[&label.memfd] == shard_of(&label)) {
+            let (id, shard) = (label.memfd, shard_of(&label));
+            if let Some((_, memfd)) = memfds.extract_if(id..=id, |_, memfd| memfd.is_joined(&label)).next() {
+                joined.extend(memfd.into_joined(grant.backing, &mut pages_left).map(|file| (id, file)));
+            }
+            if let Some(file) = joined.get(&id) {
+                shares[usize::from(shard)].parts.push(KeptPart { file: Arc::clone(file), label, record });
+            } else if let Some(memfd) = memfds.get_mut(&id).filter(|_| owners[&id] == shard) {
                 memfd.add(label, record, &mut pages_left);
             }
         }
-        let empty = |_| ShardShare { keeper: Arc::clone(&keeper), memfds: Vec::new(), pages: 0 };
-        let mut shares: Vec<_> = (0..shards).map(empty).collect();
         for (id, memfd) in memfds {
             let Some(memfd) = memfd.free_unused_pages() else { continue };
             let share = &mut shares[usize::from(owners[&id])];
@@ -62,7 +72,7 @@ impl Takeover {
             share.memfds.push(memfd);
         }
         shares[0].pages += grant.hugepages_kept.saturating_sub(shares.iter().map(|share| share.pages).sum());
-        shares
+        (shares, joined.values().map(|file| file.page_count()).sum())
     }
 }
 

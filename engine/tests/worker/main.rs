@@ -8,6 +8,7 @@
 mod cluster;
 mod disks;
 mod hostile;
+mod joins;
 mod maps;
 mod peer;
 mod reads;

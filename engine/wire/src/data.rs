@@ -12,6 +12,7 @@
 //! All offsets are offsets in the file, and the range of one request lies within one block. The reply to a read
 //! contains whole sectors with the checksum of each; the last sector of a file may be short.
 
+use crate::added::Added;
 use crate::capability::Redacted;
 use crate::cluster::Counters as CountersReply;
 use crate::codec::Request;
@@ -154,6 +155,22 @@ pub struct ReadReplyView<'a> {
 impl Request for Read {
     const KIND: Kind = Kind::Read;
     type Reply = ReadReply;
+}
+
+/// Fetches bytes of one block into the cache without sending them. Bytes in a disk tier stay there.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct ReadAhead {
+    /// The file.
+    pub handle: Handle,
+    /// Number of bytes. Those past the end of the block are ignored.
+    pub length: u32,
+    /// Offset in the file.
+    pub offset: u64,
+}
+
+impl Request for ReadAhead {
+    const KIND: Kind = Kind::ReadAhead;
+    type Reply = Done;
 }
 
 /// Appends the payload to one block of a file being written. Each byte is written once, from the start of the block to
@@ -414,6 +431,9 @@ pub struct Map {
     pub index: u32,
     /// How to treat a block that the shard does not hold completely.
     pub mode: MapMode,
+    /// Whether the client knows [`Mapped::offset`]. Otherwise the block gets a memfd of its own.
+    #[rkyv(with = Added<1>)]
+    pub accepts_offset: bool,
 }
 
 /// Treatment of a block that a client wants to map and that the shard does not hold completely.
@@ -429,18 +449,37 @@ pub enum MapMode {
     Copy = 3,
 }
 
-/// Answers [`Map`]. The descriptor is sent with this frame: a sealed memfd of one block, which never changes.
+/// Answers [`Map`]. The descriptor is sent with this frame: a sealed memfd of the block or of its whole file, which never changes.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Mapped {
-    /// Bytes in the block. The mapping consists of whole pages and is zero after these bytes.
+    /// Bytes in the block. A memfd of one block consists of whole pages, and is zero after these bytes.
     pub length: u32,
     /// The CRC32 of each sector.
     pub crcs: Vec<u32>,
+    /// The start of the block in the memfd, in bytes: a multiple of the page size.
+    #[rkyv(with = Added<2>)]
+    pub offset: u64,
 }
 
 impl Request for Map {
     const KIND: Kind = Kind::Map;
     type Reply = Mapped;
+}
+
+/// Requests a read-only descriptor of a sealed memfd with exactly the bytes of a file, which the worker has verified. It goes to the
+/// shard that has block 0. Unix socket only.
+///
+/// Nothing is fetched: the reply is `NotFound` unless this worker has all blocks in memory. The first request moves them into that
+/// memfd, and gets `NoSpace` if there is no room for a second copy meanwhile.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct MapFile {
+    /// The file.
+    pub handle: Handle,
+}
+
+impl Request for MapFile {
+    const KIND: Kind = Kind::MapFile;
+    type Reply = Done;
 }
 
 /// Requests a descriptor through which the client writes one block. Unix socket only. Unmap the block before [`Seal`],

@@ -125,6 +125,10 @@ kinds! {
     Put = 40,
     /// Reads all of a small file without attaching it.
     Get = 41,
+    /// Requests a read-only descriptor of a whole cached file (Unix socket only).
+    MapFile = 42,
+    /// Fetches bytes that a sequential reader will need soon.
+    ReadAhead = 43,
 }
 
 /// Flag bits of a frame.

@@ -12,6 +12,7 @@
 //! | `server` | reads requests, runs each as a task, and replies |
 //! | `operations` | each request as a call of the `Vfs` |
 //! | `protocol` | the bytes of requests and replies |
+//! | `passthrough` | the kernel's table of backing files |
 //! | `interrupts` | which signals end a call |
 //! | `accounts` | users and groups of this host |
 //!
@@ -22,11 +23,13 @@ mod accounts;
 mod interrupts;
 mod mount;
 mod operations;
+mod passthrough;
 mod protocol;
 mod server;
 mod supervisor;
 
 pub use citius_vfs::SpoolSpace;
 pub use mount::{MountOptions, check_access, is_mounted, unmount};
+pub use passthrough::{can_pass_through, passthrough_of_mounts};
 pub use server::{ServerConfig, serve};
 pub use supervisor::Supervisor;

@@ -3,7 +3,7 @@
 use crate::protocol::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
 use crate::server::Server;
 use citius_rpc::{Backoff, System};
-use citius_vfs::{Entry, Error, Handle, MetadataChange, NewNode, NodeId, OpenFlags, Write};
+use citius_vfs::{Entry, Error, Handle, MetadataChange, NewNode, NodeId, OpenFlags, Opened, ReadBytes, Write};
 use citius_wire::Lock;
 use core::time::Duration;
 use futures::FutureExt;
@@ -18,10 +18,17 @@ type Answer = Result<Reply, Error>;
 
 /// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`, `MAX_PAGES`.
 const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 22;
+/// `INIT_EXT`: a second word of features follows.
+const MORE_FEATURES: u32 = 1 << 30;
+/// In the second word.
+const FEATURE_PASSTHROUGH: u32 = 1 << 5;
+/// Backing files are in no stacked file system, so an overlay can still lie on the mount.
+const STACK_DEPTH: u32 = 1;
 /// Reads ahead and releases in flight.
 const BACKGROUND_REQUESTS_MAX: u16 = 256;
 const OPEN_DIRECT_IO: u32 = 1;
 const OPEN_KEEP_CACHE: u32 = 2;
+const OPEN_PASSTHROUGH: u32 = 1 << 7;
 const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
 const RELEASE_FLOCK: u32 = 2;
@@ -47,7 +54,7 @@ impl Server {
             Opcode::Lookup => self.lookup(node, arguments).boxed(),
             Opcode::GetAttr => vfs.metadata(node).map(|entry| Ok(self.attributes(&entry?))).boxed(),
             Opcode::SetAttr => self.set_attributes(node, arguments).boxed(),
-            Opcode::ReadLink => vfs.read_link(node).map(|target| target.map(Reply)).boxed(),
+            Opcode::ReadLink => vfs.read_link(node).map(|target| target.map(Reply::from)).boxed(),
             Opcode::Symlink | Opcode::Mkdir | Opcode::Link => self.add_name(request).boxed(),
             Opcode::Create | Opcode::Mknod => self.create(request).boxed(),
             Opcode::Unlink | Opcode::Rmdir => self.remove(request).boxed(),
@@ -72,9 +79,11 @@ impl Server {
         match request.opcode {
             Opcode::Init => {
                 let [_, _, _, offered] = arguments.u32s()?;
-                let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & FEATURES]);
+                let [more] = if offered & MORE_FEATURES == 0 { [0] } else { arguments.u32s()? };
+                let passthrough = if self.wants_passthrough { more & FEATURE_PASSTHROUGH } else { 0 };
+                let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & (FEATURES | MORE_FEATURES)]);
                 let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
-                Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[0; 8]))
+                Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[passthrough, STACK_DEPTH]).u32s(&[0; 6]))
             }
             Opcode::StatFs => Ok(reply.u64s(&[FREE_BLOCKS; 5]).u32s(&[4096, 255, 4096]).u32s(&[0; 7])),
             Opcode::OpenDir => Ok(reply.u64s(&[self.vfs.open_directory(), 0])),
@@ -142,12 +151,12 @@ impl Server {
             [mode, ..] if FileType::from_raw_mode(mode) == FileType::RegularFile => (OFlags::EXCL, mode),
             _ => return Err(Errno::PERM.into()),
         };
-        let (entry, handle) =
+        let (entry, file) =
             self.vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
         if request.opcode == Opcode::Create {
-            return Ok(opened(self.entry(&entry), handle, flags));
+            return Ok(opened(self.entry(&entry), file, flags));
         }
-        self.vfs.release(entry.node, handle, None, request.call()).await.map(|()| self.entry(&entry))
+        self.vfs.release(entry.node, file.handle, None, request.call()).await.map(|()| self.entry(&entry))
     }
 
     async fn remove(&self, request: &Request) -> Answer {
@@ -175,23 +184,23 @@ impl Server {
             refused.retain(|_, at| at.elapsed() < RETRY_TIMEOUT);
             refused.remove(&request.thread).is_some()
         };
-        let handle = self.vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
-        if !is_retry && handle.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
+        let file = self.vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
+        if !is_retry && file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
             self.stale_opens.lock().insert(request.thread, Instant::now());
         }
         // The kernel drops the pages of a file that it truncates, and holds their writes back until then.
-        if handle.is_ok() && !flags.contains(OFlags::TRUNC) {
+        if file.is_ok() && !flags.contains(OFlags::TRUNC) {
             self.drop_stale_pages(request.node).await;
         }
-        Ok(opened(Reply::default(), handle?, flags))
+        Ok(opened(Reply::default(), file?, flags))
     }
 
     async fn read(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
-        let mut bytes = vec![0; length as usize];
-        let count = self.vfs.read(node, offset, &mut bytes).await?;
-        bytes.truncate(count);
-        Ok(Reply(bytes))
+        Ok(match self.vfs.read(node, offset, length as usize).await? {
+            ReadBytes::Mapped(view) => view.into(),
+            ReadBytes::Copied(bytes) => bytes.into(),
+        })
     }
 
     async fn write(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
@@ -253,7 +262,7 @@ impl Server {
         match room as usize {
             0 => Ok(Reply::default().u32s(&[bytes.len() as u32, 0])),
             room if room < bytes.len() => Err(Errno::RANGE.into()),
-            _ => Ok(Reply(bytes)),
+            _ => Ok(bytes.into()),
         }
     }
 
@@ -351,7 +360,11 @@ fn open_flags(flags: OFlags) -> OpenFlags {
 }
 
 /// `fuse_open_out`. Bytes that a handle cannot read back need no copy in the page cache.
-fn opened(reply: Reply, handle: Handle, flags: OFlags) -> Reply {
-    let direct = if flags.contains(OFlags::WRONLY) { OPEN_DIRECT_IO } else { 0 };
-    reply.u64s(&[handle.0]).u32s(&[OPEN_KEEP_CACHE | direct, 0])
+fn opened(reply: Reply, file: Opened, flags: OFlags) -> Reply {
+    let (mode, backing) = match file.backing {
+        Some(backing) => (OPEN_PASSTHROUGH, backing.0),
+        None if flags.contains(OFlags::WRONLY) => (OPEN_KEEP_CACHE | OPEN_DIRECT_IO, 0),
+        None => (OPEN_KEEP_CACHE, 0),
+    };
+    reply.u64s(&[file.handle.0]).u32s(&[mode, backing])
 }

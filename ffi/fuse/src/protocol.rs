@@ -5,6 +5,7 @@
 //!  reply:   | length u32 | -errno, or the code of a notification i32 | unique u64, 0 for a notification | result |
 //! ```
 
+use citius_client::View;
 use citius_vfs::{Call, DirEntry, Entry, NodeId};
 use core::time::Duration;
 use rustix::io::Errno;
@@ -100,9 +101,21 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The result of a request.
+/// The result of a request: its own bytes, and then those in the memory of a worker.
 #[derive(Default)]
-pub(crate) struct Reply(pub(crate) Vec<u8>);
+pub(crate) struct Reply(Vec<u8>, Option<View>);
+
+impl From<Vec<u8>> for Reply {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(bytes, None)
+    }
+}
+
+impl From<View> for Reply {
+    fn from(view: View) -> Self {
+        Self(Vec::new(), Some(view))
+    }
+}
 
 impl Reply {
     pub(crate) fn u16s(mut self, words: &[u16]) -> Self {
@@ -199,9 +212,12 @@ impl Device {
         drop(self.send(NOTIFY_INVALIDATE_INODE, 0, &range));
     }
 
-    fn send(&self, code: i32, unique: u64, Reply(body): &Reply) -> io::Result<()> {
-        let length = (REPLY_HEADER_BYTES + body.len()) as u32;
-        let header = Reply::default().u32s(&[length, code.cast_unsigned()]).u64s(&[unique]);
-        (&self.0).write_vectored(&[IoSlice::new(&header.0), IoSlice::new(body)]).map(drop)
+    fn send(&self, code: i32, unique: u64, Reply(body, view): &Reply) -> io::Result<()> {
+        let mapped = view.as_deref().unwrap_or_default();
+        let mut header = [0; REPLY_HEADER_BYTES];
+        header[..4].copy_from_slice(&((REPLY_HEADER_BYTES + body.len() + mapped.len()) as u32).to_ne_bytes());
+        header[4..8].copy_from_slice(&code.to_ne_bytes());
+        header[8..].copy_from_slice(&unique.to_ne_bytes());
+        (&self.0).write_vectored(&[IoSlice::new(&header), IoSlice::new(body), IoSlice::new(mapped)]).map(drop)
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::accounts::HostAccounts;
 use crate::interrupts::until_stop_is_wanted;
+use crate::passthrough::KernelBackingFiles;
 use crate::protocol::{Device, Opcode, Request};
 use citius_client::{AsyncClient, NamespacePath, WriteType};
 use citius_vfs::{NodeId, SpoolSpace, Vfs};
@@ -36,12 +37,15 @@ pub struct ServerConfig {
     pub spool: SpoolSpace,
     /// How long the kernel answers `stat` by itself.
     pub attribute_timeout: Duration,
+    /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
+    pub wants_passthrough: bool,
 }
 
 pub(crate) struct Server {
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
     pub(crate) attribute_timeout: Duration,
+    pub(crate) wants_passthrough: bool,
     /// The threads whose last open has got `ESTALE`, and when.
     pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
     calls: Mutex<Calls>,
@@ -61,14 +65,16 @@ struct Calls {
 /// # Errors
 /// If the mount cannot be taken over, or /dev/fuse cannot be read.
 pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
-    let ServerConfig { root, write_type, spool, attribute_timeout } = config;
+    let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough } = config;
     let mut terminate = signal(SignalKind::terminate())?;
     let (users, groups) = (Box::new(HostAccounts::users()), Box::new(HostAccounts::groups()));
     let (device, saved) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
     rustix::fs::fcntl_get_seals(&saved).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
-    let vfs = Vfs::new(client, citius_vfs::Config { root, write_type, spool, users, groups }, saved.into())?;
+    let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
+    let vfs =
+        Vfs::new(client, citius_vfs::Config { root, write_type, spool, users, groups, backing_files }, saved.into())?;
     let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
-    let server = Arc::new(Server { vfs, device, attribute_timeout, stale_opens, calls });
+    let server = Arc::new(Server { vfs, device, attribute_timeout, wants_passthrough, stale_opens, calls });
     if server.vfs.is_taken_over() {
         if let Err(error) = server.vfs.abort_lost_drafts().await {
             tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");

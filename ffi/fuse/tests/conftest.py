@@ -86,7 +86,7 @@ def cluster(tmp_path_factory):
     for name in ["CITIUS_MASTER", "CITIUS_TOKEN_FILE"]:
         os.environ.pop(name, None)
     os.umask(0o022)
-    with servers.citius_local(top, 512, "--shards=1", f"--mount=/folder={top}/folder") as citius:
+    with servers.citius_local(top, 512, "--shards=1", "--hugepage-pool=false", f"--mount=/folder={top}/folder") as citius:
         yield citius
 
 

@@ -54,6 +54,9 @@ pub(crate) struct FuseServerArgs {
     /// Time for which stat may miss a change by another host. An open never does.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub(crate) attribute_timeout: Duration,
+    /// Let programs read large cached files straight from the memory of the worker. This needs root and Linux 6.9.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    pub(crate) passthrough: bool,
 }
 
 /// Translates `citius citius://[MASTERS]/PATH DIR -o OPTION,…` to a `fuse` command. Leaves other command lines as they are.

@@ -49,6 +49,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
         write_type: args.write_type.into(),
         spool: SpoolSpace::new(spool_dir(args), args.spool_size),
         attribute_timeout: args.attribute_timeout,
+        wants_passthrough: args.passthrough,
     };
     run_on(std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX), async {
         let mut has_warned = false;
@@ -176,6 +177,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--spool-dir", Some(spool_dir(args).into())),
         ("--spool-size", args.spool_size.map(|bytes| bytes.to_string().into())),
         ("--attribute-timeout", Some(time(args.attribute_timeout))),
+        ("--passthrough", Some(args.passthrough.to_string().into())),
     ];
     command
         .arg("fuse-server")

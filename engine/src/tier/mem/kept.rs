@@ -5,6 +5,7 @@ use super::arena::{ObjectSlot, SEGMENT_PAGES};
 use super::backing::Backing;
 use super::block::BlockMem;
 use super::extent::{Extent, ExtentParts, bytes_of, pages_of};
+use super::joined::{FilePart, JoinedFile};
 use super::mapping::Mapping;
 use super::memfd::{Memfd, SEALS_IMMUTABLE, bytes_allocated};
 use super::memory::Memory;
@@ -19,7 +20,7 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The slot number of a block that has a memfd of its own.
+/// The slot number of a block that has a memfd of its own. That of a block in a joined file is its first page.
 const NO_SLOT: u32 = u32::MAX;
 
 impl Memory {
@@ -28,6 +29,7 @@ impl Memory {
         let (mut parts, slot) = match self {
             Self::Block(block) => (block.extent.parts_mut(), NO_SLOT),
             Self::Object(object) => (object.extent.parts_mut(), object.slot.number()),
+            Self::Part(part) => return Some((part.file().hold_in(keeper)?, (part.offset() / PAGE_BYTES) as u32)),
         };
         if parts.held.is_none() {
             parts.held = Some(keeper.hold(parts.memfd.duplicate().ok()?));
@@ -40,7 +42,26 @@ impl Memory {
         match self {
             Self::Block(block) => &block.record,
             Self::Object(object) => &object.record,
+            Self::Part(part) => &part.record,
         }
+    }
+}
+
+/// A block in a joined file of the previous worker.
+pub(crate) struct KeptPart {
+    pub(crate) file: Arc<JoinedFile>,
+    pub(crate) label: Label,
+    pub(crate) record: Record,
+}
+
+impl KeptPart {
+    /// Returns its memory. A range that the file does not have is cut to nothing, and not returned.
+    pub(crate) fn adopt(self, pool: &PagePool) -> Option<(Label, Memory)> {
+        let start = self.label.slot as usize * PAGE_BYTES;
+        let range = Some(start..start + self.label.length as usize).filter(|range| range.end <= self.file.length());
+        let part = FilePart::new(pool, self.file, range.clone().unwrap_or_default());
+        part.record.replace(Some(self.record));
+        range.map(|_| (self.label, Memory::Part(part)))
     }
 }
 
@@ -70,6 +91,18 @@ impl KeptMemfd {
 
     pub(crate) fn page_count(&self) -> u32 {
         self.pages.present_count()
+    }
+
+    /// Whether this is a joined file, given one of its blocks. Slabs are never sealed.
+    pub(crate) fn is_joined(&self, label: &Label) -> bool {
+        self.is_sealed && label.slot != NO_SLOT
+    }
+
+    /// Maps a joined file if all of it fits into `pages_left`, and subtracts its pages.
+    pub(crate) fn into_joined(self, backing: Backing, pages_left: &mut u32) -> Option<Arc<JoinedFile>> {
+        let file = JoinedFile::open(self.fd, Some(self.held), backing).ok()?;
+        *pages_left = pages_left.checked_sub(file.page_count())?;
+        Some(Arc::new(file))
     }
 
     /// Adds a block if it fits into `pages_left`, and subtracts the pages that it needs.

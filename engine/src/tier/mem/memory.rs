@@ -1,11 +1,13 @@
-//! The memory of a block, of either kind.
+//! The memory of a block, of any kind.
 
 use super::block::BlockMem;
 use super::error::MemError;
+use super::joined::FilePart;
 use super::pool::PagePool;
 use super::size_class::OBJECT_BYTES_MAX;
 use super::slab::{Slab, SlabObject};
 use crate::uring::{Span, SpanMut};
+use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
 use std::rc::Rc;
 
@@ -16,6 +18,8 @@ pub enum Memory {
     Block(Rc<BlockMem>),
     /// A slot in a slab.
     Object(Rc<SlabObject>),
+    /// A range of the memfd of its whole file.
+    Part(Rc<FilePart>),
 }
 
 impl Memory {
@@ -36,6 +40,7 @@ impl Memory {
         match self {
             Self::Block(block) => block.length(),
             Self::Object(object) => object.length(),
+            Self::Part(part) => part.length(),
         }
     }
 
@@ -44,6 +49,7 @@ impl Memory {
         match self {
             Self::Block(block) => block.bytes_allocated(),
             Self::Object(object) => object.bytes_allocated(),
+            Self::Part(part) => u64::from(part.page_count()) * PAGE_BYTES as u64,
         }
     }
 
@@ -54,7 +60,7 @@ impl Memory {
     pub async fn allocate(&self, range: Range<usize>) -> Result<(), MemError> {
         match self {
             Self::Block(block) => block.allocate(range).await,
-            Self::Object(_) => Ok(()),
+            Self::Object(_) | Self::Part(_) => Ok(()),
         }
     }
 
@@ -65,7 +71,7 @@ impl Memory {
     pub fn begin_allocation(&self, range: Range<usize>) -> Result<(), MemError> {
         match self {
             Self::Block(block) => block.begin_allocation(range),
-            Self::Object(_) => Ok(()),
+            Self::Object(_) | Self::Part(_) => Ok(()),
         }
     }
 
@@ -74,6 +80,7 @@ impl Memory {
         match self {
             Self::Block(block) => block.mapped_inode(),
             Self::Object(_) => None,
+            Self::Part(part) => part.file().is_in_use().then(|| part.file().inode()),
         }
     }
 
@@ -85,6 +92,7 @@ impl Memory {
         match self {
             Self::Block(block) => block.span(range),
             Self::Object(object) => object.span(range),
+            Self::Part(part) => part.span(range),
         }
     }
 
@@ -99,6 +107,7 @@ impl Memory {
         match self {
             Self::Block(block) => block.span_mut(range),
             Self::Object(object) => object.span_mut(range),
+            Self::Part(_) => Err(MemError::Busy),
         }
     }
 }

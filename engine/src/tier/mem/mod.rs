@@ -11,6 +11,8 @@
 //!   sealed, read-only, immutable: what a client may map
 //! ```
 //!
+//! The blocks of a complete file can also be parts of one memfd, for FUSE passthrough: see `joined`.
+//!
 //! Invariants:
 //! - No page is touched before it was allocated, so a lack of pages is an error and never a SIGBUS.
 //! - Memory is released with the last reference to it: from the index, a send, a read in flight, a client's mapping or
@@ -27,6 +29,7 @@ mod block;
 mod changes;
 mod error;
 mod extent;
+mod joined;
 mod kept;
 mod limits;
 mod loan;
@@ -47,7 +50,9 @@ pub use backing::{Backing, BackingChoice};
 pub use block::BlockMem;
 pub(crate) use changes::Changes;
 pub use error::MemError;
-pub(crate) use kept::{KeptMemfd, hugepages_in};
+pub use joined::FilePart;
+pub(crate) use joined::JoinedFile;
+pub(crate) use kept::{KeptMemfd, KeptPart, hugepages_in};
 pub use limits::Limits;
 pub use loan::{LOANS_MAX, Loan, LoanedRange, Loans};
 pub use local_write::LocalWrite;

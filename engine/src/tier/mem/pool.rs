@@ -258,6 +258,11 @@ impl PoolCore {
         self.used.update(|used| used + pages);
     }
 
+    /// Undoes [`PoolCore::add_used`]. The pages stay allocated.
+    pub(super) fn remove_used(&self, pages: u32) {
+        self.used.update(|used| used - pages);
+    }
+
     /// Moves pages from used to returning.
     pub(super) fn begin_return(&self, pages: u32) {
         self.used.set(self.used.get() - pages);

@@ -56,6 +56,8 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Free => either::<Free>(head),
         Kind::Resident => either::<Resident>(head),
         Kind::Map => either::<Map>(head),
+        Kind::MapFile => either::<MapFile>(head),
+        Kind::ReadAhead => either::<ReadAhead>(head),
         Kind::MapWrite => either::<MapWrite>(head),
         Kind::Counters => either::<CountersRequest>(head),
         Kind::Staged => either::<Staged>(head),
@@ -286,8 +288,14 @@ fn shard_samples(s: &mut Samples) {
         }),
         &[],
     );
-    s.ask("map", &Map { handle, index: 1, mode: MapMode::Complete }, &[]);
-    s.answer::<Map>("map", Ok(Mapped { length: 4097, crcs: vec![1, 0xffff_ffff] }), &[]);
+    s.ask("map", &Map { handle, index: 1, mode: MapMode::Complete, accepts_offset: false }, &[]);
+    s.answer::<Map>("map", Ok(Mapped { length: 4097, crcs: vec![1, 0xffff_ffff], offset: 0 }), &[]);
+    s.ask("map_part", &Map { handle, index: 1, mode: MapMode::Complete, accepts_offset: true }, &[]);
+    s.answer::<Map>("map_part", Ok(Mapped { length: 1, crcs: vec![1], offset: 64 << 20 }), &[]);
+    s.ask("map_file", &MapFile { handle }, &[]);
+    s.answer::<MapFile>("map_file", Ok(Done {}), &[]);
+    s.ask("read_ahead", &ReadAhead { handle, length: 8192, offset: 4096 }, &[]);
+    s.answer::<ReadAhead>("read_ahead", Ok(Done {}), &[]);
     s.ask("map_write", &MapWrite { handle, index: 1 }, &[]);
     s.answer::<MapWrite>("map_write", Ok(Done {}), &[]);
     s.ask("counters", &CountersRequest {}, &[]);

@@ -278,7 +278,7 @@ mod tests {
         let fd = rustix::fs::memfd_create("test", MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC).unwrap();
         rustix::fs::ftruncate(&fd, 4096).unwrap();
         rustix::fs::fcntl_add_seals(&fd, SealFlags::SHRINK | SealFlags::WRITE).unwrap();
-        Arc::new(MappedBlock::new(&fd, 4096, vec![crc32fast::hash(&[0; 4096])]).unwrap())
+        Arc::new(MappedBlock::new(&fd, 0, 4096, vec![crc32fast::hash(&[0; 4096])]).unwrap())
     }
 
     fn id(index: u32) -> BlockId {

@@ -12,7 +12,7 @@
 
 use crate::mapped::copy::copy;
 use citius_wire::Mapped;
-use citius_wire::units::{BLOCK_BYTES_MAX, GRAIN_BYTES, PAGE_BYTES, SECTOR_BYTES, SECTORS_PER_GRAIN};
+use citius_wire::units::{GRAIN_BYTES, PAGE_BYTES, SECTOR_BYTES, SECTORS_PER_GRAIN};
 use core::ops::Range;
 use core::ptr::{self, NonNull};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,16 +30,16 @@ pub(crate) enum MapError {
     Invalid(&'static str),
 }
 
-/// The length of a memfd, which must have these seals and at least `length` bytes.
-fn sealed_bytes(descriptor: &OwnedFd, length: u32, seals: SealFlags) -> Result<usize, MapError> {
+/// The bytes to map for a block at `offset` of a memfd, which must have these seals and contain the block.
+fn sealed_bytes(descriptor: &OwnedFd, offset: u64, length: u32, seals: SealFlags) -> Result<usize, MapError> {
     if !rustix::fs::fcntl_get_seals(descriptor)?.contains(seals) {
         return Err(MapError::Invalid("the worker sent memory without the required seals"));
     }
-    let bytes = u64::try_from(rustix::fs::fstat(descriptor)?.st_size).unwrap_or(0);
-    if bytes < u64::from(length) || bytes > u64::from(BLOCK_BYTES_MAX) || bytes == 0 {
+    let bytes = u64::try_from(rustix::fs::fstat(descriptor)?.st_size).unwrap_or(0).saturating_sub(offset);
+    if bytes < u64::from(length) || bytes == 0 {
         return Err(MapError::Invalid("the worker sent memory whose length does not fit the block"));
     }
-    Ok(bytes as usize)
+    Ok(bytes.min(u64::from(length).next_multiple_of(PAGE_BYTES as u64)) as usize)
 }
 
 /// A memory mapping, unmapped on drop.
@@ -54,14 +54,20 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Maps all of a memfd, which must have these seals and at least `length` bytes.
-    fn new(descriptor: &OwnedFd, length: u32, seals: SealFlags, protection: ProtFlags) -> Result<Self, MapError> {
-        let bytes = sealed_bytes(descriptor, length, seals)?;
+    /// Maps a block at `offset` of a memfd, which must have these seals.
+    fn new(
+        descriptor: &OwnedFd,
+        offset: u64,
+        length: u32,
+        seals: SealFlags,
+        protection: ProtFlags,
+    ) -> Result<Self, MapError> {
+        let bytes = sealed_bytes(descriptor, offset, length, seals)?;
         // Fills the page tables in one call. Otherwise each page (with 4 KiB pages, every sixteenth) would cause a
         // fault, which costs as much as a small read.
         let flags = MapFlags::SHARED | MapFlags::POPULATE;
         // SAFETY: the kernel chooses the address, so the new mapping does not overlap existing memory.
-        let base = unsafe { rustix::mm::mmap(ptr::null_mut(), bytes, protection, flags, descriptor.as_fd(), 0) }?;
+        let base = unsafe { rustix::mm::mmap(ptr::null_mut(), bytes, protection, flags, descriptor.as_fd(), offset) }?;
         let base = NonNull::new(base.cast()).ok_or(MapError::Invalid("the kernel mapped the memory at address 0"))?;
         Ok(Self { base, bytes })
     }
@@ -130,16 +136,16 @@ impl Reservation {
     /// Maps a block at `offset` of the file, and verifies it. The block counts as placed only if it is intact.
     pub(crate) fn map(&self, offset: usize, descriptor: &OwnedFd, block: &Mapped) -> Result<(), PlaceError> {
         let length = block.length as usize;
-        let bytes =
-            sealed_bytes(descriptor, block.length, SealFlags::SHRINK | SealFlags::WRITE).map_err(PlaceError::Map)?;
-        if bytes > length.next_multiple_of(PAGE_BYTES) || block.crcs.len() != length.div_ceil(SECTOR_BYTES) {
+        let bytes = sealed_bytes(descriptor, block.offset, block.length, SealFlags::SHRINK | SealFlags::WRITE)
+            .map_err(PlaceError::Map)?;
+        if block.crcs.len() != length.div_ceil(SECTOR_BYTES) {
             return Err(PlaceError::Map(MapError::Invalid("the worker sent memory that does not fit the block")));
         }
         let at = self.place(offset, length);
         let flags = MapFlags::SHARED | MapFlags::FIXED | MapFlags::POPULATE;
         // SAFETY: the target lies in the reserved space, as `place` has checked, and no reference to it exists yet: each
         // block is placed by one thread, and `into_region` needs the reservation itself.
-        unsafe { rustix::mm::mmap(at.cast(), bytes, ProtFlags::READ, flags, descriptor.as_fd(), 0) }
+        unsafe { rustix::mm::mmap(at.cast(), bytes, ProtFlags::READ, flags, descriptor.as_fd(), block.offset) }
             .map_err(|error| PlaceError::Map(error.into()))?;
         // SAFETY: mapped above, sealed against shrinking and writing, and valid until `self` is dropped.
         let content = unsafe { core::slice::from_raw_parts(at, length) };
@@ -242,12 +248,12 @@ pub(crate) enum Touch {
 }
 
 impl MappedBlock {
-    /// Maps a block of `length` bytes. `crcs` has the checksum of each sector.
-    pub(crate) fn new(descriptor: &OwnedFd, length: u32, crcs: Vec<u32>) -> Result<Self, MapError> {
+    /// Maps a block of `length` bytes at `offset` of a memfd. `crcs` has the checksum of each sector.
+    pub(crate) fn new(descriptor: &OwnedFd, offset: u64, length: u32, crcs: Vec<u32>) -> Result<Self, MapError> {
         if crcs.len() != (length as usize).div_ceil(SECTOR_BYTES) {
             return Err(MapError::Invalid("the worker sent a number of checksums that does not fit the block"));
         }
-        let mapping = Mapping::new(descriptor, length, SealFlags::SHRINK | SealFlags::WRITE, ProtFlags::READ)?;
+        let mapping = Mapping::new(descriptor, offset, length, SealFlags::SHRINK | SealFlags::WRITE, ProtFlags::READ)?;
         let words = (length as usize).div_ceil(GRAIN_BYTES).div_ceil(64);
         Ok(Self {
             mapping,
@@ -382,7 +388,7 @@ pub(crate) struct WritableBlock {
 impl WritableBlock {
     /// Maps a new block.
     pub(crate) fn new(descriptor: &OwnedFd, block_bytes: u32) -> Result<Self, MapError> {
-        let mapping = Mapping::new(descriptor, block_bytes, SealFlags::SHRINK, ProtFlags::READ | ProtFlags::WRITE)?;
+        let mapping = Mapping::new(descriptor, 0, block_bytes, SealFlags::SHRINK, ProtFlags::READ | ProtFlags::WRITE)?;
         Ok(Self { mapping, filled: 0, block_bytes })
     }
 
@@ -443,12 +449,13 @@ mod tests {
     fn rejects_memory_that_could_change() {
         let bytes = vec![1; 8192];
         for seals in [SealFlags::SHRINK, SealFlags::WRITE, SealFlags::empty()] {
-            assert!(MappedBlock::new(&memfd(&bytes, seals), 8192, checksums(&bytes)).is_err());
+            assert!(MappedBlock::new(&memfd(&bytes, seals), 0, 8192, checksums(&bytes)).is_err());
         }
         let sealed = memfd(&bytes, SEALS);
-        assert!(MappedBlock::new(&sealed, 8193, checksums(&[1; 8193])).is_err(), "longer than the memfd");
-        assert!(MappedBlock::new(&sealed, 8192, vec![0; 1]).is_err(), "a checksum is missing");
-        assert!(MappedBlock::new(&sealed, 8192, checksums(&bytes)).is_ok());
+        assert!(MappedBlock::new(&sealed, 0, 8193, checksums(&[1; 8193])).is_err(), "longer than the memfd");
+        assert!(MappedBlock::new(&sealed, 0, 8192, vec![0; 1]).is_err(), "a checksum is missing");
+        assert!(MappedBlock::new(&sealed, 0, 8192, checksums(&bytes)).is_ok());
+        assert!(MappedBlock::new(&sealed, 4096, 8192, checksums(&bytes)).is_err(), "it ends past the memfd");
         assert!(WritableBlock::new(&memfd(&bytes, SealFlags::empty()), 8192).is_err());
     }
 
@@ -483,7 +490,7 @@ mod tests {
             if damaged {
                 stored[flip] ^= 1;
             }
-            let block = MappedBlock::new(&memfd(&stored, SEALS), length as u32, crcs).unwrap();
+            let block = MappedBlock::new(&memfd(&stored, SEALS), 0, length as u32, crcs).unwrap();
             for (start, count) in reads {
                 let start = start.index(length);
                 let end = (start + count).min(length);

@@ -340,7 +340,7 @@ impl FileState {
         let Some((descriptor, mapped)) = self.request_memory(version, request, deadline).await? else {
             return Ok(None);
         };
-        let mut block = MappedBlock::new(&descriptor, mapped.length, mapped.crcs)
+        let mut block = MappedBlock::new(&descriptor, mapped.offset, mapped.length, mapped.crcs)
             .map_err(|error| map_error(error, format_args!("block {index}")))?;
         if !slot.is_viewed() {
             block.hide_from_forks();

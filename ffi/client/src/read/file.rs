@@ -394,7 +394,7 @@ impl FileState {
     }
 
     /// Pins the current version and returns it.
-    fn pinned(&self) -> &Version {
+    pub(crate) fn pinned(&self) -> &Version {
         loop {
             let version = self.current();
             if self.pin(version) {

@@ -34,7 +34,7 @@ impl Vfs {
         let info = self.stat_if_there(path).await?;
         let is_read_in_another_version = |node: &&Node| {
             let is_other = node.record.version.zip(info.as_ref()).is_some_and(|((key, _), info)| key != info.version);
-            node.record.handles > 0 && node.record.writers == 0 && !node.record.uses_locks && is_other
+            node.record.handles > 0 && node.record.writers == 0 && !node.record.follows_versions() && is_other
         };
         let outdated = self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|it| it.record.id);
         if let Some(node) = outdated {
@@ -131,7 +131,7 @@ impl Vfs {
         Ok(self.client.extended_attributes(&path).await?)
     }
 
-    /// One of them, or `user.citius.cached_bytes`, `user.citius.persisted` or `user.citius.pinned` as a decimal number.
+    /// One of them, or `user.citius.cached_bytes`, `.persisted`, `.pinned` or `.passthrough` as a decimal number.
     pub async fn extended_attribute(&self, id: NodeId, name: &str) -> Result<Vec<u8>> {
         if !name.starts_with(USER_PREFIX) {
             return Err(Errno::OPNOTSUPP.into());
@@ -147,6 +147,8 @@ impl Vfs {
                 let rules = self.client.cache_rules().await?;
                 rules.iter().any(|it| it.is_pinned && is_at_or_below(&path, it.path.trim_end_matches('/'))).into()
             }
+            "passthrough" if id == NodeId::ROOT => self.config.backing_files.is_available().into(),
+            "passthrough" => record.backing.is_some().into(),
             _ if record.metadata.kind() != FileType::RegularFile => return Err(Errno::NODATA.into()),
             "cached_bytes" | "persisted" if record.is_private => 0,
             "cached_bytes" => Box::pin(self.client.cached([path].into_iter())).await?.bytes,

@@ -7,8 +7,9 @@ use super::locks::LockState;
 use super::metadata::{NS_PER_MS, now_ns};
 use super::nodes::Node;
 use super::path_locks::Access;
+use super::reads::Sequences;
 use super::saved::Record;
-use super::{Call, Entry, Metadata, NewNode, NodeId, Vfs};
+use super::{BackingId, Call, Entry, Metadata, NewNode, NodeId, Vfs};
 use crate::draft::{Base, Draft, FILE_BYTES_MAX, OpenMode};
 use crate::error::{Error, Result};
 use citius_client::{Attributes, Status};
@@ -43,6 +44,15 @@ impl Handle {
     }
 }
 
+/// The result of an open.
+#[derive(Clone, Copy, Debug)]
+pub struct Opened {
+    /// The new handle.
+    pub handle: Handle,
+    /// The file that the kernel must pass it through to.
+    pub backing: Option<BackingId>,
+}
+
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpenFlags {
@@ -73,8 +83,9 @@ pub struct Write<'a> {
 #[derive(Default)]
 pub(super) struct Content {
     /// There while the node is open, but not before its first use by this process.
-    draft: Arc<RwLock<Option<Box<Draft>>>>,
+    pub(super) draft: Arc<RwLock<Option<Box<Draft>>>>,
     pub(super) locks: Mutex<LockState>,
+    pub(super) sequences: parking_lot::Mutex<Sequences>,
 }
 
 /// Exclusive access to the content of a node. Dropping it brings the node up to date, also if the call was cancelled.
@@ -87,18 +98,22 @@ pub(super) struct Editor<'a> {
 
 impl Vfs {
     /// Opens the newest version of a file. `ESTALE` asks the caller to look its path up again, and to retry.
-    pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Handle> {
+    pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Opened> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         let known = file.record()?;
         let is_current = match file.draft_if_open() {
             // Another process has opened it since the lookup. The caller does not retry twice.
-            Some(_) if flags.is_retry && !known.uses_locks => true,
+            Some(_) if flags.is_retry && !known.follows_versions() => true,
             Some(_) if path.is_none() => flags.is_retry,
             None if path.is_none() => false,
             _ => file.revalidate().await? && (flags.is_retry || file.draft()?.length() == known.metadata.length),
         };
         if !is_current {
+            if flags.can_write {
+                // No reader must get it passed through before the retry.
+                self.nodes.lock().update(id, |node| node.record.is_mutable = true)?;
+            }
             return Err(
                 if flags.is_retry && self.path((id, None)).is_none() { Errno::NOENT } else { Errno::STALE }.into()
             );
@@ -106,11 +121,12 @@ impl Vfs {
         if let Some(path) = path.filter(|_| flags.can_write || flags.truncates) {
             self.check_writable(&path).await?;
         }
+        file.choose_backing(flags).await?;
         file.add_handle(flags, call).await
     }
 
     /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
-    pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Handle)> {
+    pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let mut draft = Draft::new(&self.client, &path, None, self.create_options(), self.config.spool.clone());
         match flags.is_exclusive {
@@ -128,19 +144,9 @@ impl Vfs {
         let id = self.insert_new(&new, metadata)?;
         let mut file = self.edit(id).await?;
         *file.draft = Some(Box::new(draft));
-        let handle = file.add_handle(flags, call).await?;
+        let opened = file.add_handle(flags, call).await?;
         drop(file);
-        Ok((self.nodes.lock().get(id)?.entry(), handle))
-    }
-
-    /// Reads an open file. Returns fewer bytes than `buffer` holds only at its end.
-    pub async fn read(&self, id: NodeId, offset: u64, buffer: &mut [u8]) -> Result<usize> {
-        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
-        if let Some(draft) = &*content.draft.read().await {
-            return Ok(draft.read_at(buffer, offset).await?);
-        }
-        Ok(self.edit(id).await?.draft()?.read_at(buffer, offset).await?)
+        Ok((self.nodes.lock().get(id)?.entry(), opened))
     }
 
     /// Writes all bytes. After a failure the file is as it was last published, and none of its handles can write or close it.
@@ -155,6 +161,8 @@ impl Vfs {
         self.nodes.lock().change(id, |node| {
             node.record.metadata.touch();
             node.authors.insert(write.author);
+            node.record.is_mutable |=
+                !handle.has_truncated() && node.record.version.is_some_and(|(_, length)| length > 0);
         })
     }
 
@@ -312,7 +320,7 @@ impl Editor<'_> {
             Some(draft) => draft.newer_version().await,
             None => Box::pin(vfs.client.open(&path)).await.map(Some),
         };
-        let can_switch = self.draft.is_none() || self.record()?.uses_locks;
+        let can_switch = self.draft.is_none() || self.record()?.follows_versions();
         let newer = match newer {
             Ok(None) => return Ok(true),
             Err(error) if matches!(error.status(), Status::NotFound | Status::IsADirectory) => None,
@@ -343,6 +351,7 @@ impl Editor<'_> {
             None if self.record()?.place.is_none() || !self.revalidate().await? => return Err(Errno::STALE.into()),
             None => {}
         }
+        self.leave_to_readers()?;
         self.draft()?.set_length(length).await?;
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
@@ -353,7 +362,7 @@ impl Editor<'_> {
             Some(Box::new(Draft::new(client, path, Some(base), self.vfs.create_options(), config.spool.clone())));
     }
 
-    async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Handle> {
+    async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Opened> {
         let draft = self.draft()?;
         if flags.appends {
             draft.identify().await;
@@ -371,7 +380,10 @@ impl Editor<'_> {
                 (record.handles, record.writers) = (record.handles + 1, record.writers + u32::from(flags.can_write));
             }
             record.has_failed &= !flags.can_write;
-            Handle(u64::from(record.epoch) << 2 | u64::from(flags.truncates) << 1 | u64::from(flags.can_write))
+            record.is_mutable = flags.can_write && flags.appends || record.is_mutable && !flags.truncates;
+            let handle =
+                Handle(u64::from(record.epoch) << 2 | u64::from(flags.truncates) << 1 | u64::from(flags.can_write));
+            Opened { handle, backing: record.backing }
         })
     }
 }
@@ -394,8 +406,10 @@ impl Drop for Editor<'_> {
             }
         }
         if !nodes.get(self.id).is_ok_and(|node| node.record.handles > 0) {
+            self.vfs.close_unused_backing(&mut nodes, self.id);
             nodes.forget(self.id, 0);
             drop(nodes);
+            *self.content.sequences.lock() = Sequences::default();
             *self.draft = None;
         }
     }

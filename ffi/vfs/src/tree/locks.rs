@@ -6,6 +6,7 @@
 //! Budget: one log entry for each change, and for each locked file every five seconds.
 
 use super::files::Editor;
+use super::nodes::Node;
 use super::path_locks::Access;
 use super::{NodeId, Vfs};
 use crate::error::Result;
@@ -50,12 +51,21 @@ impl Vfs {
         if conflict(&before, &wanted).is_some() {
             return Err(Errno::AGAIN.into());
         }
-        self.nodes.lock().update(id, |node| node.record.uses_locks = true)?;
+        self.nodes.lock().update(id, |node| {
+            node.record.uses_locks = true;
+            // Readers of HDF5 take a shared `flock` on files that never change.
+            node.record.is_mutable |= wanted.is_exclusive || !wanted.is_flock;
+        })?;
         if !wanted.is_exclusive && before.iter().any(|lock| lock.excludes(&wanted)) {
             file.publish_writes().await?;
         }
         file.set_locks(with(&before, wanted)).await?;
-        let revalidated = file.revalidate().await;
+        let is_outdated = |node: &Node| node.record.backing.is_some() && node.last_path.is_some();
+        let revalidated = match file.revalidate().await {
+            // A lock promises the newest version, which a handle that is passed through cannot switch to.
+            Ok(false) if self.nodes.lock().get(id).is_ok_and(is_outdated) => Err(Errno::STALE.into()),
+            revalidated => revalidated,
+        };
         if revalidated.is_err() {
             file.set_locks(before).await?;
         }

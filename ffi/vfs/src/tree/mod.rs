@@ -6,6 +6,7 @@
 //! | `path_locks` | orders renames and deletes with the calls that use their paths |
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
 //! | `files` | handles, and the one draft that those of a file share |
+//! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
 //! | `locks` | `flock` and `fcntl` |
 //!
@@ -19,13 +20,17 @@ mod locks;
 mod metadata;
 mod names;
 mod nodes;
+mod passthrough;
 mod path_locks;
+mod reads;
 mod saved;
 
 pub use directories::DirEntry;
-pub use files::{Handle, OpenFlags, Write};
+pub use files::{Handle, OpenFlags, Opened, Write};
 pub use metadata::{Accounts, Metadata, MetadataChange};
 pub use nodes::NodeId;
+pub use passthrough::{BackingFiles, BackingId};
+pub use reads::ReadBytes;
 
 use crate::SpoolSpace;
 use crate::error::Result;
@@ -54,6 +59,8 @@ pub struct Config {
     pub users: Box<dyn Accounts>,
     /// The groups of this host.
     pub groups: Box<dyn Accounts>,
+    /// The means to pass files through.
+    pub backing_files: Box<dyn BackingFiles>,
 }
 
 /// A node with its metadata.
@@ -117,7 +124,8 @@ impl Vfs {
     /// If it cannot be read, or is of a release with another format.
     pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
         let (saved, left) = SavedNodes::open(saved, client.id())?;
-        Ok(Self {
+        let backed: Vec<_> = left.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
+        let vfs = Self {
             holder: left.header.map_or(client.id(), |header| header.holder),
             predecessor: left.header.map(|header| header.client),
             nodes: Mutex::new(Nodes::new(saved, left.records)),
@@ -126,7 +134,9 @@ impl Vfs {
             mounts_without_links: Mutex::default(),
             client,
             config,
-        })
+        };
+        backed.into_iter().for_each(|id| vfs.close_unused_backing(&mut vfs.nodes.lock(), id));
+        Ok(vfs)
     }
 
     /// Whether another process has served the mount before.

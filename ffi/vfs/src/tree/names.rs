@@ -152,7 +152,9 @@ impl Vfs {
             return Err(Errno::NOTEMPTY.into());
         }
         let mut file = self.edit(entry.node).await?;
-        if let Some(draft) = file.draft_if_open() {
+        if file.record()?.backing.is_none()
+            && let Some(draft) = file.draft_if_open()
+        {
             // A full spool must not keep users from deleting. Reads report what is missing.
             drop(Box::pin(draft.spool_base()).await);
         }

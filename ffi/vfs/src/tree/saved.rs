@@ -7,14 +7,14 @@
 //!
 //! No slot crosses a page, so a process that is killed has written all of it or nothing.
 
-use super::{Metadata, NodeId};
+use super::{BackingId, Metadata, NodeId};
 use citius_wire::{ClientId, FileKey};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const PAGE_BYTES: usize = 4096;
 const SLOTS_PER_PAGE: usize = 10;
 const SLOT_BYTES: usize = PAGE_BYTES / SLOTS_PER_PAGE;
@@ -58,6 +58,17 @@ pub(super) struct Record {
     pub(super) uses_locks: bool,
     /// Whether the kernel may have pages of another version.
     pub(super) has_stale_pages: bool,
+    /// The file that all of its handles are passed through to.
+    pub(super) backing: Option<BackingId>,
+    /// Whether it is used like a log or a database, whose readers must see changes.
+    pub(super) is_mutable: bool,
+}
+
+impl Record {
+    /// Whether its handles go on with a version that another host has published.
+    pub(super) fn follows_versions(&self) -> bool {
+        self.uses_locks && self.backing.is_none()
+    }
 }
 
 pub(super) struct SavedNodes {

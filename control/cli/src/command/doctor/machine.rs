@@ -5,6 +5,7 @@ use super::finding::Severity::{Error, Note, Warning};
 use crate::output::{counted, human_bytes, human_nanos};
 use citius_client::raw::wire::units::PAGE_BYTES;
 use citius_engine::tier::mem::Backing;
+use std::path::Path;
 use std::time::Duration;
 
 const KERNEL_MIN: (u32, u32) = (5, 19);
@@ -19,6 +20,8 @@ const HOME_FREE_BYTES_MIN: u64 = 1 << 30;
 const SYNC_TIME_MAX: Duration = Duration::from_millis(10);
 /// Reading these clocks takes a system call.
 const SLOW_CLOCKS: [&str; 3] = ["hpet", "acpi_pm", "jiffies"];
+const WITHOUT_PASSTHROUGH: &str = "files go through the page cache, which keeps a second copy";
+const PASSTHROUGH_FIX: &str = "`sudo citius fuse --allow-other --passthrough=true DIR`, on Linux 6.9 or later";
 
 /// Facts about this machine, and the limits that a process started from here would have.
 pub(super) struct Machine {
@@ -58,13 +61,27 @@ pub(super) fn diagnose(machine: &Machine) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn fuse(access: std::io::Result<()>) -> Finding {
+/// How a new mount of this user would serve files.
+pub(super) fn fuse(machine: &Machine, access: std::io::Result<()>, can_pass_through: bool) -> Finding {
+    let fact = |text| Finding::new("fuse", text);
     match access {
-        Ok(()) => Finding::new("fuse", "`citius fuse` can mount, and serves files through the page cache"),
-        Err(error) => {
-            Finding::new("fuse", "FUSE is not available").problem(Note, "`citius fuse` fails", error.to_string())
+        Err(error) => fact("FUSE is not available").problem(Note, "`citius fuse` fails", error.to_string()),
+        Ok(()) if !can_pass_through => {
+            fact("`citius fuse` can mount, but without passthrough").problem(Note, WITHOUT_PASSTHROUGH, PASSTHROUGH_FIX)
         }
+        Ok(()) if machine.hugepages_total > 0 => fact("there is no passthrough from the hugepage pool").problem(
+            Note,
+            WITHOUT_PASSTHROUGH,
+            "start the worker with `--hugepage-pool=false`",
+        ),
+        Ok(()) => fact("`citius fuse` can mount, and passes large cached files through"),
     }
+}
+
+/// How a running mount serves them.
+pub(super) fn fuse_mount(dir: &Path, has_passthrough: bool) -> Finding {
+    let fact = |state| Finding::new("fuse", format!("passthrough is {state} at {}", dir.display()));
+    if has_passthrough { fact("on") } else { fact("off").problem(Note, WITHOUT_PASSTHROUGH, PASSTHROUGH_FIX) }
 }
 
 impl Machine {

@@ -521,7 +521,10 @@ impl Session<'_> {
             bytes[0] ^= 1;
         }
         let seals = SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE | SealFlags::SEAL;
-        Ok((Mapped { length, crcs }, memory::memfd(&bytes, u64::from(length).next_multiple_of(2 << 20), seals)))
+        Ok((
+            Mapped { length, crcs, offset: 0 },
+            memory::memfd(&bytes, u64::from(length).next_multiple_of(2 << 20), seals),
+        ))
     }
 
     fn resident(&self, resident: &Resident) -> Result<ResidentReply, Failure> {

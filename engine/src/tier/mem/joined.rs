@@ -1,0 +1,241 @@
+//! A joined file: one sealed memfd with all bytes of a file, whose ranges are the memory of its blocks.
+//!
+//! ```text
+//!  JoinedFile   | block 0 | block 1 | block 2 |      has exactly the length of the file, and is shared by all shards
+//!  FilePart       shard 1   shard 0   shard 1
+//! ```
+//!
+//! No hole can be punched into a sealed memfd. So all of its pages stay granted until the last part is dropped, whose shard frees them.
+
+use super::backing::{Backing, MADV_COLLAPSE};
+use super::error::MemError;
+use super::extent::ExtentParts;
+use super::mapping::Mapping;
+use super::memfd::{Memfd, SEALS_IMMUTABLE};
+use super::pages::Pages;
+use super::pool::PagePool;
+use crate::index::verify_sectors;
+use crate::uring::Span;
+use crate::warm_restart::{HeldMemfd, Keeper, MemfdId, Record};
+use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
+use core::ops::Range;
+use rustix::fs::{self, FallocateFlags};
+use std::cell::RefCell;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// Threads that fill one memfd, and the pages for which a further one is started.
+const THREADS_MAX: usize = 8;
+const PAGES_PER_THREAD: usize = 16;
+/// The kernel refuses a seal while it uses one of the pages itself.
+const SEAL_ATTEMPTS_MAX: usize = 20;
+/// From `asm-generic/fcntl.h`; the crate libc lacks it.
+const F_SETSIG: i32 = 10;
+
+/// The memfd of a joined file. Once it has a part, the last reference must be that of a part, or its pages would stay granted.
+pub(crate) struct JoinedFile {
+    /// The only open file of the worker and its keeper. It is locked so that no shard opens another during a test for users.
+    fd: Mutex<OwnedFd>,
+    map: Mapping,
+    length: usize,
+    inode: u64,
+    held: OnceLock<HeldMemfd>,
+    is_leaving: AtomicBool,
+}
+
+// SAFETY: a mapping belongs to no thread.
+unsafe impl Send for JoinedFile {}
+// SAFETY: the mapped bytes are sealed, and all other fields are `Sync`.
+unsafe impl Sync for JoinedFile {}
+
+impl JoinedFile {
+    /// Copies blocks into a new memfd, and verifies the copy by their checksums. All but the last must consist of whole pages. Blocks
+    /// the thread.
+    ///
+    /// # Errors
+    /// `InvalidData` if a sector is corrupt; otherwise the error of the system.
+    pub(crate) fn copy_of(blocks: &[(&[u8], &[u32])], backing: Backing) -> io::Result<Self> {
+        let length: usize = blocks.iter().map(|(bytes, _)| bytes.len()).sum();
+        let fd = Memfd::create(backing, "citius-file", length)?.duplicate()?;
+        let memfd = Memfd::adopt(fd, backing, length.next_multiple_of(PAGE_BYTES));
+        fill(&memfd, blocks, length)?;
+        let mut attempts = 1..SEAL_ATTEMPTS_MAX;
+        while let Err(error) = memfd.seal(SEALS_IMMUTABLE) {
+            attempts.next().filter(|_| error.raw_os_error() == Some(libc::EBUSY)).ok_or(error)?;
+        }
+        Self::open(memfd.reopen_read_only()?.duplicate()?, None, backing)
+    }
+
+    /// Maps a sealed memfd that is open for reading only.
+    pub(super) fn open(fd: OwnedFd, held: Option<HeldMemfd>, backing: Backing) -> io::Result<Self> {
+        let stat = fs::fstat(&fd)?;
+        let length = stat.st_size as usize;
+        let map = Mapping::read_only(&Memfd::adopt(fd.try_clone()?, backing, length.next_multiple_of(PAGE_BYTES)))?;
+        let held = held.map_or_else(OnceLock::new, OnceLock::from);
+        Ok(Self { fd: Mutex::new(fd), map, length, inode: stat.st_ino, held, is_leaving: AtomicBool::new(false) })
+    }
+
+    /// Whether this system can tell when a joined file is no longer used.
+    pub(crate) fn is_supported() -> bool {
+        Memfd::create(Backing::Small, "citius-probe", 0).is_ok_and(|memfd| is_open_elsewhere(memfd.fd()).is_ok())
+    }
+
+    pub(crate) fn length(&self) -> usize {
+        self.length
+    }
+
+    pub(crate) fn page_count(&self) -> u32 {
+        self.length.div_ceil(PAGE_BYTES) as u32
+    }
+
+    pub(crate) fn inode(&self) -> u64 {
+        self.inode
+    }
+
+    /// A read-only descriptor for a client.
+    pub(crate) fn descriptor(&self) -> Result<OwnedFd, MemError> {
+        let fd = self.fd();
+        let reopened = File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()));
+        reopened.map(Into::into).map_err(MemError::system("open /proc/self/fd"))
+    }
+
+    /// Records that a part is evicted. Returns true for the first.
+    pub(crate) fn begin_eviction(&self) -> bool {
+        !self.is_leaving.swap(true, Ordering::Relaxed)
+    }
+
+    /// Whether a client, or a program on a mount, has any of it open or mapped.
+    pub(super) fn is_in_use(&self) -> bool {
+        is_open_elsewhere(&self.fd()).unwrap_or(false)
+    }
+
+    pub(super) fn hold_in(&self, keeper: &Arc<Keeper>) -> Option<MemfdId> {
+        let duplicate = self.fd().try_clone().ok()?;
+        Some(self.held.get_or_init(|| keeper.hold(duplicate)).id)
+    }
+
+    fn fd(&self) -> MutexGuard<'_, OwnedFd> {
+        self.fd.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The memory of a block in a joined file.
+pub struct FilePart {
+    pub(super) record: RefCell<Option<Record>>,
+    /// `None` only during drop.
+    file: Option<Arc<JoinedFile>>,
+    range: Range<usize>,
+    pool: PagePool,
+}
+
+impl FilePart {
+    /// The bytes at `range` of a file whose pages the cache has granted.
+    pub(crate) fn new(pool: &PagePool, file: Arc<JoinedFile>, range: Range<usize>) -> Rc<Self> {
+        assert!(range.start.is_multiple_of(PAGE_BYTES) && range.end <= file.length, "{range:?} of {}", file.length);
+        let part = Self { record: RefCell::default(), file: Some(file), range, pool: pool.clone() };
+        pool.core().add_used(part.page_count());
+        Rc::new(part)
+    }
+
+    pub(crate) fn file(&self) -> &Arc<JoinedFile> {
+        self.file.as_ref().expect("only drop takes the file")
+    }
+
+    /// Its start in the file, in bytes.
+    pub(crate) fn offset(&self) -> usize {
+        self.range.start
+    }
+
+    pub(super) fn length(&self) -> usize {
+        self.range.len()
+    }
+
+    pub(super) fn page_count(&self) -> u32 {
+        self.length().div_ceil(PAGE_BYTES) as u32
+    }
+
+    pub(super) fn span(self: &Rc<Self>, range: Range<usize>) -> Span {
+        assert!(range.start <= range.end && range.end <= self.length(), "bytes {range:?} of {}", self.length());
+        // SAFETY: the range lies within the file, which is complete, sealed, and mapped while the span holds this part.
+        unsafe {
+            Span::new(self.file().map.start().add(self.offset() + range.start), range.len(), Rc::clone(self) as _)
+        }
+    }
+}
+
+impl Drop for FilePart {
+    fn drop(&mut self) {
+        let pool = self.pool.core();
+        pool.remove_used(self.page_count());
+        let Some(file) = self.file.take().and_then(Arc::into_inner) else { return };
+        let count = file.page_count();
+        let mut pages = Pages::new(count);
+        pages.begin_change(0..count);
+        pages.finish_change(0..count, true);
+        let fd = file.fd.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let memfd = Memfd::adopt(fd, pool.backing(), file.map.bytes());
+        pool.add_used(count);
+        pool.retire(ExtentParts { memfd, map: Some(file.map), pages, held: file.held.into_inner() }, false);
+    }
+}
+
+/// Goes page by page, so that each is still in the CPU's cache when it is written and verified.
+fn fill(memfd: &Memfd, blocks: &[(&[u8], &[u32])], length: usize) -> io::Result<()> {
+    let (map, fd, backing) = (Mapping::writable(memfd)?, &**memfd.fd(), memfd.backing());
+    // SAFETY: the new memfd has `length` bytes and cannot shrink, nothing else refers to it, and the slice ends before `map`.
+    let target = unsafe { core::slice::from_raw_parts_mut(map.start().as_ptr(), length) };
+    // A mapping in a child process would prevent the seal.
+    advise(target, libc::MADV_DONTFORK)?;
+    let sources =
+        blocks.iter().flat_map(|(bytes, crcs)| bytes.chunks(PAGE_BYTES).zip(crcs.chunks(PAGE_BYTES / SECTOR_BYTES)));
+    let pages = Mutex::new(target.chunks_mut(PAGE_BYTES).zip(sources).enumerate());
+    let next = || pages.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = || -> io::Result<()> {
+        while let Some((number, (page, (source, crcs)))) = next() {
+            if backing == Backing::Collapsed {
+                // The kernel does not collapse an empty range. If it has no hugepage, small pages do.
+                let _ = fs::fallocate(fd, FallocateFlags::empty(), (number * PAGE_BYTES) as u64, 1);
+                let _ = advise(page, MADV_COLLAPSE);
+            }
+            advise(page, libc::MADV_POPULATE_WRITE)?;
+            page.copy_from_slice(source);
+            let corrupt = |_| io::Error::new(io::ErrorKind::InvalidData, "a sector does not match its checksum");
+            verify_sectors(page, crcs).map_err(corrupt)?;
+        }
+        Ok(())
+    };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let count = (length / PAGE_BYTES / PAGES_PER_THREAD).min(cores).min(THREADS_MAX);
+    std::thread::scope(|scope| {
+        let others: Vec<_> = (1..count).flat_map(|_| std::thread::Builder::new().spawn_scoped(scope, work)).collect();
+        work()?;
+        others.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+fn advise(bytes: &mut [u8], advice: i32) -> io::Result<()> {
+    // SAFETY: the range is mapped, and no advice of this module changes its content.
+    let result = unsafe { libc::madvise(bytes.as_mut_ptr().cast(), bytes.len(), advice) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// The kernel grants a write lease only to the sole open file of an inode. A lock, as for other blocks, would miss the files that
+/// FUSE passthrough opens, whose mappings outlive all descriptors.
+fn is_open_elsewhere(fd: &OwnedFd) -> io::Result<bool> {
+    // SAFETY: the descriptor is open, and these commands take an integer.
+    let control = |command, argument: i32| match unsafe { libc::fcntl(fd.as_raw_fd(), command, argument) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    };
+    // An open during the lease would send SIGIO, which ends a process. SIGURG is ignored.
+    control(F_SETSIG, libc::SIGURG)?;
+    match control(libc::F_SETLEASE, libc::F_WRLCK) {
+        Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,106 @@
+//! Files whose blocks are joined into one memfd.
+
+use crate::cluster::{BLOCK_BYTES, Cluster, MEMORY_BYTES, noise, unique_noise, wait_until};
+use crate::peer::Peer;
+use crate::reads::flip_first_bit_of_block;
+use citius_wire::{Free, Handle, Map, MapFile, MapMode, ReadAhead, Resident, Status};
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+/// Two blocks, of which the second ends within a sector.
+const LENGTH: usize = (25 << 20) + 5;
+const JOINED_BYTES: u64 = 26 << 20;
+
+fn cache(cluster: &Cluster, peer: &mut Peer, name: &str, bytes: &[u8]) -> Handle {
+    let handle = peer.attach(&cluster.put(name, bytes));
+    for offset in (0..bytes.len() as u64).step_by(BLOCK_BYTES as usize) {
+        peer.ask(&ReadAhead { handle, offset, length: u32::MAX }).unwrap();
+    }
+    handle
+}
+
+fn join(peer: &mut Peer, handle: Handle) -> File {
+    peer.ask(&MapFile { handle }).unwrap();
+    peer.descriptor().into()
+}
+
+fn content(mut file: &File) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+fn inode(file: &File) -> u64 {
+    file.metadata().unwrap().ino()
+}
+
+#[test]
+fn a_joined_file_is_the_memory_of_its_blocks() {
+    let (cluster, bytes) = (Cluster::start(), noise(LENGTH, 1));
+    let mut peer = cluster.unix();
+    let handle = cache(&cluster, &mut peer, "f", &bytes);
+    let (file, second) = (join(&mut peer, handle), &bytes[BLOCK_BYTES as usize..]);
+    assert!(content(&file) == bytes && peer.read(handle, BLOCK_BYTES.into(), 4096).unwrap() == second[..4096]);
+    assert_eq!((inode(&join(&mut peer, handle)), cluster.counters().memory_used_bytes), (inode(&file), JOINED_BYTES));
+    let writable = File::options().write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    assert!(writable.and_then(|file| file.write_at(b"x", 0)).is_err());
+
+    let map = Map { handle, index: 1, mode: MapMode::Resident, accepts_offset: true };
+    assert_eq!((peer.ask(&map).unwrap().offset, inode(&peer.descriptor().into())), (BLOCK_BYTES.into(), inode(&file)));
+    // A client of the previous release expects the block at the start of its memfd.
+    peer.ask(&Map { accepts_offset: false, ..map }).unwrap();
+    assert!(content(&peer.descriptor().into()).starts_with(second));
+}
+
+#[test]
+fn incomplete_corrupt_and_too_large_files_are_not_joined() {
+    let (cluster, bytes) = (Cluster::start(), unique_noise(LENGTH));
+    let mut peer = cluster.unix();
+    let handle = peer.attach(&cluster.put("incomplete", &noise(LENGTH, 2)));
+    peer.ask(&ReadAhead { handle, offset: 0, length: 1 << 20 }).unwrap();
+    assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NotFound);
+    assert_eq!(cluster.counters().fetched_bytes, 1 << 20);
+
+    let handle = cache(&cluster, &mut peer, "corrupt", &bytes);
+    flip_first_bit_of_block(&bytes[BLOCK_BYTES as usize..][..16]);
+    // The second attempt has room only if the first has given its pages back.
+    for _ in 0..2 {
+        assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::Corrupt);
+    }
+
+    let handle = cache(&cluster, &mut peer, "large", &noise(MEMORY_BYTES as usize / 2 + 1, 3));
+    assert_eq!(peer.ask(&MapFile { handle }).unwrap_err().status, Status::NoSpace);
+    assert_eq!(cluster.counters().evictions, 0);
+}
+
+#[test]
+fn old_blocks_and_a_freed_file_count_while_they_are_open() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let handle = cache(&cluster, &mut peer, "f", &noise(LENGTH, 4));
+    peer.ask(&Map { handle, index: 0, mode: MapMode::Resident, accepts_offset: true }).unwrap();
+    let (block, file) = (peer.descriptor(), join(&mut peer, handle));
+    // As FUSE passthrough does.
+    let reopened = File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap();
+    drop(file);
+    peer.ask(&Free { handle }).unwrap();
+    assert_eq!(cluster.counters().memory_used_bytes, JOINED_BYTES + u64::from(BLOCK_BYTES));
+    drop((block, reopened));
+    wait_until("the memory is free", || cluster.counters().memory_used_bytes == 0);
+}
+
+#[test]
+fn a_joined_file_is_evicted_as_a_whole_and_gives_all_pages_back() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let joined = cache(&cluster, &mut peer, "joined", &noise(LENGTH, 5));
+    drop(join(&mut peer, joined));
+    let half = noise(MEMORY_BYTES as usize / 2, 6);
+    let older = cache(&cluster, &mut peer, "older", &half);
+    // By itself, this block would now outlast the other file.
+    peer.read(joined, 0, 4096).unwrap();
+    let newer = cache(&cluster, &mut peer, "newer", &half);
+    assert_eq!([joined, older, newer].map(|handle| peer.ask(&Resident { handle }).unwrap().blocks.len()), [0, 2, 2]);
+}

@@ -1,0 +1,147 @@
+"""Passthrough, and reads without it."""
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import mmap
+import os
+import random
+import shutil
+import sqlite3
+import subprocess
+from pathlib import Path
+
+import pytest
+import servers
+from conftest import on_a_folder, raises, shell, stopped, wait_until
+
+MIB = 1 << 20
+DATA = random.randbytes(9 * MIB + 5)
+
+
+def is_passed_through(file):
+    return os.getxattr(file.fileno(), "user.citius.passthrough") == b"1"
+
+
+def joined_files(cluster):
+    """The inodes of the memfds that the worker has for whole files."""
+    maps = Path(f"/proc/{int((cluster.home / 'lock').read_text())}/maps").read_text()
+    return {line.split()[4] for line in maps.splitlines() if "memfd:citius-file" in line}
+
+
+@pytest.fixture
+def cached(cluster, directory, tmp_path):
+    """Creates a file that is in the cache, and that no mount has seen."""
+
+    def create(name, data=DATA):
+        (tmp_path / name).write_bytes(data)
+        cluster.run("cp", f"file:{tmp_path / name}", f"{directory}/{name}")
+        cluster.run("load", f"{directory}/{name}")
+
+    return create
+
+
+def test_a_cached_file_is_read_without_the_server_and_outlives_it(here, cached):
+    cached("f")
+    with open(here / "f", "rb", buffering=0) as file:
+        assert is_passed_through(file)
+        with stopped(here.server()):
+            assert os.pread(file.fileno(), 2 * len(DATA), 0) == DATA
+        here.kill_server()
+        assert (here / "f").read_bytes() == DATA
+        os.unlink(here / "f")
+        with mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE) as memory:
+            memory[0] ^= 1
+            assert memory[1:] == DATA[1:] and file.read() == DATA
+
+
+@on_a_folder
+def test_the_worker_frees_a_file_only_after_its_last_mapping(here, cluster, directory, cached):
+    cached("cat", Path(shutil.which("cat")).read_bytes() + DATA)
+    (here / "cat").chmod(0o755)
+    before = joined_files(cluster)
+    assert shell("echo runs | ./cat", here.path) == "runs\n"
+    (inode,) = joined_files(cluster) - before
+    # Python's own mmap keeps a descriptor.
+    libc = ctypes.CDLL(None)
+    libc.mmap.restype = ctypes.c_void_p
+    with open(here / "cat", "rb") as file:
+        address = libc.mmap(None, ctypes.c_size_t(4), mmap.PROT_READ, mmap.MAP_SHARED, file.fileno(), ctypes.c_long(0))
+        here.kill_server()
+    cluster.run("free", f"{directory}/cat")
+    assert inode in joined_files(cluster) and ctypes.string_at(address, 4) == b"\x7fELF"
+    libc.munmap(ctypes.c_void_p(address), ctypes.c_size_t(4))
+    wait_until(lambda: inode not in joined_files(cluster))
+
+
+@on_a_folder
+@pytest.mark.parametrize("change", ["echo more >>f", "echo new >f", "perl -e 'truncate q(f), 5 or die'"])
+def test_a_writer_is_not_held_up_by_a_reader_that_is_passed_through(here, cached, tmp_path, change):
+    cached("f")
+    with open(here / "f", "rb") as old:
+        assert is_passed_through(old)
+        shell(change, here.path), shell(change, tmp_path)
+        assert (here / "f").read_bytes() == (tmp_path / "f").read_bytes() and old.read() == DATA
+        with raises(errno.ESTALE):
+            fcntl.flock(old, fcntl.LOCK_SH)
+
+
+@on_a_folder
+def test_readers_of_a_log_and_of_a_database_see_changes(here, there, cached, tmp_path):
+    cached("log")
+    shell("echo one >>log", here.path)
+    with open(here / "log", "rb") as log:
+        log.seek(0, os.SEEK_END)
+        shell("echo two >>log", here.path)
+        assert log.read() == b"two\n"
+    with contextlib.closing(sqlite3.connect(tmp_path / "source")) as source:
+        source.executescript(f"create table t (b); insert into t values (zeroblob({len(DATA)}))")
+    cached("db", (tmp_path / "source").read_bytes())
+    with contextlib.closing(sqlite3.connect(f"file:{here / 'db'}?mode=ro", uri=True)) as reader:
+        assert reader.execute("select count(*) from t").fetchall() == [(1,)]
+        with contextlib.closing(sqlite3.connect(there / "db")) as writer:
+            writer.executescript("insert into t values (1)")
+        assert reader.execute("select count(*) from t").fetchall() == [(2,)]
+
+
+@on_a_folder
+def test_passthrough_can_be_turned_off_and_doctor_says_so(here, fuse, cluster, cached):
+    plain = fuse("--passthrough=false")
+    cached("f")
+    with open(here / "f", "rb") as passed, open(plain / "f", "rb") as file:
+        assert is_passed_through(passed) and not is_passed_through(file) and file.read() == DATA
+    said = subprocess.run([cluster.program, "doctor"], capture_output=True, text=True).stdout
+    assert f"passthrough is on at {here.path}" in said and f"passthrough is off at {plain.path}" in said
+
+
+def test_a_file_of_several_shards_stays_joined_through_a_restart(tmp_path, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    (tmp_path / "f").write_bytes(DATA * 15)
+    inodes, flags = [], ["--shards=2", "--hugepage-pool=false"]
+    try:
+        for is_first in True, False:
+            with servers.citius_local(tmp_path, 512, *flags, keep_memory="10m") as local, contextlib.ExitStack() as stack:
+                if is_first:
+                    local.run("cp", f"file:{tmp_path}/f", "/f"), local.run("load", "/f")
+                for name, flag in ("passed", "true"), ("plain", "false"):
+                    local.run("fuse", tmp_path / name, "--background", f"--passthrough={flag}", f"--log-file={tmp_path}/log")
+                    stack.callback(shell, f"umount --lazy {name}", tmp_path)
+                    shell(f"cmp f {name}/f", tmp_path)
+                inodes.append(joined_files(local))
+            (local.home / "endpoint").unlink()
+    finally:
+        # The keeper ends without its socket.
+        [path.unlink() for path in tmp_path.glob("home/**/keeper.sock")]
+    assert len(inodes[0]) == 1 and inodes[0] == inodes[1]
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_cold_file_is_fetched_ahead_of_reads_that_overtake_each_other(here, bucket, directory):
+    bucket.put_object(Key=directory.removeprefix("/s3/") + "/f", Body=DATA)
+    os.listdir(here.path)
+    with open(os.open(here / "f", os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file:
+        for offset in [(number ^ 1) * 4096 for number in range(6)]:
+            assert os.pread(file.fileno(), 4096, offset) == DATA[offset : offset + 4096]
+        wait_until(lambda: int(os.getxattr(here / "f", "user.citius.cached_bytes")) >= MIB)
+        assert int(os.getxattr(here / "f", "user.citius.cached_bytes")) < 2 * MIB and not is_passed_through(file)
