@@ -59,6 +59,7 @@ pub use mapped::file_map::FileMap;
 pub use mapped::view::View;
 pub use namespace::MountOptions;
 pub use namespace::listing::AsyncListing;
+pub use namespace::watch::Lease;
 pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
 pub use stats::ClientStats;
 pub use transfer::residency::{Cached, EvictionMark};

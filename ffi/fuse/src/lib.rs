@@ -13,6 +13,8 @@
 //! | `operations` | each request as a call of the `Vfs` |
 //! | `protocol` | the bytes of requests and replies |
 //! | `passthrough` | the kernel's table of backing files |
+//! | `recalls` | empties the kernel's caches when their leases end |
+//! | `spin` | polls briefly for the next request |
 //! | `interrupts` | which signals end a call |
 //! | `accounts` | users and groups of this host |
 //!
@@ -25,7 +27,9 @@ mod mount;
 mod operations;
 mod passthrough;
 mod protocol;
+mod recalls;
 mod server;
+mod spin;
 mod supervisor;
 
 pub use citius_vfs::SpoolSpace;

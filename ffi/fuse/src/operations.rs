@@ -3,7 +3,9 @@
 use crate::protocol::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
 use crate::server::Server;
 use citius_rpc::{Backoff, System};
-use citius_vfs::{Entry, Error, Handle, MetadataChange, NewNode, NodeId, OpenFlags, Opened, ReadBytes, Write};
+use citius_vfs::{
+    Entry, Error, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, ReadBytes, Write,
+};
 use citius_wire::Lock;
 use core::time::Duration;
 use futures::FutureExt;
@@ -21,6 +23,7 @@ const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 10 | 1 << 13 | 1 << 18
 /// `INIT_EXT`: a second word of features follows.
 const MORE_FEATURES: u32 = 1 << 30;
 /// In the second word.
+const FEATURE_EXPIRE_ONLY: u32 = 1 << 3;
 const FEATURE_PASSTHROUGH: u32 = 1 << 5;
 /// Backing files are in no stacked file system, so an overlay can still lie on the mount.
 const STACK_DEPTH: u32 = 1;
@@ -28,6 +31,8 @@ const STACK_DEPTH: u32 = 1;
 const BACKGROUND_REQUESTS_MAX: u16 = 256;
 const OPEN_DIRECT_IO: u32 = 1;
 const OPEN_KEEP_CACHE: u32 = 2;
+const OPEN_CACHE_DIRECTORY: u32 = 1 << 3;
+const OPEN_NO_FLUSH: u32 = 1 << 5;
 const OPEN_PASSTHROUGH: u32 = 1 << 7;
 const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
@@ -69,6 +74,7 @@ impl Server {
             Opcode::GetXattr | Opcode::ListXattr => self.get_extended(request).boxed(),
             Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(request).boxed(),
             Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(request, signalled).boxed(),
+            Opcode::OpenDir => self.open_directory(node).boxed(),
             Opcode::ReadDirPlus => self.read_directory(node, arguments).boxed(),
             _ => ready(self.answer_at_once(request)).boxed(),
         }
@@ -80,13 +86,15 @@ impl Server {
             Opcode::Init => {
                 let [_, _, _, offered] = arguments.u32s()?;
                 let [more] = if offered & MORE_FEATURES == 0 { [0] } else { arguments.u32s()? };
+                if more & FEATURE_EXPIRE_ONLY != 0 {
+                    self.enable_leases();
+                }
                 let passthrough = if self.wants_passthrough { more & FEATURE_PASSTHROUGH } else { 0 };
                 let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & (FEATURES | MORE_FEATURES)]);
                 let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
                 Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[passthrough, STACK_DEPTH]).u32s(&[0; 6]))
             }
             Opcode::StatFs => Ok(reply.u64s(&[FREE_BLOCKS; 5]).u32s(&[4096, 255, 4096]).u32s(&[0; 7])),
-            Opcode::OpenDir => Ok(reply.u64s(&[self.vfs.open_directory(), 0])),
             Opcode::ReleaseDir => {
                 self.vfs.release_directory(arguments.u64s::<1>()?[0]);
                 Ok(reply)
@@ -166,7 +174,7 @@ impl Server {
         }
     }
 
-    async fn rename(&self, request: &Request) -> Answer {
+    async fn rename(self: &Arc<Self>, request: &Request) -> Answer {
         let mut arguments = request.arguments();
         let [directory] = arguments.u64s()?;
         let [flags, _] = if request.opcode == Opcode::Rename2 { arguments.u32s()? } else { [0; 2] };
@@ -174,7 +182,9 @@ impl Server {
             return Err(Errno::INVAL.into());
         }
         let (from, to) = ((request.node, arguments.name()?), (NodeId(directory), arguments.name()?));
-        self.vfs.rename(from, to, flags == 0, request.call()).await.map(|()| Reply::default())
+        self.vfs.rename(from, to, flags == 0, request.call()).await?;
+        self.drop_names(self.vfs.moved_lease(to.0, to.1).into_iter().collect());
+        Ok(Reply::default())
     }
 
     async fn open(self: &Arc<Self>, request: &Request) -> Answer {
@@ -291,18 +301,18 @@ impl Server {
                 }
                 self.vfs.unlock(node, lock).await?
             }
-            Opcode::SetLock => self.vfs.try_lock(node, lock).await?,
-            _ => self.wait_for_lock(node, lock, signalled).await?,
+            Opcode::SetLock => self.vfs.try_lock(node, Handle(handle), lock).await?,
+            _ => self.wait_for_lock(node, Handle(handle), lock, signalled).await?,
         }
         self.drop_stale_pages(node).await;
         Ok(Reply::default())
     }
 
     /// Any signal ends the wait, because programs limit it by an alarm.
-    async fn wait_for_lock(&self, node: NodeId, lock: Lock, signalled: &Notify) -> Result<(), Error> {
+    async fn wait_for_lock(&self, node: NodeId, handle: Handle, lock: Lock, signalled: &Notify) -> Result<(), Error> {
         let mut backoff = LOCK_BACKOFF;
         loop {
-            match self.vfs.try_lock(node, lock).await {
+            match self.vfs.try_lock(node, handle, lock).await {
                 Err(Error::Refused(Errno::AGAIN)) => {}
                 result => return result,
             }
@@ -322,6 +332,16 @@ impl Server {
         }
     }
 
+    async fn open_directory(&self, node: NodeId) -> Answer {
+        let (handle, cache) = self.vfs.open_directory(node).await?;
+        let mode = match cache {
+            ListingCache::Bypass => 0,
+            ListingCache::Refill => OPEN_CACHE_DIRECTORY,
+            ListingCache::Keep => OPEN_CACHE_DIRECTORY | OPEN_KEEP_CACHE,
+        };
+        Ok(Reply::default().u64s(&[handle]).u32s(&[mode, 0]))
+    }
+
     async fn read_directory(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([handle, offset], [room]) = (arguments.u64s()?, arguments.u32s()?);
         let mut used = 0;
@@ -338,7 +358,7 @@ impl Server {
     }
 
     /// The kernel first writes those that were changed through a mapping.
-    async fn drop_pages(self: &Arc<Self>, node: NodeId) {
+    pub(crate) async fn drop_pages(self: &Arc<Self>, node: NodeId) {
         let server = Arc::clone(self);
         drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await);
     }
@@ -366,5 +386,5 @@ fn opened(reply: Reply, file: Opened, flags: OFlags) -> Reply {
         None if flags.contains(OFlags::WRONLY) => (OPEN_KEEP_CACHE | OPEN_DIRECT_IO, 0),
         None => (OPEN_KEEP_CACHE, 0),
     };
-    reply.u64s(&[file.handle.0]).u32s(&[mode, backing])
+    reply.u64s(&[file.handle.0]).u32s(&[mode | if file.needs_flush { 0 } else { OPEN_NO_FLUSH }, backing])
 }

@@ -8,6 +8,7 @@
 use citius_client::View;
 use citius_vfs::{Call, DirEntry, Entry, NodeId};
 use core::time::Duration;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
@@ -25,7 +26,10 @@ pub(crate) const NS_PER_SECOND: u64 = 1_000_000_000;
 /// Marks the `unique` of a request that an earlier server has read too.
 const RESENT: u64 = 1 << 63;
 const NOTIFY_INVALIDATE_INODE: i32 = 2;
+const NOTIFY_INVALIDATE_ENTRY: i32 = 3;
 const NOTIFY_RESEND: i32 = 7;
+/// The name is looked up again at its next use. Otherwise it would count as deleted, also for a working directory or a mount on it.
+const EXPIRE_ONLY: u32 = 1;
 
 macro_rules! opcodes {
     ($($name:ident = $number:literal),*) => {
@@ -102,8 +106,14 @@ impl<'a> Fields<'a> {
 }
 
 /// The result of a request: its own bytes, and then those in the memory of a worker.
-#[derive(Default)]
 pub(crate) struct Reply(Vec<u8>, Option<View>);
+
+impl Default for Reply {
+    /// Has room for the usual replies, so that none is moved while it grows.
+    fn default() -> Self {
+        Vec::with_capacity(ENTRY_BYTES).into()
+    }
+}
 
 impl From<Vec<u8>> for Reply {
     fn from(bytes: Vec<u8>) -> Self {
@@ -133,8 +143,9 @@ impl Reply {
         self
     }
 
-    /// `fuse_entry_out`, which the kernel may cache for `valid`.
+    /// `fuse_entry_out`, which the kernel may cache for `valid`, or for its lease.
     pub(crate) fn entry(self, entry: &Entry, valid: Duration) -> Self {
+        let valid = valid.max(entry.leased_for);
         let both = [valid, if entry.is_draft { Duration::ZERO } else { valid }];
         let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
         reply.u32s(&both.map(|time| time.subsec_nanos())).stat(entry)
@@ -142,7 +153,7 @@ impl Reply {
 
     /// `fuse_attr_out`.
     pub(crate) fn attributes(self, entry: &Entry, valid: Duration) -> Self {
-        let valid = if entry.is_draft { Duration::ZERO } else { valid };
+        let valid = if entry.is_draft { Duration::ZERO } else { valid.max(entry.leased_for) };
         self.u64s(&[valid.as_secs()]).u32s(&[valid.subsec_nanos(), 0]).stat(entry)
     }
 
@@ -193,6 +204,11 @@ impl Device {
         Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
     }
 
+    /// Whether [`Device::receive`] would return at once.
+    pub(crate) fn is_ready(&self) -> bool {
+        poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
+    }
+
     pub(crate) fn reply(&self, unique: u64, result: Result<Reply, Errno>) -> io::Result<()> {
         match result {
             Ok(reply) => self.send(0, unique, &reply),
@@ -210,6 +226,14 @@ impl Device {
         let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
         // It fails if the kernel has forgotten the node.
         drop(self.send(NOTIFY_INVALIDATE_INODE, 0, &range));
+    }
+
+    /// Ends the lifetime of a cached name. Waits for the calls in its directory.
+    pub(crate) fn expire_name(&self, parent: NodeId, name: &str) {
+        let mut entry = Reply::default().u64s(&[parent.0]).u32s(&[name.len() as u32, EXPIRE_ONLY]);
+        entry.0.extend(name.bytes().chain([0]));
+        // It fails if the kernel has forgotten the name.
+        drop(self.send(NOTIFY_INVALIDATE_ENTRY, 0, &entry));
     }
 
     fn send(&self, code: i32, unique: u64, Reply(body, view): &Reply) -> io::Result<()> {

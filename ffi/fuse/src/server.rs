@@ -7,6 +7,8 @@ use crate::accounts::HostAccounts;
 use crate::interrupts::until_stop_is_wanted;
 use crate::passthrough::KernelBackingFiles;
 use crate::protocol::{Device, Opcode, Request};
+use crate::recalls::DIRECTORIES_MAX;
+use crate::spin::Spin;
 use citius_client::{AsyncClient, NamespacePath, WriteType};
 use citius_vfs::{NodeId, SpoolSpace, Vfs};
 use core::panic::AssertUnwindSafe;
@@ -20,7 +22,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 /// Longer reads and writes are copied by other threads.
 const INLINE_BYTES_MAX: u32 = 128 << 10;
@@ -35,7 +37,7 @@ pub struct ServerConfig {
     pub write_type: WriteType,
     /// Room for files that are not written in order.
     pub spool: SpoolSpace,
-    /// How long the kernel answers `stat` by itself.
+    /// How long the kernel answers `stat` by itself without a lease.
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
@@ -48,6 +50,7 @@ pub(crate) struct Server {
     pub(crate) wants_passthrough: bool,
     /// The threads whose last open has got `ESTALE`, and when.
     pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
+    pub(crate) recall_turns: Semaphore,
     calls: Mutex<Calls>,
 }
 
@@ -55,6 +58,8 @@ pub(crate) struct Server {
 struct Calls {
     /// By their `unique`. The kernel bounds them: each has a thread, or is one of few in the background.
     running: HashMap<u64, (Opcode, Arc<Notify>)>,
+    /// Notifications that may wait for a request. The process could not end while that is unanswered.
+    notifications: usize,
     /// Further requests are left to the next server.
     is_closed: bool,
 }
@@ -74,19 +79,24 @@ pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> 
     let vfs =
         Vfs::new(client, citius_vfs::Config { root, write_type, spool, users, groups, backing_files }, saved.into())?;
     let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
-    let server = Arc::new(Server { vfs, device, attribute_timeout, wants_passthrough, stale_opens, calls });
+    let recall_turns = Semaphore::new(DIRECTORIES_MAX);
+    let server =
+        Arc::new(Server { vfs, device, attribute_timeout, wants_passthrough, stale_opens, recall_turns, calls });
     if server.vfs.is_taken_over() {
         if let Err(error) = server.vfs.abort_lost_drafts().await {
             tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
         }
         let too_old = |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
         server.device.resend().map_err(too_old)?;
+        // That kernel can also expire names.
+        server.enable_leases();
     }
     let reader = Arc::clone(&server);
     tokio::select! {
         unmounted = tokio::task::spawn_blocking(move || reader.read_requests()) => unmounted??,
         () = terminate.recv().then(|_| server.retire()) => return Ok(()),
         () = server.vfs.renew_locks() => {}
+        () = server.follow_recalls() => {}
     }
     server.close_when(|| true).await;
     server.vfs.finish().await.map_err(io::Error::other)
@@ -94,7 +104,7 @@ pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> 
 
 impl Server {
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        let mut buffer = Vec::new();
+        let (mut buffer, mut spin) = (Vec::new(), Spin::default());
         while let Some(request) = self.device.receive(&mut buffer)? {
             let mut arguments = request.arguments();
             match request.opcode {
@@ -112,8 +122,11 @@ impl Server {
                 Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => {
                     self.begin(request, false)
                 }
+                // Python sends an ioctl for each file that it opens.
+                Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
                 _ => self.begin(request, true),
             }
+            spin.until(|| self.device.is_ready());
         }
         Ok(())
     }
@@ -161,6 +174,16 @@ impl Server {
         self.calls.lock().running.remove(&request.unique);
     }
 
+    /// Sends a notification that may wait for requests, unless these are left to the next server.
+    pub(crate) fn unless_closed(&self, notify: impl FnOnce()) {
+        let mut calls = self.calls.lock();
+        if !calls.is_closed {
+            calls.notifications += 1;
+            parking_lot::MutexGuard::unlocked(&mut calls, notify);
+            calls.notifications -= 1;
+        }
+    }
+
     async fn retire(&self) {
         if self.vfs.has_drafts() {
             tracing::warn!(
@@ -172,12 +195,14 @@ impl Server {
 
     /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
     async fn close_when(&self, can_end: impl Fn() -> bool) {
-        use Opcode::{GetAttr, Lookup, Read, ReadDirPlus, WaitForLock};
+        use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock};
         let try_to_close = || {
             let mut calls = self.calls.lock();
-            let is_idle =
-                calls.running.values().all(|it| [GetAttr, Lookup, Read, ReadDirPlus, WaitForLock].contains(&it.0));
-            calls.is_closed = is_idle && can_end();
+            let is_idle = calls
+                .running
+                .values()
+                .all(|it| [GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock].contains(&it.0));
+            calls.is_closed = is_idle && calls.notifications == 0 && can_end();
             calls.is_closed
         };
         while !try_to_close() {

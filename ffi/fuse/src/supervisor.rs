@@ -9,13 +9,15 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Keeps a server that crashes at its start from taking a whole core.
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
+/// How often it looks whether the server is stuck, which no signal tells.
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
 pub struct Supervisor {
@@ -25,6 +27,8 @@ pub struct Supervisor {
     device: File,
     command: Command,
     server: Child,
+    /// Earlier servers, until they are reaped.
+    replaced: Vec<Child>,
 }
 
 impl Supervisor {
@@ -38,7 +42,7 @@ impl Supervisor {
         let device = mount(dir, options)?;
         let server =
             device.try_clone().and_then(|input| command.stdin(input).spawn()).inspect_err(|_| drop(unmount(dir)))?;
-        Ok(Self { dir: dir.to_owned(), number: device_number(dir), device, command, server })
+        Ok(Self { dir: dir.to_owned(), number: device_number(dir), device, command, server, replaced: Vec::new() })
     }
 
     /// Replaces each server that ends, and returns after an unmount. Needs tokio, and can be cancelled.
@@ -58,7 +62,7 @@ impl Supervisor {
                 tracing::warn!(%status, "the server of the mount has died; files that were being written fail with EIO");
                 tokio::time::sleep(RESTART_INTERVAL).await;
             }
-            self.server = self.command.spawn()?;
+            self.replaced.push(core::mem::replace(&mut self.server, self.command.spawn()?));
         }
     }
 
@@ -80,17 +84,20 @@ impl Supervisor {
     }
 
     fn unmount(&mut self) -> io::Result<()> {
-        let is_ours = !self.is_unmounted()? && self.number.is_some() && self.number.take() == device_number(&self.dir);
+        let is_ours = !self.is_unmounted()? && self.number.is_some() && self.number == device_number(&self.dir);
         if is_ours { unmount(&self.dir) } else { Ok(()) }
     }
 
     async fn end_of_server(&mut self) -> io::Result<ExitStatus> {
         let mut ended = signal(SignalKind::child())?;
         loop {
+            self.replaced.retain_mut(|server| matches!(server.try_wait(), Ok(None)));
             if let Some(status) = self.server.try_wait()? {
                 return Ok(status);
             }
-            ended.recv().await;
+            if tokio::time::timeout(STUCK_CHECK_INTERVAL, ended.recv()).await.is_err() && is_stuck(&self.server) {
+                return Ok(ExitStatus::from_raw(Signal::KILL.as_raw()));
+            }
         }
     }
 
@@ -105,5 +112,24 @@ impl Drop for Supervisor {
     fn drop(&mut self) {
         drop(self.unmount());
         drop(self.server.kill());
+        // A stuck server would keep the device open, and its callers waiting.
+        if let Some(minor) = self.number.as_ref().and_then(|number| number.strip_prefix("0:"))
+            && matches!(self.is_unmounted(), Ok(false))
+        {
+            drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
+        }
     }
+}
+
+/// Whether a server has died, but cannot end: a thread of it waits in a notification for a call that only the next server can answer.
+/// Linux 7.3 ends that wait at a fatal signal; older kernels may not.
+fn is_stuck(server: &Child) -> bool {
+    let state = |task: &Path| std::fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next();
+    let process = PathBuf::from(format!("/proc/{}", server.id()));
+    if state(&process) != Some('Z') {
+        return false;
+    }
+    let threads = process.join("task").read_dir().into_iter().flatten().flatten();
+    let left: Vec<_> = threads.filter_map(|thread| state(&thread.path())).filter(|state| *state != 'Z').collect();
+    !left.is_empty() && left.iter().all(|state| *state == 'D')
 }

@@ -81,3 +81,15 @@ def test_an_unlock_publishes_mapped_writes(here, there):
             memory[0] += 1
             fcntl.flock(file, fcntl.LOCK_UN)
     assert (here / "f").read_bytes() == b"\6"
+
+
+@on_a_folder
+def test_a_reader_closes_without_the_server_and_its_lock_ends_all_the_same(here, stored):
+    (stored() / "f").write_text("x")
+    with open(here / "f") as reader, open(here / "f", "r+") as writer:
+        fcntl.lockf(reader, fcntl.LOCK_SH)
+        other = [sys.executable, "-c", f"import fcntl; fcntl.lockf(0, {TRY})"]
+        assert subprocess.run(other, stdin=writer, stderr=subprocess.DEVNULL).returncode == 1
+        with stopped(here.server()):
+            reader.close()
+        subprocess.run(other, stdin=writer, check=True)

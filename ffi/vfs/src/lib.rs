@@ -15,6 +15,6 @@ mod tree;
 pub use draft::{BlockingDraft, Draft, OpenMode, SpoolSpace};
 pub use error::Error;
 pub use tree::{
-    Accounts, BackingFiles, BackingId, Call, Config, DirEntry, Entry, Handle, Metadata, MetadataChange, NewNode,
-    NodeId, OpenFlags, Opened, ReadBytes, Vfs, Write,
+    Accounts, BackingFiles, BackingId, Call, Config, DirEntry, Entry, Handle, LeasedName, ListingCache, Metadata,
+    MetadataChange, NewNode, NodeId, OpenFlags, Opened, ReadBytes, Vfs, Write,
 };

@@ -3,6 +3,7 @@
 //! Answers and recalls arrive on different connections, in any order. So an answer is cached only if nothing was recalled since
 //! its request began, which a [`Ticket`] tells.
 
+use super::watch::{Lease, Watches};
 use crate::error::Error;
 use citius_wire::{
     FileInfo, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, RECALL_POLL_INTERVAL, RecallPoll, Recalls,
@@ -58,6 +59,7 @@ pub(crate) struct MetadataCache {
     /// Directories, answers and listed names.
     size: usize,
     size_max: usize,
+    pub(super) watches: Watches,
     /// Grows whenever something is dropped.
     generation: u64,
     session: Option<Session>,
@@ -147,14 +149,41 @@ impl MetadataCache {
         if generation != self.generation || !is_persisted || answer.size() >= self.size_max {
             return;
         }
-        if self.session.as_ref().is_some_and(|session| session.id != grant.session) {
-            self.end_session();
-        }
-        let session = Session { id: grant.session, acknowledged: 0, live_until: asked_at, awaited_until: asked_at };
-        self.session.get_or_insert(session);
+        self.enter_session(grant.session, asked_at);
         let (size, until) = (answer.size(), asked_at + Duration::from_millis(grant.valid_ms.into()));
         let replaced = self.directory_with_room(directory, size).answers.insert(name.to_owned(), (answer, until));
         self.size = self.size + size - replaced.map_or(0, |(answer, _)| answer.size());
+    }
+
+    /// Hands out the lease of a cached entry, if that is still `info`.
+    pub(super) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo) -> Option<Lease> {
+        let (directory, name) = key(Query::Stat, path);
+        let (answer, until) = self.directories.get(directory)?.answers.get(name)?;
+        (answer.entries().first() == Some(info)).then(|| self.watches.add(directory, *until))
+    }
+
+    /// Hands out a new lease, unless its recall may have overtaken it.
+    pub(super) fn watch_directory(&mut self, path: &NamespacePath, ticket: Ticket, grant: LeaseGrant) -> Option<Lease> {
+        (ticket.generation == self.generation).then(|| {
+            self.enter_session(grant.session, ticket.asked_at);
+            self.watches.add(path.as_str(), ticket.asked_at + Duration::from_millis(grant.valid_ms.into()))
+        })
+    }
+
+    /// As [`MetadataCache::start_polling`], after a lease was handed out.
+    pub(super) fn start_watching(&mut self) -> bool {
+        !core::mem::replace(&mut self.is_polling, true)
+    }
+
+    pub(super) fn is_live(&self, now: Instant) -> bool {
+        self.session.as_ref().is_some_and(|session| now < session.live_until)
+    }
+
+    /// The master no longer waits for a session that has lapsed, so the leases that were handed out must end.
+    pub(super) fn on_failed_poll(&mut self, now: Instant) {
+        if !self.is_live(now) {
+            self.watches.recall_all();
+        }
     }
 
     /// Drops an open that a worker has found outdated.
@@ -170,7 +199,7 @@ impl MetadataCache {
     }
 
     pub(crate) fn next_poll(&mut self, now: Instant) -> Option<RecallPoll> {
-        let is_renewal = core::mem::take(&mut self.was_useful);
+        let is_renewal = core::mem::take(&mut self.was_useful) || self.watches.needs_session(now);
         let session = self.session.as_ref().filter(|session| is_renewal || now < session.awaited_until);
         self.is_polling = session.is_some();
         session.map(|session| RecallPoll {
@@ -195,8 +224,12 @@ impl MetadataCache {
             session.live_until = round_trip.start + SESSION_TERM;
             session.awaited_until = round_trip.end + SESSION_TIMEOUT;
         }
-        let Some(directories) = directories else { return self.clear() };
+        let Some(directories) = directories else {
+            self.watches.recall_all();
+            return self.clear();
+        };
         for path in directories {
+            self.watches.recall(&path);
             self.generation += 1;
             if let Some(directory) = self.directories.remove(&path) {
                 self.size -= 1 + directory.answers.values().map(|(answer, _)| answer.size()).sum::<usize>();
@@ -215,7 +248,15 @@ impl MetadataCache {
         })
     }
 
+    fn enter_session(&mut self, id: SessionId, asked_at: Instant) {
+        if self.session.as_ref().is_some_and(|session| session.id != id) {
+            self.end_session();
+        }
+        self.session.get_or_insert(Session { id, acknowledged: 0, live_until: asked_at, awaited_until: asked_at });
+    }
+
     fn end_session(&mut self) {
+        self.watches.recall_all();
         self.session = None;
         self.clear();
     }

@@ -32,6 +32,15 @@ impl ClientInner {
         lookup
     }
 
+    /// Makes sure that recalls arrive, after a lease was handed out.
+    pub(super) fn poll_for_watches(&self) {
+        let (runtime, must_poll) = (self.config.runtime, self.metadata.lock().start_watching());
+        let poll = || poll_recalls(Arc::clone(&self.metadata), Arc::clone(&self.masters), runtime);
+        if must_poll && runtime.spawn(Box::pin(poll())).is_err() {
+            self.metadata.lock().watches.recall_all();
+        }
+    }
+
     /// Answers a stat or an open from the cache, or else by executing `operation`.
     pub(crate) async fn read_metadata(
         &self,
@@ -100,6 +109,7 @@ async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, r
             Some(Ok(Outcome::Recalls(recalls))) => Some(recalls),
             Some(Err(failure)) if failure.status == Status::NotFound => None,
             _ => {
+                cache.lock().on_failed_poll(runtime.lease_time());
                 runtime.sleep(backoff.next_pause(runtime)).await;
                 continue;
             }

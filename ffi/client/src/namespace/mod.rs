@@ -4,6 +4,7 @@ pub(crate) mod cache;
 mod leases;
 pub(crate) mod listing;
 mod posix;
+pub(crate) mod watch;
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::master::{FailedCall, error_at};

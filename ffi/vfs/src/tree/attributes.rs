@@ -40,7 +40,9 @@ impl Vfs {
         if let Some(node) = outdated {
             self.edit(node).await?.revalidate().await?;
         }
-        self.enter(parent, name, info.as_ref(), asked_at)
+        let entry = self.enter(parent, name, info.as_ref(), asked_at)?;
+        let leased = |info| Some(self.with_lease(entry, &info, &self.client.lease_of(path, &info)?, asked_at));
+        Ok(info.filter(|_| self.uses_leases()).and_then(leased).unwrap_or(entry))
     }
 
     /// Counts a lookup of a name, of which the cluster has said `info`.
@@ -74,6 +76,9 @@ impl Vfs {
         let (path, asked_at) = {
             let nodes = self.nodes.lock();
             let node = nodes.get(id)?;
+            if let Some(entry) = self.leased_entry(node) {
+                return Ok(entry);
+            }
             let is_known = node.record.is_private || node.record.handles > 0 && node.source_of_times.is_some();
             let Some(path) = path.filter(|_| !is_known) else { return Ok(node.entry()) };
             (path, nodes.stamp)

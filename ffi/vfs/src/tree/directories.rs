@@ -1,22 +1,29 @@
 //! Listings. Entries are ordered by a hash of their names, which is also their offset. So a reader neither misses nor repeats an
 //! entry when the directory changes, or when another process takes the mount over.
+//!
+//! A listing under a lease is kept here and by the kernel. Each open checks the lease, so it never gets an outdated listing. The kernel
+//! has one cache for all handles of a directory, so only handles with the same lease may use it at a time.
 
 use super::metadata::{DIRECTORY_MODE, now_ns};
 use super::nodes::Stamp;
 use super::path_locks::Access;
 use super::{Entry, Metadata, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Error, FileInfo, Status};
+use citius_client::{Error, FileInfo, Lease, Persistence, Status};
 use core::ops::Bound::{Excluded, Unbounded};
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Entries of a directory that can be listed. They take about 1 GB.
 const ENTRIES_MAX: usize = 4 << 20;
-/// How long a listing also answers lookups of its entries.
+/// Entries of all listings that are kept under leases. The kernel may keep more.
+const KEPT_ENTRIES_MAX: usize = 256 << 10;
+/// Set in a handle that uses the kernel's cache, so that the next process knows it too.
+const CACHING_HANDLE: u64 = 1;
+/// How long a listing without a lease also answers lookups of its entries.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// An entry of a directory.
@@ -34,10 +41,40 @@ pub struct DirEntry {
     pub found: Option<Entry>,
 }
 
-/// The listings of open directories, by handle.
+/// How a new handle uses the kernel's cache of its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListingCache {
+    /// Not at all.
+    Bypass,
+    /// It empties the cache, and fills it again.
+    Refill,
+    /// The cache is up to date.
+    Keep,
+}
+
+/// The listings of open directories, and those under leases. Both tables are locked before the nodes.
 pub(super) struct Listings {
-    by_handle: Mutex<HashMap<u64, Arc<Listing>>>,
+    by_handle: Mutex<HashMap<u64, OpenDirectory>>,
+    leased: Mutex<HashMap<NodeId, Arc<LeasedListing>>>,
+    kept_entries: AtomicUsize,
     next_handle: AtomicU64,
+}
+
+#[derive(Clone, Default)]
+struct OpenDirectory {
+    node: NodeId,
+    leased: Option<Arc<LeasedListing>>,
+    listing: Option<Arc<Listing>>,
+}
+
+struct LeasedListing {
+    lease: Lease,
+    asked_at: Stamp,
+    listing: OnceLock<Arc<Listing>>,
+    /// Whether the kernel has dropped the listing of the lease before.
+    is_in_kernel: AtomicBool,
+    /// The lease does not cover these.
+    has_unpersisted_files: AtomicBool,
 }
 
 struct Listing {
@@ -55,14 +92,36 @@ enum Listed {
 impl Listings {
     pub(super) fn new() -> Self {
         // Above the handles of earlier processes.
-        Self { by_handle: Mutex::default(), next_handle: now_ns().into() }
+        Self {
+            by_handle: Mutex::default(),
+            leased: Mutex::default(),
+            kept_entries: 0.into(),
+            next_handle: now_ns().into(),
+        }
     }
 }
 
 impl Vfs {
     /// A handle for reading a directory.
-    pub fn open_directory(&self) -> u64 {
-        self.listings.next_handle.fetch_add(1, Ordering::Relaxed)
+    pub async fn open_directory(&self, id: NodeId) -> Result<(u64, ListingCache)> {
+        let known = self.listings.leased.lock().get(&id).cloned();
+        let leased = match known.filter(|it| self.is_listing_current(id, it)) {
+            None => Box::pin(self.lease_listing(id)).await?,
+            known => known,
+        };
+        let mut handles = self.listings.by_handle.lock();
+        let mut caching = handles.iter().filter(|(handle, open)| *handle & CACHING_HANDLE != 0 && open.node == id);
+        let has_other_lease =
+            caching.any(|(_, open)| open.leased.as_ref().map(Arc::as_ptr) != leased.as_ref().map(Arc::as_ptr));
+        let cache = match leased.as_ref().filter(|_| !has_other_lease) {
+            Some(leased) if leased.is_in_kernel.load(Ordering::Relaxed) => ListingCache::Keep,
+            Some(_) => ListingCache::Refill,
+            None => ListingCache::Bypass,
+        };
+        let number = self.listings.next_handle.fetch_add(1, Ordering::Relaxed);
+        let handle = number << 1 | if cache == ListingCache::Bypass { 0 } else { CACHING_HANDLE };
+        handles.insert(handle, OpenDirectory { node: id, leased, listing: None });
+        Ok((handle, cache))
     }
 
     /// Ends such a handle.
@@ -70,7 +129,7 @@ impl Vfs {
         self.listings.by_handle.lock().remove(&handle);
     }
 
-    /// The entries after `offset`, as long as `fits` accepts their names. Offset 0 lists the directory anew.
+    /// The entries after `offset`, as long as `fits` accepts their names. Offset 0 gets the newest listing.
     pub async fn read_directory(
         &self,
         id: NodeId,
@@ -79,14 +138,25 @@ impl Vfs {
         mut fits: impl FnMut(&str) -> bool,
     ) -> Result<Vec<DirEntry>> {
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
-        let known = self.listings.by_handle.lock().get(&handle).filter(|_| offset > 0).cloned();
-        let listing = match known {
+        let OpenDirectory { leased, listing, .. } =
+            self.listings.by_handle.lock().get(&handle).cloned().unwrap_or_default();
+        let kept = || leased.as_ref().filter(|it| self.is_listing_current(id, it))?.listing.get().cloned();
+        let listing = match listing.filter(|_| offset > 0).or_else(kept) {
             Some(listing) => listing,
-            None => Arc::new(self.list(id, &path).await?),
+            None => self.keep_listing(leased.as_deref(), self.list(id, &path).await?),
         };
-        self.listings.by_handle.lock().insert(handle, Arc::clone(&listing));
+        let open = OpenDirectory { node: id, leased: leased.clone(), listing: Some(Arc::clone(&listing)) };
+        self.listings.by_handle.lock().insert(handle, open);
+        let leased = leased.filter(|leased| self.is_listing_valid(id, leased));
+        if let Some(leased) = &leased {
+            leased.is_in_kernel.fetch_or(handle & CACHING_HANDLE != 0, Ordering::Relaxed);
+        }
         let is_unchanged = self.nodes.lock().get(id)?.changed_at <= listing.asked_at;
-        let is_fresh = is_unchanged && listing.received.elapsed() < LISTING_AGE_MAX;
+        let is_fresh = is_unchanged && (leased.is_some() || listing.received.elapsed() < LISTING_AGE_MAX);
+        let enter = |info: &FileInfo| {
+            let entry = self.enter(id, &info.path, Some(info), listing.asked_at).ok()?;
+            Some(leased.as_ref().map_or(entry, |it| self.with_lease(entry, info, &it.lease, listing.asked_at)))
+        };
         let entry = |(&offset, listed): (&u64, &Listed)| match listed {
             Listed::Local(name, node, mode) => {
                 fits(name).then(|| DirEntry { name: name.clone(), offset, node: *node, mode: *mode, found: None })
@@ -94,7 +164,7 @@ impl Vfs {
             Listed::Published(info) => fits(&info.path).then(|| {
                 let known = self.nodes.lock().child(id, &info.path).map(|node| (node.record.id, node.record.handles));
                 let is_usable = is_fresh && known.is_none_or(|(_, handles)| handles == 0);
-                let found = is_usable.then(|| self.enter(id, &info.path, Some(info), listing.asked_at).ok()).flatten();
+                let found = is_usable.then(|| enter(info)).flatten();
                 let node = found.map(|it| it.node).or(known.map(|(node, _)| node)).unwrap_or(NodeId(offset));
                 DirEntry { name: info.path.clone(), offset, node, mode: Metadata::of(info, &self.config).mode, found }
             }),
@@ -102,10 +172,58 @@ impl Vfs {
         Ok(listing.by_offset.range((Excluded(offset), Unbounded)).map_while(entry).collect())
     }
 
+    /// See [`Vfs::expire_leases`].
+    pub(super) fn expire_listings(&self) -> Vec<NodeId> {
+        let mut leased = self.listings.leased.lock();
+        leased.retain(|id, leased| self.is_listing_valid(*id, leased));
+        let kept = leased.values().filter_map(|it| it.listing.get()).map(|listing| listing.by_offset.len());
+        self.listings.kept_entries.store(kept.sum(), Ordering::Relaxed);
+        drop(leased);
+        let is_outdated = |(handle, open): &(&u64, &OpenDirectory)| {
+            *handle & CACHING_HANDLE != 0 && open.leased.as_ref().is_none_or(|it| !self.is_listing_valid(open.node, it))
+        };
+        self.listings.by_handle.lock().iter().filter(is_outdated).map(|(_, open)| open.node).collect()
+    }
+
+    async fn lease_listing(&self, id: NodeId) -> Result<Option<Arc<LeasedListing>>> {
+        let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else { return Ok(None) };
+        let asked_at = self.nodes.lock().stamp;
+        let Some(lease) = self.client.lease_directory(&path).await? else { return Ok(None) };
+        self.nodes.lock().update(id, |node| node.record.was_leased = true)?;
+        let (listing, is_in_kernel, has_unpersisted_files) = Default::default();
+        let leased = Arc::new(LeasedListing { lease, asked_at, listing, is_in_kernel, has_unpersisted_files });
+        self.listings.leased.lock().insert(id, Arc::clone(&leased));
+        Ok(Some(leased))
+    }
+
+    fn keep_listing(&self, leased: Option<&LeasedListing>, listing: Listing) -> Arc<Listing> {
+        let (count, listing) = (listing.by_offset.len(), Arc::new(listing));
+        let Some(leased) = leased else { return listing };
+        let is_unpersisted =
+            |it: &Listed| matches!(it, Listed::Published(info) if info.persistence != Persistence::Persisted);
+        if listing.by_offset.values().any(is_unpersisted) {
+            leased.has_unpersisted_files.store(true, Ordering::Relaxed);
+        } else if self.listings.kept_entries.fetch_add(count, Ordering::Relaxed) + count <= KEPT_ENTRIES_MAX {
+            leased.listing.get_or_init(|| Arc::clone(&listing));
+        }
+        listing
+    }
+
+    /// Whether no change is known.
+    fn is_listing_valid(&self, id: NodeId, leased: &LeasedListing) -> bool {
+        let is_unchanged = self.nodes.lock().get(id).is_ok_and(|node| node.changed_at <= leased.asked_at);
+        is_unchanged && self.is_valid(&leased.lease) && !leased.has_unpersisted_files.load(Ordering::Relaxed)
+    }
+
+    /// Whether there has been none.
+    fn is_listing_current(&self, id: NodeId, leased: &LeasedListing) -> bool {
+        self.client.is_current(&leased.lease) && self.is_listing_valid(id, leased)
+    }
+
     async fn list(&self, id: NodeId, path: &str) -> Result<Listing> {
         // Drafts first: one that is published meanwhile would be in neither list.
         let (mut by_offset, asked_at) = self.local_entries(id)?;
-        let mut published = self.client.list(path)?;
+        let mut published = self.client.list_from(path, "", Some(u64::MAX))?;
         while let Some(info) = published.next().await.transpose()? {
             if by_offset.len() == ENTRIES_MAX {
                 let text = format!("a mount lists at most {ENTRIES_MAX} entries of a directory: use `citius ls`");

@@ -23,8 +23,8 @@ use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
 
 /// An open file. It has no state of its own, so it is valid in the next process too: the epoch of its node, and a bit each for
-/// `O_TRUNC` and for writing.
-#[derive(Clone, Copy, Debug)]
+/// `O_TRUNC` and for writing. A reader needs no epoch, and has the id of its call instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle(pub u64);
 
 impl Handle {
@@ -51,6 +51,8 @@ pub struct Opened {
     pub handle: Handle,
     /// The file that the kernel must pass it through to.
     pub backing: Option<BackingId>,
+    /// Whether its closes need [`Vfs::flush`]. If a reader without it takes an `fcntl` lock after all, its release ends that.
+    pub needs_flush: bool,
 }
 
 /// How a file is opened.
@@ -213,12 +215,13 @@ impl Vfs {
         }
         let (handles, writers) = (handles.saturating_sub(1), writers.saturating_sub(handle.can_write().into()));
         // The bytes of another process wait for its own close.
-        let must_publish = self.nodes.lock().update(id, |node| {
+        let (must_publish, owners) = self.nodes.lock().update(id, |node| {
             node.is_closing = writers == 0 || handle.has_truncated() && node.authors.is_empty();
-            node.is_closing
+            let lockers = node.read_lockers.extract_if(|_, used| *used == handle).map(|(owner, _)| owner);
+            (node.is_closing, lockers.chain(flock_owner).collect::<Vec<_>>())
         })?;
         let published = if must_publish { file.publish().await } else { Ok(()) };
-        let unlocked = file.unlock_all(|lock| handles == 0 || Some(lock.owner) == flock_owner).await;
+        let unlocked = file.unlock_all(|lock| handles == 0 || owners.contains(&lock.owner)).await;
         self.nodes.lock().update(id, |Node { record, .. }| {
             (record.handles, record.writers, record.uses_locks) = (handles, writers, record.uses_locks && handles > 0);
             record.released_by = call.id;
@@ -295,8 +298,9 @@ impl Editor<'_> {
         self.draft_if_open().ok_or(Errno::IO.into())
     }
 
+    /// The record of the node, without its place.
     pub(super) fn record(&self) -> Result<Record> {
-        Ok(self.vfs.nodes.lock().get(self.id)?.record.clone())
+        Ok(self.vfs.nodes.lock().get(self.id)?.record.without_place())
     }
 
     fn check(&self, handle: Handle) -> Result<()> {
@@ -348,7 +352,9 @@ impl Editor<'_> {
     pub(super) async fn truncate(&mut self, handle: Option<Handle>, length: u64) -> Result<()> {
         match handle {
             Some(handle) => self.check(handle)?,
-            None if self.record()?.place.is_none() || !self.revalidate().await? => return Err(Errno::STALE.into()),
+            None if self.vfs.path((self.id, None)).is_none() || !self.revalidate().await? => {
+                return Err(Errno::STALE.into());
+            }
             None => {}
         }
         self.leave_to_readers()?;
@@ -381,9 +387,10 @@ impl Editor<'_> {
             }
             record.has_failed &= !flags.can_write;
             record.is_mutable = flags.can_write && flags.appends || record.is_mutable && !flags.truncates;
-            let handle =
-                Handle(u64::from(record.epoch) << 2 | u64::from(flags.truncates) << 1 | u64::from(flags.can_write));
-            Opened { handle, backing: record.backing }
+            let number = if flags.can_write { record.epoch.into() } else { call.id };
+            let handle = Handle(number << 2 | u64::from(flags.truncates) << 1 | u64::from(flags.can_write));
+            let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable;
+            Opened { handle, backing: record.backing, needs_flush }
         })
     }
 }

@@ -8,7 +8,7 @@
 use super::files::Editor;
 use super::nodes::Node;
 use super::path_locks::Access;
-use super::{NodeId, Vfs};
+use super::{Handle, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{Error, Status};
 use citius_wire::{LOCK_LEASE, Lock, LockChange, LockedFile};
@@ -42,7 +42,7 @@ impl Vfs {
     }
 
     /// Takes a lock, which replaces those of its owner in its range. Fails with `EAGAIN` instead of waiting.
-    pub async fn try_lock(&self, id: NodeId, wanted: Lock) -> Result<()> {
+    pub async fn try_lock(&self, id: NodeId, handle: Handle, wanted: Lock) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         // The holder of the lock must be able to publish.
@@ -55,6 +55,10 @@ impl Vfs {
             node.record.uses_locks = true;
             // Readers of HDF5 take a shared `flock` on files that never change.
             node.record.is_mutable |= wanted.is_exclusive || !wanted.is_flock;
+            match handle.can_write() || wanted.is_flock {
+                true => node.read_lockers.remove(&wanted.owner),
+                false => node.read_lockers.insert(wanted.owner, handle),
+            };
         })?;
         if !wanted.is_exclusive && before.iter().any(|lock| lock.excludes(&wanted)) {
             file.publish_writes().await?;

@@ -8,6 +8,7 @@
 //! | `files` | handles, and the one draft that those of a file share |
 //! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
+//! | `leases` | the names and attributes that the kernel caches until they are recalled |
 //! | `locks` | `flock` and `fcntl` |
 //!
 //! A call locks its paths, then a draft, then advisory locks. The table of nodes is never locked while it waits. Permissions are
@@ -16,6 +17,7 @@
 mod attributes;
 mod directories;
 mod files;
+mod leases;
 mod locks;
 mod metadata;
 mod names;
@@ -25,8 +27,9 @@ mod path_locks;
 mod reads;
 mod saved;
 
-pub use directories::DirEntry;
+pub use directories::{DirEntry, ListingCache};
 pub use files::{Handle, OpenFlags, Opened, Write};
+pub use leases::LeasedName;
 pub use metadata::{Accounts, Metadata, MetadataChange};
 pub use nodes::NodeId;
 pub use passthrough::{BackingFiles, BackingId};
@@ -36,6 +39,7 @@ use crate::SpoolSpace;
 use crate::error::Result;
 use citius_client::{AsyncClient, CreateOptions, NamespacePath, WriteType};
 use citius_wire::{ClientId, MountId};
+use core::time::Duration;
 use nodes::Nodes;
 use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
@@ -74,6 +78,8 @@ pub struct Entry {
     pub has_name: bool,
     /// Whether it has unpublished content. Its metadata must not be cached then: the publication changes its time.
     pub is_draft: bool,
+    /// How long its name and metadata may be cached unless they are recalled; zero without a lease.
+    pub leased_for: Duration,
 }
 
 /// A call that must take effect only once, also if a process dies before it has answered.
@@ -111,6 +117,7 @@ pub struct Vfs {
     nodes: Mutex<Nodes>,
     paths: PathLocks,
     listings: directories::Listings,
+    leases: leases::Leases,
     mounts_without_links: Mutex<HashSet<MountId>>,
 }
 
@@ -131,6 +138,7 @@ impl Vfs {
             nodes: Mutex::new(Nodes::new(saved, left.records)),
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
+            leases: leases::Leases::default(),
             mounts_without_links: Mutex::default(),
             client,
             config,
@@ -182,9 +190,10 @@ impl Vfs {
         access: Access,
     ) -> ([Option<String>; N], PathGuard<'_>) {
         loop {
+            let moves = self.nodes.lock().moves;
             let paths = targets.map(|target| self.path(target));
             let guard = self.paths.lock(paths.iter().flatten().cloned().collect(), access).await;
-            if paths == targets.map(|target| self.path(target)) {
+            if moves == self.nodes.lock().moves || paths == targets.map(|target| self.path(target)) {
                 return (paths, guard);
             }
         }

@@ -7,9 +7,10 @@
 use super::files::Content;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
 use super::saved::{Record, SavedNodes};
-use super::{Entry, Metadata};
+use super::{Entry, Handle, Metadata};
 use crate::error::Result;
 use citius_wire::{FileInfo, FileKey, MountId};
+use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -54,12 +55,20 @@ pub(super) struct Node {
     pub(super) failure: Option<Errno>,
     /// The processes whose close publishes it, as owners of locks; `None` stands for all.
     pub(super) authors: HashSet<Option<u64>>,
+    /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Its release ends their locks.
+    pub(super) read_lockers: HashMap<u64, Handle>,
 }
 
 impl Node {
     pub(super) fn entry(&self) -> Entry {
         let Record { id, metadata, is_private: is_draft, .. } = self.record;
-        Entry { node: id, metadata, has_name: self.record.place.is_some() || id == NodeId::ROOT, is_draft }
+        Entry {
+            node: id,
+            metadata,
+            has_name: self.record.place.is_some() || id == NodeId::ROOT,
+            is_draft,
+            leased_for: Duration::ZERO,
+        }
     }
 
     /// Takes the cluster's metadata. An open file keeps the length of its own version.
@@ -97,6 +106,8 @@ pub(super) struct Nodes {
     /// The places of the last drafts that were lost, until they are written again.
     lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,
+    /// Counts the changes of places. While it stays, all paths do.
+    pub(super) moves: u64,
 }
 
 impl Nodes {
@@ -111,10 +122,11 @@ impl Nodes {
             |(slot, record): &(_, Record)| (record.id, Node { record: record.clone(), slot: *slot, ..Node::default() });
         let mut nodes = Self {
             by_id: records.iter().map(node).collect(),
-            open: HashSet::new(),
+            open: records.iter().filter(|(_, record)| record.handles > 0).map(|(_, record)| record.id).collect(),
             saved,
             lost: VecDeque::new(),
             stamp: 0,
+            moves: 0,
         };
         for (_, Record { id, place, is_private, version, .. }) in records {
             if is_private {
@@ -131,6 +143,10 @@ impl Nodes {
 
     pub(super) fn child(&self, parent: NodeId, name: &str) -> Option<&Node> {
         self.by_id.get(self.by_id.get(&parent)?.children.get(name)?)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Node> {
+        self.by_id.values()
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = &Node> {
@@ -151,7 +167,7 @@ impl Nodes {
     /// Changes a node, but not its place.
     pub(super) fn update<T>(&mut self, id: NodeId, update: impl FnOnce(&mut Node) -> T) -> Result<T> {
         let node = self.by_id.get_mut(&id).ok_or(Errno::STALE)?;
-        let (mut before, result) = (node.record.clone(), update(node));
+        let (mut before, result) = (node.record.without_place(), update(node));
         if node.record.is_private {
             // They are lost with the draft, so a write needs no system call here.
             before.metadata = node.record.metadata;
@@ -162,12 +178,13 @@ impl Nodes {
         } else if before.writers < node.record.writers {
             self.lost.retain(|place| Some(place) != node.record.place.as_ref());
         }
-        if before != node.record {
+        if before != node.record.without_place() {
             self.saved.save(node.slot, &node.record);
         }
-        match node.record.handles {
-            0 => self.open.remove(&id),
-            _ => self.open.insert(id),
+        match (before.handles, node.record.handles) {
+            (1.., 0) => self.open.remove(&id),
+            (0, 1..) => self.open.insert(id),
+            _ => false,
         };
         Ok(result)
     }
@@ -227,9 +244,16 @@ impl Nodes {
     fn attach(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
         let replaced = place.clone().and_then(|(parent, name)| self.by_id.get_mut(&parent)?.children.insert(name, id));
         if let Some(replaced) = replaced {
-            drop(self.update(replaced, |node| node.record.place = None));
+            self.set_place(replaced, None);
         }
-        drop(self.update(id, |node| node.record.place = place));
+        self.set_place(id, place);
+    }
+
+    fn set_place(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
+        if let Some(node) = self.by_id.get_mut(&id).filter(|node| node.record.place != place) {
+            (node.record.place, self.moves) = (place, self.moves + 1);
+            self.saved.save(node.slot, &node.record);
+        }
     }
 }
 

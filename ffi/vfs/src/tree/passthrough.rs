@@ -62,9 +62,9 @@ impl Editor<'_> {
         if record.backing.is_none() {
             return Ok(());
         }
-        if let Some((parent, name)) = &record.place {
-            let mut nodes = self.vfs.nodes.lock();
-            let next = nodes.insert(*parent, name, record.metadata);
+        let mut nodes = self.vfs.nodes.lock();
+        if let Some((parent, name)) = nodes.get(self.id)?.record.place.clone() {
+            let next = nodes.insert(parent, &name, record.metadata);
             nodes.update(next, |node| (node.record.lookups, node.record.is_mutable) = (0, true))?;
             nodes.update(self.id, |node| node.last_path = path)?;
         }

@@ -62,9 +62,16 @@ pub(super) struct Record {
     pub(super) backing: Option<BackingId>,
     /// Whether it is used like a log or a database, whose readers must see changes.
     pub(super) is_mutable: bool,
+    /// Whether the kernel was ever allowed to cache it, or its listing, under a lease.
+    pub(super) was_leased: bool,
 }
 
 impl Record {
+    /// A copy that needs no allocation.
+    pub(super) fn without_place(&self) -> Self {
+        Self { place: None, ..*self }
+    }
+
     /// Whether its handles go on with a version that another host has published.
     pub(super) fn follows_versions(&self) -> bool {
         self.uses_locks && self.backing.is_none()
@@ -121,7 +128,8 @@ impl SavedNodes {
 
     /// Budget: one system call.
     pub(super) fn save(&self, slot: usize, record: &Record) {
-        self.write(slot, &rkyv::to_bytes::<rancor::Failure>(record).expect(OUT_OF_MEMORY));
+        let buffer = Vec::with_capacity(SLOT_BYTES);
+        self.write(slot, &rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, buffer).expect(OUT_OF_MEMORY));
     }
 
     pub(super) fn free(&mut self, slot: usize) {

@@ -1,0 +1,118 @@
+//! Leases for a cache outside the client, such as the kernel's for a mount.
+//!
+//! The client does not see the hits of such a cache, so it renews its session until the last of these leases has ended.
+
+use super::cache::{Lookup, Query};
+use super::parse_path;
+use crate::client::AsyncClient;
+use crate::error::Error;
+use citius_wire::FileInfo;
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Poll, Waker};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+/// A lease on the entries of one directory. It does not cover files that are not persisted.
+#[derive(Clone, Debug)]
+pub struct Lease {
+    /// Shared by all leases on the directory since its last recall.
+    is_recalled: Arc<AtomicBool>,
+    until: Instant,
+}
+
+impl Lease {
+    /// Its end, by [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
+    pub fn until(&self) -> Instant {
+        self.until
+    }
+
+    /// Whether it has ended early: the directory may have changed, or the master cannot be reached.
+    pub fn is_recalled(&self) -> bool {
+        self.is_recalled.load(Ordering::Acquire)
+    }
+}
+
+/// The leases that were handed out.
+#[derive(Default)]
+pub(super) struct Watches {
+    by_directory: HashMap<String, Weak<AtomicBool>>,
+    prune_at: usize,
+    /// The end of the last one.
+    until: Option<Instant>,
+    has_new_recalls: bool,
+    waker: Option<Waker>,
+}
+
+impl Watches {
+    pub(super) fn add(&mut self, directory: &str, until: Instant) -> Lease {
+        if self.by_directory.len() > self.prune_at {
+            self.by_directory.retain(|_, flag| flag.strong_count() > 0);
+            self.prune_at = 2 * self.by_directory.len();
+        }
+        let is_recalled = self.by_directory.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let flag = Arc::default();
+            self.by_directory.insert(directory.to_owned(), Arc::downgrade(&flag));
+            flag
+        });
+        self.until = self.until.max(Some(until));
+        Lease { is_recalled, until }
+    }
+
+    pub(super) fn needs_session(&self, now: Instant) -> bool {
+        Some(now) < self.until && !self.by_directory.is_empty()
+    }
+
+    pub(super) fn recall(&mut self, directory: &str) {
+        self.by_directory.remove(directory).iter().for_each(|flag| self.raise(flag));
+    }
+
+    pub(super) fn recall_all(&mut self) {
+        core::mem::take(&mut self.by_directory).values().for_each(|flag| self.raise(flag));
+    }
+
+    fn raise(&mut self, flag: &Weak<AtomicBool>) {
+        let Some(flag) = flag.upgrade() else { return };
+        flag.store(true, Ordering::Release);
+        self.has_new_recalls = true;
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+impl AsyncClient {
+    /// The lease that covers `info`, which [`AsyncClient::stat`] has just returned for a path. Sends no request.
+    pub fn lease_of(&self, path: &str, info: &FileInfo) -> Option<Lease> {
+        let lease = self.0.metadata.lock().watch_entry(&parse_path(path).ok()?, info)?;
+        self.0.poll_for_watches();
+        Some(lease)
+    }
+
+    /// Asks for a lease that covers a listing which begins afterwards, and which has a limit so that it bypasses the client's cache.
+    /// There is none while the directory changes, or if its mount has a sync interval of 0.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn lease_directory(&self, path: &str) -> Result<Option<Lease>, Error> {
+        let path = parse_path(path)?;
+        let Lookup::Miss(ticket) = self.0.look_up(Query::List, &path) else { return Ok(None) };
+        let Some(grant) = self.0.lease_listing(&path, ticket, self.0.deadline()).await? else { return Ok(None) };
+        let lease = self.0.metadata.lock().watch_directory(&path, ticket, grant);
+        Ok(lease.inspect(|_| self.0.poll_for_watches()))
+    }
+
+    /// Whether it is certain that nothing under a lease has changed. Otherwise its recall may be on its way.
+    pub fn is_current(&self, lease: &Lease) -> bool {
+        let now = self.0.config.runtime.lease_time();
+        self.0.metadata.lock().is_live(now) && now < lease.until && !lease.is_recalled()
+    }
+
+    /// Waits until a [`Lease`] was recalled since this has last returned. Only one task may wait.
+    pub async fn next_recall(&self) {
+        core::future::poll_fn(|context| {
+            let watches = &mut self.0.metadata.lock().watches;
+            watches.waker = Some(context.waker().clone());
+            if core::mem::take(&mut watches.has_new_recalls) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}

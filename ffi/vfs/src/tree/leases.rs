@@ -1,0 +1,149 @@
+//! The names and attributes that the kernel caches for as long as a metadata lease, and must drop when that is recalled.
+//!
+//! The recall is acknowledged first: the kernel drops a name only under the lock of its directory, which the very call that waits
+//! for the acknowledgement may hold. So `stat` can lag for a moment. Close-to-open does not depend on any of this, because each open of
+//! a file or directory asks the client, and missing names are not cached.
+
+use super::nodes::{Node, Stamp};
+use super::{Entry, NodeId, Vfs};
+use citius_client::{FileInfo, Lease};
+use core::sync::atomic::{AtomicBool, Ordering};
+use parking_lot::Mutex;
+use rustix::fs::FileType;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// A name that the kernel may have cached under a lease, with the attributes of its node.
+#[derive(Clone, Debug)]
+pub struct LeasedName {
+    /// Its directory.
+    pub parent: NodeId,
+    /// The name.
+    pub name: String,
+    /// The node that it has led to.
+    pub node: NodeId,
+    /// The time since the kernel was last told of it.
+    pub age: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Leases {
+    is_enabled: AtomicBool,
+    /// Locked after the nodes.
+    by_directory: Mutex<HashMap<NodeId, LeasedDirectory>>,
+}
+
+struct LeasedDirectory {
+    /// The one that ends last.
+    lease: Lease,
+    entries: HashMap<NodeId, LeasedEntry>,
+    prune_at: usize,
+}
+
+struct LeasedEntry {
+    name: String,
+    asked_at: Stamp,
+    told_at: Instant,
+    until: Instant,
+}
+
+impl Vfs {
+    /// Sets [`Entry::leased_for`] from now on. The caller must carry out [`Vfs::next_recalled`].
+    pub fn enable_leases(&self) {
+        self.leases.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits for a recall, and returns the names to drop, directory by directory. Can be cancelled.
+    pub async fn next_recalled(&self) -> Vec<LeasedName> {
+        self.client.next_recall().await;
+        let recalled: Vec<_> = self.leases.by_directory.lock().extract_if(|_, it| it.lease.is_recalled()).collect();
+        let now = self.lease_time();
+        let names = |(parent, directory): (NodeId, LeasedDirectory)| {
+            directory.entries.into_iter().map(move |(node, it)| LeasedName {
+                parent,
+                name: it.name,
+                node,
+                age: now - it.told_at,
+            })
+        };
+        recalled.into_iter().flat_map(names).collect()
+    }
+
+    /// The names, and the directories with listings, that the kernel may have cached under the leases of the previous process.
+    pub fn inherited_leases(&self) -> (Vec<LeasedName>, Vec<NodeId>) {
+        let nodes = self.nodes.lock();
+        let mut names: Vec<_> = nodes.all().filter_map(leased_name).collect();
+        names.sort_unstable_by_key(|name| name.parent.0);
+        let directories =
+            nodes.all().filter(|it| it.record.was_leased && it.record.metadata.kind() == FileType::Directory);
+        (names, directories.map(|node| node.record.id).collect())
+    }
+
+    /// The new name of a renamed node, if it must be dropped. It has taken over the lifetime of the old one, but not its lease.
+    pub fn moved_lease(&self, parent: NodeId, name: &str) -> Option<LeasedName> {
+        self.nodes.lock().child(parent, name).and_then(leased_name)
+    }
+
+    /// Forgets the leases that have ended. Returns the open directories whose listings the kernel must drop, or it would go on
+    /// showing them after a `rewinddir`. Call it regularly.
+    pub fn expire_leases(&self) -> Vec<NodeId> {
+        let now = self.lease_time();
+        self.leases.by_directory.lock().retain(|_, directory| now < directory.lease.until());
+        self.expire_listings()
+    }
+
+    pub(super) fn uses_leases(&self) -> bool {
+        self.leases.is_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Lets the kernel keep an entry, if that shows what the cluster has said under a lease on its directory.
+    pub(super) fn with_lease(&self, entry: Entry, info: &FileInfo, lease: &Lease, asked_at: Stamp) -> Entry {
+        let (now, mut nodes) = (self.lease_time(), self.nodes.lock());
+        let Ok(Node { record, changed_at, .. }) = nodes.get(entry.node) else { return entry };
+        let is_same_version = record.handles == 0 || record.version.is_some_and(|(key, _)| key == info.version);
+        let is_covered = self.uses_leases() && is_same_version && !record.is_private && *changed_at <= asked_at;
+        let Some((parent, name)) = record.place.clone().filter(|_| is_covered) else { return entry };
+        let mut directories = self.leases.by_directory.lock();
+        if lease.is_recalled() {
+            return entry;
+        }
+        let new = || LeasedDirectory { lease: lease.clone(), entries: HashMap::new(), prune_at: 0 };
+        let directory = directories.entry(parent).or_insert_with(new);
+        if directory.lease.is_recalled() {
+            return entry;
+        }
+        if directory.lease.until() < lease.until() {
+            directory.lease = lease.clone();
+        }
+        if directory.entries.len() > directory.prune_at {
+            directory.entries.retain(|_, entry| now < entry.until);
+            directory.prune_at = 2 * directory.entries.len();
+        }
+        directory.entries.insert(entry.node, LeasedEntry { name, asked_at, told_at: now, until: lease.until() });
+        drop(nodes.update(entry.node, |node| node.record.was_leased = true));
+        Entry { leased_for: lease.until() - now, ..entry }
+    }
+
+    /// The entry of a node, if its lease still holds. The kernel asks again after each first read, for the time of access.
+    pub(super) fn leased_entry(&self, node: &Node) -> Option<Entry> {
+        let (now, mut directories) = (self.lease_time(), self.leases.by_directory.lock());
+        let directory = directories.get_mut(&node.record.place.as_ref()?.0).filter(|it| !it.lease.is_recalled())?;
+        let leased =
+            directory.entries.get_mut(&node.record.id).filter(|it| now < it.until && node.changed_at <= it.asked_at)?;
+        leased.told_at = now;
+        Some(Entry { leased_for: leased.until - now, ..node.entry() })
+    }
+
+    pub(super) fn is_valid(&self, lease: &Lease) -> bool {
+        !lease.is_recalled() && self.lease_time() < lease.until()
+    }
+
+    fn lease_time(&self) -> Instant {
+        self.client.config().runtime.lease_time()
+    }
+}
+
+fn leased_name(Node { record, .. }: &Node) -> Option<LeasedName> {
+    let (parent, name) = record.place.as_ref().filter(|_| record.was_leased)?;
+    Some(LeasedName { parent: *parent, name: name.clone(), node: record.id, age: Duration::MAX })
+}
