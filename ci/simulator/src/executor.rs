@@ -115,7 +115,7 @@ pub(crate) fn run(
         tracing_subscriber::fmt()
             .without_time()
             .with_ansi(false)
-            .with_env_filter(LOG_FILTER)
+            .with_env_filter(std::env::var("CITIUS_LOG").as_deref().unwrap_or(LOG_FILTER))
             .with_writer(|| LogLines)
             .init();
     }

@@ -113,7 +113,8 @@ fn note_answer(node: &Node, member: u64, response: &io::Result<Response>, sent_a
         Err(_) => return,
     };
     let now = runtime::now();
-    node.network.round_trips.lock().insert(member, now - sent_at);
+    // A longer time was a pause of this process. A lost append would then be awaited for as long.
+    node.network.round_trips.lock().insert(member, (now - sent_at).min(HEARTBEAT_TIMEOUT));
     node.lag.lock().on_answer(member, log_error, now);
 }
 

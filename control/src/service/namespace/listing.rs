@@ -22,7 +22,7 @@ use super::resolve::{MemoryFile, PathEntry, not_found, parse_store_path, relativ
 use crate::metadata_cache::{Found, ListingStamp};
 use crate::service::mounts::table::Mounted;
 use crate::service::{Service, failure};
-use crate::state::{Overlay, State};
+use crate::state::{Intent, Overlay, State};
 
 /// Receives all pages of a listing except the last.
 pub(crate) trait PageSink: Send {
@@ -61,6 +61,7 @@ impl Service {
         self.check_read_lease()?;
         let path = NamespacePath::parse(&list.path)?;
         self.wait_for_locks(&path, self.namespace.locks.wait_until_readable(path.as_str())).await?;
+        self.wait_for_renamed_files(&path).await?;
         let (mount, is_known_directory) = self.state(|state| {
             let resolution = state.resolve(&path)?;
             match resolution.overlay {
@@ -106,6 +107,21 @@ impl Service {
         page.unnameable = store_cursor.unnameable;
         self.add_listed_attributes(relative_to_mount(&mounted, &path), &mut page.entries);
         Ok(page)
+    }
+
+    /// Waits for the renames of files into or out of a directory that the under-store may have begun. Another reader may have seen
+    /// one of their names changed already, so this one must not see the other unchanged. Directories may take hours, and are listed
+    /// as far as they have got.
+    async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
+        for (path, ended) in self.namespace.locks.renames_in(directory) {
+            let moves_it = |it: &Intent| {
+                (it.moves_overlay_file || it.versions.source.is_some()) && it.action.paths().any(|own| own == &*path)
+            };
+            if self.state(|state| state.intents().any(moves_it)) {
+                self.wait_for_locks(directory, ended).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Starts to list the under-store, and reads the first page.

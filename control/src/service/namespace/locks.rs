@@ -240,6 +240,18 @@ impl PathLocks {
         self.shared.renames.load(Ordering::Acquire) == 0 || self.shared.table.lock().find_rename(path).is_none()
     }
 
+    /// The entries of a directory that renames hold now, each with a future that resolves when that rename ends.
+    pub(crate) fn renames_in(&self, directory: &NamespacePath) -> Vec<(Arc<str>, OwnedNotified)> {
+        if self.shared.renames.load(Ordering::Acquire) == 0 {
+            return Vec::new();
+        }
+        let (prefix, mut table) = (prefix_below(directory), self.shared.table.lock());
+        let is_renamed =
+            |path: &&Arc<str>| !path[prefix.len()..].contains('/') && table.held[*path].scope == LockScope::Rename;
+        let paths: Vec<_> = table.held_below(&prefix).filter(is_renamed).cloned().collect();
+        paths.into_iter().map(|path| (Arc::clone(&path), table.release_signal(&path))).collect()
+    }
+
     /// Waits until no rename covers the path.
     pub(crate) async fn wait_until_readable(&self, path: &str) {
         while self.shared.renames.load(Ordering::Acquire) > 0 {
