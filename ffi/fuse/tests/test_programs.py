@@ -59,7 +59,10 @@ LIBRARIES = {
 
 @pytest.mark.parametrize("name", LIBRARIES)
 def test_library(name, here, there, stored):
-    write, read = LIBRARIES[name]
+    write_and_read_back(name, *LIBRARIES[name], here, there, stored)
+
+
+def write_and_read_back(name, write, read, here, there, stored):
     script = f"""import numpy, pyarrow, sys, {name.split()[0]}
 a = numpy.arange(100_000, dtype="int32"); t = pyarrow.table({{"a": a}}); p = sys.argv[1]
 {write}
