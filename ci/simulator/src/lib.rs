@@ -19,6 +19,7 @@ mod cluster;
 mod executor;
 mod faults;
 mod file_disk;
+mod fork;
 mod linearizability;
 mod log_disk;
 mod master;
@@ -34,11 +35,13 @@ mod system;
 mod tokio_runtime;
 mod worker;
 
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
 use clap::ValueEnum;
 
+pub use fork::simulate_in_fork;
 pub use report::{Report, Violation};
 
 /// The parameters of a history besides its seed.
@@ -110,18 +113,23 @@ pub fn simulate(seed: u64, options: Options) -> Report {
     executor::run(seed, options, move || Box::pin(scenario::run(options)))
 }
 
-/// Simulates one history in a new process of `program`, which is the binary of this crate.
-pub fn simulate_in(program: &Path, seed: u64, options: Options) -> Report {
+/// Simulates histories in a new process of `program`, which is the binary of this crate.
+pub fn simulate_in(program: &Path, seeds: Range<u64>, options: Options) -> Vec<Report> {
     let Options { scenario, bug, workers, trace } = options;
     let mut command = Command::new(program);
     command
-        .args(["--json", &format!("--seed={seed}"), &format!("--workers={workers}")])
+        .args([
+            "--json",
+            &format!("--seed={}", seeds.start),
+            &format!("--histories={}", seeds.end - seeds.start),
+            &format!("--workers={workers}"),
+        ])
         .args(trace.then_some("--trace"));
     command.args(scenario.to_possible_value().map(|it| format!("--scenario={}", it.get_name())));
     command.args(bug.and_then(|bug| bug.to_possible_value()).map(|it| format!("--bug={}", it.get_name())));
     let output = command.output().expect("the simulator can be started");
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
-        let why = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
-        Report { violation: Some(Violation::Stopped(why)), ..Report::default() }
-    })
+    let reports: Vec<_> =
+        serde_json::Deserializer::from_slice(&output.stdout).into_iter().map_while(Result::ok).collect();
+    assert_eq!(reports.len(), seeds.count(), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+    reports
 }

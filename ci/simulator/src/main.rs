@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use citius_simulator::{Options, simulate, simulate_in};
+use citius_simulator::{Options, simulate, simulate_in_fork};
 use clap::Parser;
 
 /// Simulate histories of a Citius cluster, and check them
@@ -16,8 +16,8 @@ struct Arguments {
     /// The number of histories, with consecutive seeds
     #[arg(long, default_value_t = 1)]
     histories: usize,
-    /// Print the report of one history as JSON
-    #[arg(long, conflicts_with = "histories")]
+    /// Print the report of each history as a line of JSON
+    #[arg(long)]
     json: bool,
     #[command(flatten)]
     options: Options,
@@ -25,16 +25,16 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let Arguments { seed, histories, json, options } = Arguments::parse();
+    // A single history stays in this process, for debuggers.
+    let run = if histories == 1 { simulate } else { simulate_in_fork };
+    let reports = (seed..=u64::MAX).take(histories).map(|seed| (seed, run(seed, options)));
     if json {
-        let report = simulate(seed, options);
-        println!("{}", serde_json::to_string(&report).expect("a report has only text and numbers"));
-        return ExitCode::from(u8::from(report.violation.is_some()));
+        let printed = reports.inspect(|(_, report)| println!("{}", report.to_json()));
+        return ExitCode::from(u8::from(printed.filter(|(_, report)| report.violation.is_some()).count() > 0));
     }
-    let program = std::env::current_exe().expect("the program knows its path");
     let (mut events, mut measurements) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, Vec<u64>>::new());
     let (mut violations, mut simulated_ms, mut fingerprint) = (0, 0, 0);
-    for seed in (seed..=u64::MAX).take(histories) {
-        let report = if histories == 1 { simulate(seed, options) } else { simulate_in(&program, seed, options) };
+    for (seed, report) in reports {
         report.trace.iter().for_each(|line| println!("{line}"));
         if let Some(violation) = report.violation {
             println!("seed {seed}: {violation}");

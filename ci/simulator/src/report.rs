@@ -60,3 +60,10 @@ impl fmt::Display for Violation {
         }
     }
 }
+
+impl Report {
+    /// One line of JSON.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a report has only text and numbers")
+    }
+}

@@ -41,13 +41,16 @@ const EXPECTED_EVENTS: &[&str] = &[
 /// The seeds of the scenarios that aim at one race.
 const RACE_SEEDS: Range<u64> = 0..12;
 
+fn simulate_all(seeds: Range<u64>, options: Options) -> Vec<Report> {
+    simulate_in(env!("CARGO_BIN_EXE_citius-simulator").as_ref(), seeds, options)
+}
+
 fn simulate(seed: u64, options: Options) -> Report {
-    simulate_in(env!("CARGO_BIN_EXE_citius-simulator").as_ref(), seed, options)
+    simulate_all(seed..seed + 1, options).remove(0)
 }
 
 fn correct_histories(scenario: Scenario, seeds: Range<u64>) -> impl Iterator<Item = Report> {
-    seeds.map(move |seed| {
-        let report = simulate(seed, Options { scenario, ..Options::default() });
+    seeds.clone().zip(simulate_all(seeds, Options { scenario, ..Options::default() })).map(move |(seed, report)| {
         if let Some(violation) = &report.violation {
             panic!("seed {seed} of the scenario {scenario:?}: {violation}\ndocs/simulator.md shows how to replay it");
         }
@@ -75,9 +78,8 @@ fn histories_500_to_999_are_correct() {
 
 #[test]
 fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
-    let fingerprints = (0..20).map(|seed| {
-        let [first, second, untraced] =
-            [true, true, false].map(|trace| simulate(seed, Options { trace, ..Options::default() }));
+    let fingerprints = (0..).zip(simulate_all(0..20, Options::default())).map(|(seed, untraced)| {
+        let [first, second] = [(); 2].map(|()| simulate(seed, Options { trace: true, ..Options::default() }));
         assert_eq!(first, second, "seed {seed}");
         assert_eq!(first.fingerprint, untraced.fingerprint, "seed {seed}");
         first.fingerprint
