@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `runtime` | the clock, sockets and tasks that everything else is given |
 //! | `system`, `tokio` | the runtime of programs, with [`block_on`]; that of servers |
+//! | `spin` | polls for a moment before a thread sleeps |
 //! | `deadline` | time limits, and the backoff between attempts |
 //! | `connection` | one socket: sends queued frames, and sorts replies by channel |
 //! | `channel` | the requests and replies of one caller |
@@ -33,6 +34,7 @@ mod handles;
 mod masters;
 mod peer;
 mod runtime;
+mod spin;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -49,4 +51,5 @@ pub use fault::Fault;
 pub use masters::Masters;
 pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};
+pub use spin::Spin;
 pub use system::{STOP_CHECK_INTERVAL, System, block_on, block_on_until, unblock};

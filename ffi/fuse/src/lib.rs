@@ -14,7 +14,6 @@
 //! | `protocol` | the bytes of requests and replies |
 //! | `passthrough` | the kernel's table of backing files |
 //! | `recalls` | empties the kernel's caches when their leases end |
-//! | `spin` | polls briefly for the next request |
 //! | `interrupts` | which signals end a call |
 //! | `accounts` | users and groups of this host |
 //!
@@ -29,7 +28,6 @@ mod passthrough;
 mod protocol;
 mod recalls;
 mod server;
-mod spin;
 mod supervisor;
 
 pub use citius_vfs::SpoolSpace;

@@ -1,14 +1,14 @@
 //! Waits for sockets, timers and wakers on behalf of the futures of one thread, with one `poll(2)`.
 
 use super::io_thread::IoThread;
-use super::spin::spin_then_poll;
+use crate::spin::Spin;
 use core::cell::{Cell, RefCell};
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use parking_lot::Mutex;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -45,6 +45,7 @@ pub(super) struct Driver {
     /// Ends the thread's `poll`. It comes with the process that has made it, since a forked one needs its own.
     eventfd: Mutex<Option<(u32, Arc<OwnedFd>)>>,
     waits: Mutex<Waits>,
+    spin: Mutex<Spin>,
 }
 
 #[derive(Default)]
@@ -131,8 +132,11 @@ impl Driver {
         let timeout = limits.into_iter().flatten().min();
         let sockets = sources.iter().map(|(source, events)| PollFd::new(&source.socket, *events));
         let mut polled: Vec<_> = sockets.chain(eventfd.map(|fd| PollFd::new(fd, PollFlags::IN))).collect();
-        // After a signal, the caller's loop comes back here.
-        spin_then_poll(&mut polled, timeout);
+        let is_ready = || poll(&mut polled, Some(&Timespec::default())) != Ok(0);
+        if timeout == Some(Duration::ZERO) || !self.spin.lock().until(is_ready) {
+            // After a signal, the caller's loop comes back here.
+            let _ = poll(&mut polled, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
+        }
         self.signal.store(WOKEN, Ordering::SeqCst);
         if let Some(eventfd) = eventfd.filter(|_| !polled[sources.len()].revents().is_empty()) {
             let _ = rustix::io::read(eventfd, &mut [0; 8]);

@@ -11,7 +11,6 @@
 mod driver;
 mod io_thread;
 mod socket;
-mod spin;
 mod uptime;
 
 use crate::runtime::{Address, Runtime, Socket};

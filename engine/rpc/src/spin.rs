@@ -1,0 +1,39 @@
+//! Polls for a moment before a thread sleeps. Waking an idle core takes longer than a cached request, most of all in a virtual machine.
+
+use std::time::{Duration, Instant};
+
+/// About as long as a local worker or a program takes for a small file.
+const SPIN_TIMEOUT: Duration = Duration::from_micros(80);
+/// A success earns one credit, and a failure costs two. So it stops if waits are long, or if the other side needs this core.
+const CREDIT_MAX: u8 = 8;
+/// Without credit, one wait in this many tries again.
+const WAITS_PER_PROBE: u8 = 64;
+
+/// Learns whether polling pays for the waits of one thread.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Spin {
+    credit: u8,
+    waits: u8,
+}
+
+impl Spin {
+    /// Returns true when `is_ready`, or false when sleeping is the better way to wait.
+    pub fn until(&mut self, mut is_ready: impl FnMut() -> bool) -> bool {
+        self.waits = (self.waits + 1) % WAITS_PER_PROBE;
+        if self.credit == 0 && self.waits != 0 {
+            return false;
+        }
+        if is_ready() {
+            return true;
+        }
+        let began = Instant::now();
+        while began.elapsed() < SPIN_TIMEOUT {
+            if is_ready() {
+                self.credit = CREDIT_MAX.min(self.credit + 1);
+                return true;
+            }
+        }
+        self.credit = self.credit.saturating_sub(2);
+        false
+    }
+}
