@@ -64,11 +64,7 @@ impl Journal {
             let entry = entry?;
             if let Some(block) = entry.file_name().to_str().and_then(parse_name) {
                 table.add_synced(block);
-            } else if entry.path().extension().is_some_and(|extension| extension == COPY_EXTENSION) {
-                drop(std::fs::remove_file(entry.path()));
-            } else if entry.path().extension().is_some_and(|extension| extension == block_file::BASE_EXTENSION)
-                && !entry.path().with_extension("").try_exists()?
-            {
+            } else if is_left_by_a_crash(&entry.path())? {
                 drop(std::fs::remove_file(entry.path()));
             }
         }
@@ -322,6 +318,13 @@ impl JournaledBlocks for Arc<Journal> {
 fn parse_name(name: &str) -> Option<BlockId> {
     let (file, index) = name.split_once('-')?;
     Some(BlockId { file: FileKey::from_hex(file)?, index: index.parse().ok()? })
+}
+
+/// Whether a file is an unfinished copy, or a base without its block.
+fn is_left_by_a_crash(path: &Path) -> io::Result<bool> {
+    let extension = path.extension().unwrap_or_default();
+    Ok(extension == COPY_EXTENSION
+        || extension == block_file::BASE_EXTENSION && !path.with_extension("").try_exists()?)
 }
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
