@@ -139,8 +139,15 @@ async fn check_files() {
     // The call of a client that has given up may still be at work.
     loop {
         let applied = cluster().applied.lock().len();
-        let result = compare_files(&client).await;
-        if is_quiet() == Some(true) && applied == cluster().applied.lock().len() {
+        // A stat may share a request that the store has lost before the faults ended.
+        let stats = join_all((0..PATHS.len()).map(|name| client.stat(name))).await;
+        let is_answering =
+            !stats.iter().any(|stat| stat.as_ref().is_err_and(|error| error.status() == Status::TimedOut));
+        let result = if is_answering { Some(compare_files(&client).await) } else { None };
+        if let Some(result) = result
+            && is_quiet() == Some(true)
+            && applied == cluster().applied.lock().len()
+        {
             return result.unwrap_or_else(fail);
         }
         sleep_ms(100..200).await;

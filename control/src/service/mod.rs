@@ -91,8 +91,6 @@ pub(crate) struct Service {
     pub(crate) config: ServiceConfig,
     pub(crate) addresses: Addresses,
     term: u64,
-    /// Whether this master was the only one when the term began.
-    began_alone: bool,
     /// Whether a recovery was unfinished then.
     began_recovering: bool,
     /// Notified when an under-store has a publication to settle or an aborted write to clean up.
@@ -120,7 +118,6 @@ impl Service {
             raft: raft.for_term(term),
             addresses,
             term,
-            began_alone: raft.members().len() == 1,
             began_recovering: raft.with_state(|machine| machine.state.is_recovering()),
             recovery_needed: Notify::new(),
             started: Instant::now(),

@@ -93,11 +93,6 @@ async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Ha
         sleep_ms(if fault == Some(Fault::Late) { late_ms } else { LATENCY_MS }).await;
         let store = &mut *cluster().store.lock();
         store.requests_in_transit -= 1;
-        // A master without peers relies on this: the requests of its predecessor have ended with their connections.
-        let is_abandoned = answer.is_canceled() && matches!(sender, Machine::Master(_));
-        if is_abandoned && cluster().masters().any(|(_, log)| log.members().len() == 1) {
-            return;
-        }
         if fault == Some(Fault::Repeated) {
             drop(handler(&mut store.bucket, &key));
         }

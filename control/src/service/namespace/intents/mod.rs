@@ -164,9 +164,8 @@ impl Service {
 
     /// Makes a fence wait for the requests of the previous leader, which sent none after this term had begun.
     fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
-        // The predecessor of the only master has ended, and its connections were reset.
-        let lifetime = if self.began_alone { Duration::ZERO } else { store.request_lifetime() };
-        fence.expect_requests_until((self.started + lifetime).into());
+        // Also those of a lone master that has died: the store may be executing them, although their connections were reset.
+        fence.expect_requests_until((self.started + store.request_lifetime()).into());
     }
 
     fn done_command(&self, intent: IntentId, result: Result<(), Failure>) -> Command {
