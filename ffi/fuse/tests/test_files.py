@@ -254,3 +254,18 @@ def test_an_append_to_a_pending_file_shares_its_blocks(fuse, cluster, directory,
     assert (here / "store/log").read_text().endswith("99999\nend\n") and list(cluster.home.glob("journal/*/*.base"))
     (here / "store/log").unlink()
     wait_until(lambda: not list(cluster.home.glob("journal/*/*.base")))
+
+
+@on_a_folder
+@pytest.mark.parametrize("unpublished", ["", "2"])
+@pytest.mark.parametrize("mode, expected", [("a", "new line"), ("w", " line")])
+def test_the_name_of_a_rotated_log_opens_the_new_file(here, there, unpublished, mode, expected):
+    (there / "log").write_text("1")
+    with open(here / "log", "ab", buffering=0) as old:
+        old.write(unpublished.encode())
+        (there / "log").rename(there / "log.1")
+        (there / "log").write_text("new")
+        with open(here / "log", mode) as new:
+            new.write(" line")
+        old.write(b"3")
+    assert ((there / "log.1").read_text(), (there / "log").read_text()) == (f"1{unpublished}3", expected)

@@ -25,11 +25,11 @@ impl Draft {
     }
 
     /// Goes to the path that the file has now, if the draft only appends. Returns whether that is another one.
-    pub(super) async fn follow_stable_id(&mut self) -> Result<bool, Error> {
-        let Some(id) = self.stable_id else { return Ok(false) };
+    pub(crate) async fn follow_stable_id(&mut self) -> Result<bool, Error> {
+        let Some(id) = self.stable_id.filter(|_| self.writer.is_none() && !self.is_unlinked) else { return Ok(false) };
         match Box::pin(self.client.locate(id)).await? {
             Some(path) if NamespacePath::parse(&self.path)?.as_str() == path => return Ok(false),
-            Some(path) if self.change == Change::Appended => (self.path, self.is_moved) = (path, true),
+            Some(path) if self.change <= Change::Appended => (self.path, self.is_moved) = (path, true),
             _ => self.stable_id = None,
         }
         Ok(self.stable_id.is_some())

@@ -315,11 +315,16 @@ impl Editor<'_> {
         draft.publish().await.map_err(Error::of_draft)
     }
 
-    /// Brings the draft to the newest version, unless it has changes. If the file is gone, or is open in an older version and uses
+    /// Brings the draft to the newest version, unless it has changes. If the file is gone or moved, or is open in an older version and uses
     /// no locks, the node loses its name instead, and this returns false.
     pub(super) async fn revalidate(&mut self) -> Result<bool> {
         let (vfs, id) = (self.vfs, self.id);
         let Some(path) = vfs.last_path(id) else { return Ok(false) };
+        if let Some(draft) = self.draft_if_open()
+            && Box::pin(draft.follow_stable_id()).await?
+        {
+            return Ok(false);
+        }
         let newer = match self.draft_if_open() {
             Some(draft) => draft.newer_version().await,
             None => Box::pin(vfs.client.open(&path)).await.map(Some),
