@@ -159,7 +159,8 @@ async fn handshake(
         .await
         .unwrap_or_else(|_| {
             let message = format!("received no hello and proof of the token within {} s", HELLO_TIMEOUT.as_secs());
-            Ok(Err(Failure::new(Status::Unauthenticated, message)))
+            // Either side may have been paused, so the client must try again.
+            Ok(Err(Failure::new(Status::Unavailable, message)))
         })?;
     let mut out = Vec::new();
     let admitted = match authenticated {
@@ -171,7 +172,7 @@ async fn handshake(
         }),
         Err(failure) => {
             let counters = &shared.counters;
-            let is_unauthenticated = failure.status == Status::Unauthenticated;
+            let is_unauthenticated = matches!(failure.status, Status::Unauthenticated | Status::Unavailable);
             (if is_unauthenticated { &counters.unauthenticated } else { &counters.bad_frames }).fetch_add(1, Relaxed);
             Err(failure)
         }

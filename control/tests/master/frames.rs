@@ -207,7 +207,7 @@ fn idle_connections_are_closed() {
     }
     assert!(closed.join().unwrap(), "it is closed without a message");
     assert!(rig.client_as(3).exists("/"), "its slot is free");
-    assert_eq!(status(without_hello.receive::<Hello>().unwrap().2), Status::Unauthenticated);
+    assert_eq!(status(without_hello.receive::<Hello>().unwrap().2), Status::Unavailable);
     assert!(without_hello.receive::<Hello>().is_none());
 }
 

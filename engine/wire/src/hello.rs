@@ -180,6 +180,8 @@ impl ClientHandshake {
                 let mac = transcript.mac(CLIENT_CONTEXT, &self.token).into();
                 Encoder::default().request(output, REQUEST_ID, &Proof { mac }, 0);
                 self.state = ClientState::AwaitsAdmission(transcript);
+                // The server has refused already if this side was paused for too long.
+                return self.advance(input, output);
             }
             ClientState::AwaitsAdmission(transcript) => {
                 let Some((head, payload)) = input.next_frame()? else { return Ok(None) };
@@ -254,7 +256,10 @@ impl ServerHandshake {
             let start = output.len();
             Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
             self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start))));
-            return check_turn(input).map(|()| None);
+            check_turn(input)?;
+            // If the proof comes too late, the refusal is the reply to it.
+            self.request.0 = Kind::Proof;
+            return Ok(None);
         };
         let Proof { mac } = expect(&head)?;
         check_turn(input)?;

@@ -169,3 +169,18 @@ fn a_handshake_has_golden_bytes() {
         "a5d4674e59396a98d74b803bbfb203799152561f5601e0ec43efe988d253abec"
     );
 }
+
+/// A server that was paused between challenge and proof seemed to speak another protocol, and a starting worker gave up.
+#[test]
+fn a_refusal_that_crosses_the_proof_keeps_its_status() {
+    let (mut client, mut server) = (client(TOKEN, Target::Master, 1), ServerHandshake::new(&TOKEN, [2; 32]));
+    let challenge = to_server(&mut server, &to_client(&mut client, &[]));
+    to_client(&mut client, &challenge);
+    let mut refusal = Vec::new();
+    server.refuse(&Failure::new(Status::Unavailable, "too late"), &mut refusal);
+    assert_eq!(finish_client(&mut client, &refusal).unwrap_err().status, Status::Unavailable);
+
+    let mut paused = self::client(TOKEN, Target::Master, 1);
+    to_client(&mut paused, &[]);
+    assert_eq!(finish_client(&mut paused, &[challenge, refusal].concat()).unwrap_err().status, Status::Unavailable);
+}
