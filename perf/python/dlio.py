@@ -22,6 +22,7 @@ def main() -> None:
     parser.add_argument("program", metavar="DLIO_BENCHMARK")
     for name, default in {"rounds": 3, "files": 84, "file-mb": 36}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
+    parser.set_defaults(sync_interval=None)
     options = parser.parse_args()
     with ExitStack() as stack:
         rig, length = Rig(stack, options, 2 * options.files * options.file_mb, STORE_DELAY), options.file_mb * 1_000_000

@@ -39,7 +39,7 @@ class Rig:
         self.folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
         self.bucket = stack.enter_context(seaweedfs(self.folder))
         self.citius = stack.enter_context(citius_local(self.folder, memory_mib, "--hugepage-pool=false"))
-        self.citius.mount("/s3", stack.enter_context(delayed(self.bucket, delay)) if delay else self.bucket, sync_interval=None)
+        self.citius.mount("/s3", stack.enter_context(delayed(self.bucket, delay)) if delay else self.bucket, options.sync_interval)
 
     def upload(self) -> None:
         self.citius.run("cp", "--recursive", f"file:{self.tmpfs}/.", "/s3")
@@ -261,6 +261,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")
+    parser.add_argument("--sync-interval", metavar="TIME", help="that of the bucket, instead of the default")
     sizes = {"rounds": 5, "large-mib": 4096, "random-reads": 50_000, "cold-mib": 512, "small-files": 20_000, "listed-files": 100_000}
     for name, default in {**sizes, "written-mib": 4096, "kills": 100}.items():
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help="default: %(default)s")
