@@ -8,8 +8,7 @@ use super::cow::CowMap;
 use super::intents::Intent;
 use citius_wire::{Failure, MountId, NamespacePath, StableId};
 
-/// Limit for ids. Beyond it the oldest ends, because nothing tells the log of files that other programs delete.
-const IDS_MAX: usize = if cfg!(test) { 4 } else { 1 << 20 };
+const IDS_MAX: usize = if cfg!(test) { 4 } else { StableId::COUNT_MAX };
 
 #[derive(Clone, Default)]
 pub(super) struct StableIds {

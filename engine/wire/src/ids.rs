@@ -124,6 +124,17 @@ id_number! {
     /// have no such id, so the log keeps it, and only for paths whose id was asked for. Numbers are never reused.
     StableId(u64)
 }
+
+impl StableId {
+    /// Limit for ids. Beyond it the oldest ends, because nothing tells the log of files that other programs delete.
+    pub const COUNT_MAX: usize = 1 << 20;
+
+    /// Whether that limit can have ended this id by the time that `newer` was issued.
+    pub fn may_have_expired_by(self, newer: Self) -> bool {
+        newer.0.saturating_sub(self.0) >= Self::COUNT_MAX as u64
+    }
+}
+
 id_number! {
     /// Identifies a lineage record. Numbers begin at 1 and are never reused.
     LineageId(u64)

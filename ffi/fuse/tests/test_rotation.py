@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 import signal
+import struct
 
 import pytest
 from conftest import children, raises, shell, wait_until
@@ -77,3 +78,20 @@ def test_an_open_sees_another_hosts_lines_before_its_own_unpublished_ones(here, 
         shell("printf 2 >>f", there.path)
         assert (here / "f").read_text() == "123"
     assert (there / "f").read_text() == "123"
+
+
+def test_a_new_file_with_the_same_content_is_another_file(here, there):
+    with open(here / "f", "ab", buffering=0) as log:
+        shell("rm f; printf 1 >f", there.path)
+        log.write(b"2")
+        with raises(errno.ESTALE):
+            log.close()
+    assert (there / "f").read_text() == "1"
+
+
+def test_a_query_finds_the_lock_on_the_old_file(here, there):
+    with open(here / "f", "r+b") as ours, open(there / "f", "r+b") as theirs:
+        fcntl.lockf(theirs, TRY)
+        shell(ROTATE, there.path)
+        found = fcntl.fcntl(ours, fcntl.F_GETLK, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0))
+        assert struct.unpack_from("h", found) == (fcntl.F_WRLCK,)

@@ -122,7 +122,7 @@ impl Draft {
                 None => draft.create_unless_there().await?,
             },
         }
-        draft.identify().await;
+        draft.identify().await?;
         Ok(draft)
     }
 
@@ -211,7 +211,7 @@ impl Draft {
         self.is_emptied = false;
         self.end(result)?;
         if has_appended {
-            self.identify().await;
+            self.identify().await?;
         }
         Ok(())
     }
@@ -360,35 +360,30 @@ impl Draft {
         }
     }
 
+    /// Path and version are compared once the writer exists, because no other file can take the path then without ending it.
     async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
         self.follow_stable_id().await?;
-        loop {
-            if self.is_gone {
-                return Err(changed_by_another_client());
+        while !self.is_gone {
+            let writer = match self.client.in_turn(|| self.client.create(&self.path, self.options)).await {
+                // Its directory may have been renamed.
+                Err(error) if error.status() == Status::NotFound && self.follow_stable_id().await? => continue,
+                created => Box::new(created?),
+            };
+            let is_in_place = match self.follow_stable_id().await {
+                Ok(false) => self.follow_other_clients().await.map(|()| true),
+                has_moved => has_moved.map(|_| false),
+            };
+            if matches!(is_in_place, Ok(true)) {
+                return Ok(writer);
             }
-            match self.start_writer_at_path().await {
-                Err(error) if matches!(error.status(), Status::Conflict | Status::NotFound) => {
-                    if !self.follow_stable_id().await? {
-                        return Err(error);
-                    }
-                }
-                // Until the writer existed, the path could pass to another file.
-                Ok(writer) if self.follow_stable_id().await? => writer.abort().await,
-                started => return started,
-            }
-        }
-    }
-
-    /// The version is compared once the writer exists, because no client can publish another one then.
-    async fn start_writer_at_path(&mut self) -> Result<Box<AsyncWriter>, Error> {
-        let writer = Box::new(self.client.in_turn(|| self.client.create(&self.path, self.options)).await?);
-        match self.follow_other_clients().await {
-            Ok(()) => Ok(writer),
-            Err(error) => {
-                writer.abort().await;
-                Err(error)
+            writer.abort().await;
+            if let Err(error) = is_in_place
+                && !(error.status() == Status::Conflict && self.follow_stable_id().await?)
+            {
+                return Err(error);
             }
         }
+        Err(changed_by_another_client())
     }
 
     async fn follow_other_clients(&mut self) -> Result<(), Error> {

@@ -17,11 +17,32 @@ impl Draft {
         Ok(())
     }
 
-    /// Prepares for renames by other clients, as when they rotate a log. If this fails, changes go to the path.
-    pub(crate) async fn identify(&mut self) {
+    /// Prepares for renames by other clients, as when they rotate a log. A file that is gone already fails when it is published.
+    pub(crate) async fn identify(&mut self) -> Result<(), Error> {
         if self.stable_id.is_none() && self.base.is_some() && !self.is_unlinked {
-            self.stable_id = Box::pin(self.client.identify(&self.path)).await.ok();
+            self.stable_id = self.id_at_path().await?;
         }
+        Ok(())
+    }
+
+    async fn id_at_path(&self) -> Result<Option<StableId>, Error> {
+        match Box::pin(self.client.identify(&self.path)).await {
+            Err(error) if error.status() == Status::NotFound => Ok(None),
+            identified => identified.map(Some),
+        }
+    }
+
+    /// Takes a new id if `ended` may have ended by its age, and the path still has the base.
+    async fn renew_stable_id(&mut self, ended: StableId) -> Result<bool, Error> {
+        let newer = self.id_at_path().await?.filter(|newer| ended.may_have_expired_by(*newer));
+        if let (Some(_), Some(base)) = (newer, &self.base)
+            && let Some(file) = open_if_there(&self.client, &self.path).await?
+            && base.is(&file).await
+        {
+            self.stable_id = newer;
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     pub(crate) fn stable_id(&self) -> Option<StableId> {
@@ -39,16 +60,8 @@ impl Draft {
         match Box::pin(self.client.locate(id)).await? {
             Some(path) if NamespacePath::parse(&self.path)?.as_str() == path => return Ok(false),
             Some(path) => self.path = path,
-            None => {
-                // An id also ends when a million newer ones exist.
-                if let (Some(base), Ok(file)) = (&self.base, Box::pin(self.client.open(&self.path)).await)
-                    && base.is(&file).await
-                {
-                    self.stable_id = Some(Box::pin(self.client.identify(&self.path)).await?);
-                    return Ok(false);
-                }
-                self.is_gone = true;
-            }
+            None if Box::pin(self.renew_stable_id(id)).await? => return Ok(false),
+            None => self.is_gone = true,
         }
         self.is_moved = true;
         Ok(true)

@@ -208,7 +208,7 @@ impl Vfs {
         file.publish().await?;
         // Other hosts can rename it from now on, and it stays open.
         if let Some(draft) = file.draft_if_open().filter(|_| handle.can_write()) {
-            draft.identify().await;
+            draft.identify().await?;
         }
         Ok(())
     }
@@ -397,7 +397,7 @@ impl Editor<'_> {
     async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Opened> {
         let draft = self.draft()?;
         if flags.appends || flags.can_write && !flags.truncates {
-            draft.identify().await;
+            draft.identify().await?;
         }
         if flags.truncates {
             draft.set_length(0).await?;

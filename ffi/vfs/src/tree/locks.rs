@@ -32,11 +32,12 @@ impl Vfs {
     /// A lock of another owner that keeps `wanted` from being granted. One of another mount has the pid 0.
     pub async fn conflicting_lock(&self, id: NodeId, wanted: Lock) -> Result<Option<Lock>> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
-        let mut state = content.locks.lock().await;
-        if let Some(lock) = conflict(self.own_locks(id, &mut state).await?, &wanted) {
+        let mut file = self.edit(id).await?;
+        if let Some(lock) = conflict(&file.locks().await?, &wanted) {
             return Ok(Some(lock));
         }
+        file.draft()?.identify().await?;
+        file.has_left().await?;
         let others = self.client.locks(self.locked_file(id)).await?.others;
         Ok(others.into_iter().find(|lock| lock.excludes(&wanted)).map(|lock| Lock { pid: 0, ..lock }))
     }
@@ -63,7 +64,7 @@ impl Vfs {
         if !wanted.is_exclusive && before.iter().any(|lock| lock.excludes(&wanted)) {
             file.publish_writes().await?;
         }
-        file.draft()?.identify().await;
+        file.draft()?.identify().await?;
         file.has_left().await?;
         file.set_locks(with(&before, wanted)).await?;
         let is_outdated = |node: &Node| node.record.backing.is_some() && node.last_path.is_some();
@@ -183,7 +184,7 @@ impl Editor<'_> {
         let is_written = !self.vfs.nodes.lock().get(self.id)?.authors.is_empty();
         if is_written {
             self.publish().await?;
-            self.draft()?.identify().await;
+            self.draft()?.identify().await?;
         }
         Ok(())
     }
