@@ -7,6 +7,7 @@
 //! | folder or file | contents |
 //! |---|---|
 //! | `server` | [`Server`]: its threads, connections and TLS |
+//! | `socket` | sends mapped blocks without a copy |
 //! | `decoder` | HTTP around s3s: the memory of request bodies, error documents, slow answers |
 //! | `access` | keys and their rights; refuses the options that Citius would have to ignore |
 //! | `cors` | requests of browsers |
@@ -27,6 +28,7 @@ mod names;
 mod payload;
 mod properties;
 mod server;
+mod socket;
 
 pub use access::new_key;
 pub use decoder::decode_only;

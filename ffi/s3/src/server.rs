@@ -7,6 +7,7 @@ use crate::decoder::{Decoder, error_response, http};
 use crate::error::refusal;
 use crate::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, SEND_TIMEOUT};
 use crate::names::bucket_of_host;
+use crate::socket::Socket;
 use citius_client::{AsyncClient, TrafficMeter};
 use citius_wire::Interface;
 use core::convert::Infallible;
@@ -152,7 +153,7 @@ impl Endpoint {
             let (endpoint, stopping) = (Arc::clone(&self), stopping.clone());
             tokio::spawn(async move {
                 let _slot = slot;
-                let Some(tls) = &endpoint.tls else { return endpoint.serve(stream, stopping).await };
+                let Some(tls) = &endpoint.tls else { return endpoint.serve(Socket(stream), stopping).await };
                 if let Ok(Ok(stream)) = timeout(IDLE_TIMEOUT, Box::pin(tls.accept(stream))).await {
                     endpoint.serve(Box::new(stream), stopping).await;
                 }

@@ -258,3 +258,13 @@ def test_an_upload_that_is_cut_off_leaves_nothing(here):
     connection.close()
     wait_until(lambda: error_of(here.head, ""))
     assert not error_of(here.put, "d/f", IfNoneMatch="*")
+
+
+@on_a_folder
+def test_downloads_with_full_sockets_get_only_their_own_bytes(here, there):
+    """Mapped blocks reach their sockets through a shared pipe."""
+    content = os.urandom(32 * MIB)
+    here.put("f", content)
+    bodies = {start: place.s3.get_object(**here.at("f"), Range=f"bytes={start}-")["Body"] for start, place in enumerate([here, there] * 3)}
+    for offset in range(0, len(content), MIB):
+        assert all(body.read(MIB) == content[start + offset : start + offset + MIB] for start, body in bodies.items())

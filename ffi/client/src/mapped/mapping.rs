@@ -21,6 +21,9 @@ use rustix::fs::SealFlags;
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 use std::time::Instant;
 
+/// From statfs(2).
+const HUGETLBFS_MAGIC: u32 = 0x9584_58f6;
+
 /// Why a file descriptor cannot be mapped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MapError {
@@ -228,6 +231,7 @@ pub(crate) struct MappedBlock {
     /// The number by which the worker recalls it.
     pub(crate) inode: u64,
     pub(crate) mapped_at: Instant,
+    pub(crate) is_in_hugepage_pool: bool,
     is_inherited: AtomicBool,
 }
 
@@ -262,6 +266,7 @@ impl MappedBlock {
             verified: (0..words).map(|_| AtomicU64::new(0)).collect(),
             inode: rustix::fs::fstat(descriptor)?.st_ino,
             mapped_at: Instant::now(),
+            is_in_hugepage_pool: rustix::fs::fstatfs(descriptor)?.f_type as u32 == HUGETLBFS_MAGIC,
             is_inherited: AtomicBool::new(true),
         })
     }

@@ -27,6 +27,11 @@ impl View {
         Self { block: Some(block), range }
     }
 
+    /// Whether its pages are of the system's hugepage pool, which has no others to give while they are in use.
+    pub fn is_in_hugepage_pool(&self) -> bool {
+        self.block.as_ref().is_some_and(|block| block.is_in_hugepage_pool)
+    }
+
     /// A view of a part of this one, given in bytes relative to its start. It keeps the whole block mapped as well.
     ///
     /// # Panics

@@ -1,7 +1,7 @@
 //! Gets and heads. The first piece is read before the answer begins, so its failure gets an error document, and a replaced file a
 //! second attempt. A later failure cuts the connection.
 //!
-//! Budget: under a lease, a get from a mapped block sends no message and copies no byte before the socket does.
+//! Budget: under a lease, a get from a mapped block sends no message and copies no byte.
 
 use super::Calls;
 use super::listings::STORAGE_CLASS;
@@ -10,6 +10,7 @@ use crate::error::{Error, Result, refusal};
 use crate::limits::{PIECE_BYTES, SMALL_PIECE_BYTES};
 use crate::names::{Key, etag_of, timestamp, version_of};
 use crate::properties::{CONTENT_TYPE_DEFAULT, PARTS, TAGS, USER_PREFIX, decode_parts, decode_tags, find};
+use crate::socket::piece_of;
 use bytes::Bytes;
 use citius_client::{AsyncFile, EntryKind, FileInfo, Status};
 use citius_vfs::{RangeReader, ReadBytes};
@@ -48,9 +49,9 @@ pub(super) struct Conditions<'a> {
     pub(super) if_unmodified_since: &'a Option<Timestamp>,
 }
 
-/// Bytes on their way to a client, with their share of the budget.
+/// Copied bytes on their way to a client, with their share of the budget.
 struct Piece {
-    bytes: ReadBytes,
+    bytes: Vec<u8>,
     _share: Option<OwnedSemaphorePermit>,
 }
 
@@ -255,7 +256,10 @@ impl Calls {
         let share = is_large.then(|| Arc::clone(&self.pieces).try_acquire_owned().ok()).flatten();
         let bytes = reader.next(may_map, if share.is_some() { PIECE_BYTES } else { SMALL_PIECE_BYTES }).await?;
         self.meter.count_read(bytes.as_ref().len());
-        Ok(Bytes::from_owner(Piece { _share: share.filter(|_| matches!(bytes, ReadBytes::Copied(_))), bytes }))
+        Ok(match bytes {
+            ReadBytes::Mapped(view) => piece_of(view),
+            ReadBytes::Copied(bytes) => Bytes::from_owner(Piece { bytes, _share: share }),
+        })
     }
 }
 

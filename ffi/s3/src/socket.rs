@@ -1,0 +1,130 @@
+//! A TCP socket that sends mapped blocks without a copy, as `sendfile` does for files.
+//!
+//! The socket then refers to the pages themselves, until the client has read them. That is safe only for the sealed memory of a
+//! [`View`], which nobody ever writes again. hyper passes plain slices, so views are known here by their addresses.
+//!
+//! Budget: two system calls for each MiB, and a new pipe whenever a socket is full.
+#![allow(unsafe_code)]
+
+use bytes::Bytes;
+use citius_client::View;
+use core::cell::Cell;
+use core::pin::Pin;
+use core::task::{Context, Poll, ready};
+use parking_lot::Mutex;
+use rustix::fd::OwnedFd;
+use rustix::pipe::{IoSliceRaw, PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice, vmsplice};
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+
+/// Shorter slices are copied. Each could keep a whole hugepage after its block was evicted.
+const SPLICED_BYTES_MIN: usize = 512 << 10;
+/// The most that Linux gives a user without privileges.
+const PIPE_BYTES: usize = 1 << 20;
+
+/// The number of [`Immutable`] views that end at each address. hyper only ever cuts off the beginning of a slice.
+static VIEW_ENDS: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
+
+thread_local! {
+    /// The ends of an empty pipe, for reading and for writing.
+    static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
+}
+
+/// A view as a piece of a response.
+pub(crate) fn piece_of(view: View) -> Bytes {
+    // The worker counts on getting the pages of the pool back when it evicts their block.
+    if view.len() < SPLICED_BYTES_MIN || view.is_in_hugepage_pool() {
+        return Bytes::from_owner(view);
+    }
+    *VIEW_ENDS.lock().entry(end_of(&view)).or_default() += 1;
+    Bytes::from_owner(Immutable(view))
+}
+
+/// A view that is in [`VIEW_ENDS`].
+struct Immutable(View);
+
+impl AsRef<[u8]> for Immutable {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Immutable {
+    fn drop(&mut self) {
+        let (end, mut ends) = (end_of(&self.0), VIEW_ENDS.lock());
+        if let Some(count @ 2..) = ends.remove(&end) {
+            ends.insert(end, count - 1);
+        }
+    }
+}
+
+fn end_of(bytes: &[u8]) -> usize {
+    bytes.as_ptr_range().end.addr()
+}
+
+fn can_splice(bytes: &[u8]) -> bool {
+    bytes.len() >= SPLICED_BYTES_MIN && VIEW_ENDS.lock().contains_key(&end_of(bytes))
+}
+
+/// Sends the beginning of a view. `None` if it must be copied instead, as under seccomp profiles that forbid `vmsplice`.
+fn splice_to(stream: &TcpStream, bytes: &[u8]) -> Option<rustix::io::Result<usize>> {
+    let new_pipe = || pipe_with(PipeFlags::CLOEXEC).ok().filter(|(end, _)| fcntl_setpipe_size(end, PIPE_BYTES).is_ok());
+    let (outlet, inlet) = can_splice(bytes).then(|| PIPE.take().or_else(new_pipe))??;
+    // SAFETY: the descriptor is the writing end, so the kernel only reads the bytes, and they lie in a view, so they never change.
+    let queued = unsafe { vmsplice(&inlet, &[IoSliceRaw::from_slice(bytes)], SpliceFlags::NONBLOCK) }.ok()?;
+    let sent = splice(&outlet, None, stream, None, queued, SpliceFlags::NONBLOCK);
+    // Bytes that are left in the pipe must not reach another client.
+    PIPE.set((sent == Ok(queued)).then_some((outlet, inlet)));
+    Some(sent)
+}
+
+pub(crate) struct Socket(pub(crate) TcpStream);
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let copied = slices.iter().take_while(|slice| !can_splice(slice)).count();
+        let (0, Some(view)) = (copied, slices.first()) else {
+            return Pin::new(&mut self.0).poll_write_vectored(context, &slices[..copied]);
+        };
+        let send = || Ok(splice_to(&self.0, view).unwrap_or_else(|| rustix::io::write(&self.0, view))?);
+        loop {
+            ready!(self.0.poll_write_ready(context))?;
+            match self.0.try_io(Interest::WRITABLE, send) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+                sent => return Poll::Ready(sent),
+            }
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
