@@ -53,6 +53,17 @@ pub(super) fn optimal_hits(reads: &[u64], capacity_blocks: usize) -> usize {
 mod tests {
     use super::*;
 
+    /// The cache is full of blocks that nobody needs any more when the epochs begin.
+    #[test]
+    fn each_shuffled_epoch_after_the_first_hits_nearly_all_that_fits() {
+        let shuffled = super::super::traces::all(1000, 1).into_iter().find(|trace| trace.name == "shuffled").unwrap();
+        let reads: Vec<u64> = (1000..2000).chain(shuffled.reads).collect();
+        for capacity in [200, 500, 800] {
+            let hits = [2000, 3000, 4000, 5000].map(|end| hits(Eviction::default(), &reads[..end], capacity));
+            assert!(hits.windows(2).all(|pair| pair[1] - pair[0] >= capacity * 95 / 100), "{capacity}: {hits:?}");
+        }
+    }
+
     /// Silberschatz, Galvin and Gagne, "Operating System Concepts": 12 faults with LRU, and 9 at best.
     #[test]
     fn the_textbook_trace_has_its_known_misses() {

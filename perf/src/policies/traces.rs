@@ -30,6 +30,7 @@ pub(super) fn all(blocks: u64, seed: u64) -> Vec<Trace> {
             if (time / blocks).is_multiple_of(2) { jobs.query() } else { jobs.scan() }
         }),
         trace("loop", "epochs over half as many blocks, in order", &|jobs, _| jobs.epoch()),
+        trace("shuffled", "epochs over all blocks, each in a new order", &|jobs, _| jobs.shuffled_epoch()),
         trace("mixed", "queries, scan and loop at once, a third each", &|jobs, time| match time % 3 {
             0 => jobs.query(),
             1 => jobs.scan(),
@@ -50,6 +51,8 @@ struct Jobs {
     cumulative: Vec<f64>,
     scanned: u64,
     looped: u64,
+    /// The blocks that a shuffled epoch has yet to read.
+    unread: Vec<u64>,
 }
 
 impl Jobs {
@@ -58,7 +61,14 @@ impl Jobs {
             *sum += (rank as f64).powf(-ZIPF_EXPONENT);
             Some(*sum)
         });
-        Self { blocks, random: Offsets::new(seed, FRACTIONS, 1), cumulative: sums.collect(), scanned: 0, looped: 0 }
+        Self {
+            blocks,
+            random: Offsets::new(seed, FRACTIONS, 1),
+            cumulative: sums.collect(),
+            scanned: 0,
+            looped: 0,
+            unread: Vec::new(),
+        }
     }
 
     /// A block of the data set, by Zipf's law; block 0 is the most popular.
@@ -71,6 +81,13 @@ impl Jobs {
     fn epoch(&mut self) -> u64 {
         self.looped += 1;
         self.blocks + self.looped % (self.blocks / 2)
+    }
+
+    fn shuffled_epoch(&mut self) -> u64 {
+        if self.unread.is_empty() {
+            self.unread.extend(0..self.blocks);
+        }
+        self.unread.swap_remove(self.random.next() as usize % self.unread.len())
     }
 
     /// A block that is never read again.

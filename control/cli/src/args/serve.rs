@@ -90,7 +90,7 @@ pub(crate) struct WorkerFlags {
     /// Repeat it for further tiers, the fastest first.
     #[arg(long = "tier", value_name = "NAME=DIR:SIZE,...", value_parser = parse_tier)]
     pub(crate) tiers: Vec<TierConfig>,
-    /// Eviction policy of all tiers, or of one, such as mem=lru: lru, lrfu or s3-fifo [default: s3-fifo].
+    /// Eviction policy of all tiers, or of one, such as mem=lru: lru, lrfu, s3-fifo or reuse [default: reuse].
     #[arg(long, value_name = "[TIER=]POLICY", value_parser = parse_eviction)]
     pub(crate) eviction: Vec<EvictionArg>,
     /// Let clients run commands of lineage records here: local, spark, spark-yarn, yarn=JAR or kubernetes=FILE. Can be repeated.

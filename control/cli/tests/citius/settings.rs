@@ -24,7 +24,7 @@ fn flags_override_variables_and_variables_the_file() {
         ("backlog-limit", "environment", "2GiB"),
         ("shards", "file", "1"),
         ("option", "file", "read_type=***"),
-        ("eviction", "default", "s3-fifo"),
+        ("eviction", "default", "reuse"),
     ] {
         let setting = settings.iter().find(|setting| setting["name"] == name).unwrap();
         assert_eq!((&setting["source"], &setting["values"]), (&json!(source), &json!([value])), "{name}");

@@ -11,6 +11,7 @@ mod ghosts;
 mod lrfu;
 mod lru;
 mod queue;
+mod reuse;
 mod s3_fifo;
 #[cfg(test)]
 mod tests;
@@ -58,13 +59,15 @@ pub enum Eviction {
     /// Least recently and frequently used: every read counts, and counts less as it ages.
     Lrfu,
     /// Three FIFO queues, which evict blocks early that are read only once.
-    #[default]
     S3Fifo,
+    /// Like that, and keeps a part of a data set that is read in epochs and does not fit.
+    #[default]
+    Reuse,
 }
 
 impl Eviction {
     /// All policies, in the order of the documentation.
-    pub const ALL: [Self; 3] = [Self::Lru, Self::Lrfu, Self::S3Fifo];
+    pub const ALL: [Self; 4] = [Self::Lru, Self::Lrfu, Self::S3Fifo, Self::Reuse];
 
     /// The name used by the command line and the documentation.
     pub const fn name(self) -> &'static str {
@@ -72,6 +75,7 @@ impl Eviction {
             Self::Lru => "lru",
             Self::Lrfu => "lrfu",
             Self::S3Fifo => "s3-fifo",
+            Self::Reuse => "reuse",
         }
     }
 
@@ -81,6 +85,7 @@ impl Eviction {
             Self::Lru => Box::new(lru::Lru::default()),
             Self::Lrfu => Box::new(lrfu::Lrfu::new(capacity_bytes)),
             Self::S3Fifo => Box::new(s3_fifo::S3Fifo::new(capacity_bytes)),
+            Self::Reuse => Box::new(reuse::Reuse::new(capacity_bytes)),
         }
     }
 }

@@ -53,10 +53,15 @@ impl<V> Queue<V> {
         Some(value)
     }
 
-    /// Removes the oldest entry whose id passes a test. The others keep their places.
-    pub(super) fn pop(&mut self, passes: impl Fn(u64) -> bool) -> Option<(u64, V)> {
+    /// The oldest entry whose id passes a test.
+    pub(super) fn peek(&self, passes: impl Fn(u64) -> bool) -> Option<(u64, &V)> {
         let circle = std::iter::successors(self.oldest, |id| Some(self.nodes[id].next));
-        let id = circle.take(self.len()).find(|&id| passes(id))?;
+        circle.take(self.len()).find(|&id| passes(id)).map(|id| (id, &self.nodes[&id].value))
+    }
+
+    /// Removes that entry. The others keep their places.
+    pub(super) fn pop(&mut self, passes: impl Fn(u64) -> bool) -> Option<(u64, V)> {
+        let (id, _) = self.peek(passes)?;
         Some((id, self.remove(id)?))
     }
 

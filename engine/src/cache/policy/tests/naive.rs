@@ -20,6 +20,8 @@ struct Block {
     /// The queue of S3-FIFO, and the rounds that it has earned there.
     is_main: bool,
     rounds: u8,
+    /// Whether it has returned, and `reuse` has not admitted it yet.
+    is_on_trial: bool,
 }
 
 fn bytes_of<'a>(blocks: impl Iterator<Item = &'a Block>) -> u64 {
@@ -53,6 +55,30 @@ impl Naive {
         }
     }
 
+    fn take_least_reused(&mut self, can_evict: &dyn Fn(u64) -> bool) -> Option<Block> {
+        let queue = |kind| self.resident.iter().filter(move |block| (block.is_main, block.is_on_trial) == kind);
+        let [once, main, trial] = [(false, false), (true, false), (true, true)].map(queue);
+        let first =
+            |queue: &mut dyn Iterator<Item = &Block>| queue.map(|block| block.item.id).find(|id| can_evict(*id));
+        let at = |id| self.resident.iter().position(|block| block.item.id == id).unwrap();
+        let read = |id, back| *self.resident[at(id)].read_at.iter().rev().take(back).next_back().unwrap();
+        let total = bytes_of(self.resident.iter());
+        let heads = first(&mut once.clone()).into_iter().chain(first(&mut main.clone()));
+        let (oldest, tried) =
+            (heads.min_by(|one, other| read(*one, 1).total_cmp(&read(*other, 1))), first(&mut trial.clone()));
+        let usual = first(&mut once.clone()).filter(|_| bytes_of(once) > total / 10).or(oldest);
+        let admitted = tried.filter(|id| oldest.is_some_and(|rival| read(*id, 3) > read(rival, 1)));
+        let is_crowded = bytes_of(trial.clone()) > total / if trial.count() > 6 { 50 } else { 4 };
+        let must_go =
+            |id: &u64| admitted.is_none() && (is_crowded || oldest.is_none_or(|rival| read(*id, 1) < read(rival, 1)));
+        let victim = tried.filter(must_go).or(usual)?;
+        if let Some(at) = admitted.map(at) {
+            let block = self.resident.remove(at);
+            self.resident.push(Block { is_on_trial: false, ..block });
+        }
+        self.resident.extract_if(.., |block| block.item.id == victim).next()
+    }
+
     fn add_ghost(&mut self, block: Block, bytes_max: u64) -> u64 {
         let Item { id, key, .. } = block.item;
         self.ghosts.retain(|ghost| ghost.item.key != key);
@@ -68,7 +94,7 @@ impl Policy for Naive {
     fn insert(&mut self, item: Item) {
         let ghost = self.ghosts.extract_if(.., |ghost| ghost.item.key == item.key).next();
         let (is_main, read_at) = (ghost.is_some(), ghost.map_or(Vec::new(), |ghost| ghost.read_at));
-        self.resident.push(Block { item, read_at, is_main, rounds: 0 });
+        self.resident.push(Block { item, read_at, is_main, rounds: 0, is_on_trial: is_main });
         self.read(self.resident.len() - 1);
     }
 
@@ -76,6 +102,10 @@ impl Policy for Naive {
         if let Some(at) = self.resident.iter().position(|block| block.item.id == id) {
             self.resident[at].rounds = 3.min(self.resident[at].rounds + 1);
             self.read(at);
+            if self.eviction == Eviction::Reuse {
+                let block = self.resident.remove(at);
+                self.resident.push(Block { is_main: true, ..block });
+            }
         }
     }
 
@@ -95,6 +125,10 @@ impl Policy for Naive {
                 let crf = |read_at: &[f64]| read_at.iter().map(|time| 0.5_f64.powf(now - time)).sum();
                 let block = self.take_lowest(can_evict, crf)?;
                 self.add_ghost(block, capacity_bytes)
+            }
+            Eviction::Reuse => {
+                let block = self.take_least_reused(can_evict)?;
+                self.add_ghost(block, capacity_bytes.saturating_mul(16))
             }
             Eviction::S3Fifo => {
                 let small_bytes = bytes_of(self.resident.iter().filter(|block| !block.is_main));
