@@ -40,6 +40,9 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("wrong_epochs", "counter", "Requests refused because the client had an old ring"),
     ("refetched_sectors", "counter", "Sectors fetched again because a reader found them corrupt"),
     ("maps", "counter", "Blocks mapped by clients"),
+    ("read_ahead_requests", "counter", "Fetches that began before a reader had asked for their bytes"),
+    ("unused_requests", "gauge", "Fetches of read-ahead whose block nobody has read"),
+    ("unused_bytes", "gauge", "Bytes of read-ahead that nobody has read"),
 ];
 
 /// Renders all metrics.

@@ -20,7 +20,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 
-use citius_wire::{Failure, MountId};
+use citius_wire::{Failure, MountId, is_at_or_below};
 use foldhash::SharedSeed;
 use foldhash::fast::SeedableRandomState;
 use futures::FutureExt;
@@ -29,9 +29,10 @@ use hashbrown::HashMap;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::directories::{Directories, split};
 use super::{Found, SyncInterval};
 
-/// Default number of entries; they take about 60 MB.
+/// Default number of entries; they take about 60 MB, and as many names in listings 20 MB.
 pub(crate) const CACHE_ENTRIES_DEFAULT: usize = 256 << 10;
 /// Number of shards, so that threads that answer `stat` rarely wait for the same lock.
 const SHARDS: usize = 16;
@@ -41,6 +42,7 @@ type Fetch = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
 
 /// The cache of all mounts.
 pub(crate) struct MetadataCache {
+    pub(super) directories: Mutex<Directories>,
     shards: Box<[Mutex<Shard>]>,
     hasher: SeedableRandomState,
     figures: Figures,
@@ -112,13 +114,6 @@ pub(crate) struct FetchStamp {
     at_ms: u64,
 }
 
-/// The same for a listing, whose names are spread over all shards.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ListingStamp {
-    changes: [u64; SHARDS],
-    at_ms: u64,
-}
-
 impl MetadataCache {
     /// An empty cache of at most `entries_max` entries, but at least one for each shard.
     pub(crate) fn new(entries_max: usize) -> Self {
@@ -136,6 +131,7 @@ impl MetadataCache {
             })
         };
         Self {
+            directories: Mutex::new(Directories::new(entries_max)),
             shards: (0..SHARDS).map(|_| shard()).collect(),
             hasher: SeedableRandomState::with_seed(RandomState::new().hash_one(()), &HASH_SEED),
             figures: Figures::default(),
@@ -172,15 +168,22 @@ impl MetadataCache {
     pub(crate) fn age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
         let (key, shard) = self.locate(mount, path);
         let cached = shard.entries.peek(&key as &dyn KeyParts).map(|entry| entry.requested_ms);
-        let running = || shard.in_flight.get(&key as &dyn KeyParts).map(|fetch| fetch.stamp.at_ms);
-        let requested_ms = cached.filter(|at_ms| interval.is_fresh(*at_ms, now_ms)).or_else(running);
+        let running = shard.in_flight.get(&key as &dyn KeyParts).map(|fetch| fetch.stamp.at_ms);
+        drop(shard);
+        let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
+        let uncached = || self.missing_since(mount, path).filter(is_fresh).into_iter().chain(running).min();
+        let requested_ms = cached.filter(is_fresh).or_else(uncached);
         requested_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
-    /// The last metadata of a path, however old. Used only for the hash of its version.
+    /// The last metadata of a path, however old.
     pub(crate) fn last(&self, mount: MountId, path: &str) -> Option<Found> {
+        self.last_with_time(mount, path).map(|(found, _)| found)
+    }
+
+    pub(super) fn last_with_time(&self, mount: MountId, path: &str) -> Option<(Found, u64)> {
         let (key, shard) = self.locate(mount, path);
-        shard.entries.peek(&key as &dyn KeyParts).map(|entry| entry.found.clone())
+        shard.entries.peek(&key as &dyn KeyParts).map(|entry| (entry.found.clone(), entry.requested_ms))
     }
 
     /// Call this before sending a request for a path, and pass the result to [`MetadataCache::keep`].
@@ -188,30 +191,25 @@ impl MetadataCache {
         FetchStamp { changes: self.locate(mount, path).1.changes, at_ms: now_ms }
     }
 
-    /// Call this before listing a directory, and pass the result to [`MetadataCache::keep_listed`].
-    pub(crate) fn listing_stamp(&self, now_ms: u64) -> ListingStamp {
-        ListingStamp { changes: std::array::from_fn(|i| self.shards[i].lock().changes), at_ms: now_ms }
+    /// Caches an entry of a listing. Its directory knows that the path has not changed since.
+    pub(super) fn keep_listed(&self, mount: MountId, path: &str, found: Found, requested_ms: u64) {
+        let (key, mut shard) = self.locate(mount, path);
+        shard.keep(&key, Entry { found, requested_ms });
     }
 
-    /// Caches the metadata of one name in a listing, as [`MetadataCache::keep`] does.
-    pub(crate) fn keep_listed(&self, stamp: &ListingStamp, mount: MountId, path: &str, found: Found) {
-        let changes = stamp.changes[self.key(mount, path).shard()];
-        self.keep(FetchStamp { changes, at_ms: stamp.at_ms }, mount, path, found);
-    }
-
-    /// Caches a store's answer, unless a path of the shard was changed since the request, or the cached entry comes
-    /// from a later request. A listing may take so long that entries fetched meanwhile are newer.
+    /// Caches a store's answer, unless a path of the shard was changed since the request.
     pub(crate) fn keep(&self, stamp: FetchStamp, mount: MountId, path: &str, found: Found) {
         let (key, mut shard) = self.locate(mount, path);
+        let exists = found != Found::Nothing;
+        let existed = shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::Nothing);
         if shard.changes == stamp.changes {
-            let entry = Entry { found, requested_ms: stamp.at_ms };
-            if let Some(known) = shard.entries.get_mut(&key as &dyn KeyParts) {
-                if known.requested_ms <= entry.requested_ms {
-                    *known = entry;
-                }
-            } else {
-                shard.entries.put(key.to_owned_key(), entry);
-            }
+            shard.keep(&key, Entry { found, requested_ms: stamp.at_ms });
+        }
+        drop(shard);
+        match (existed, exists) {
+            (false, true) => self.directories.lock().mark_changed(mount, path),
+            (true, false) => self.directories.lock().remove(mount, path),
+            _ => {}
         }
     }
 
@@ -246,6 +244,8 @@ impl MetadataCache {
         shard.remove_finished_fetch(&key);
         drop(shard);
         if let Ok(found) = &answer {
+            // Its name shows whether the first listing of its directory is complete.
+            self.directories.lock().follow(&(mount, split(path).0.to_owned()));
             self.keep(stamp, mount, path, found.clone());
         }
         answer
@@ -278,6 +278,9 @@ impl MetadataCache {
     /// Records a change that this master made to a path. `found` is its new metadata, or `None` if only the store knows
     /// it.
     pub(crate) fn changed(&self, mount: MountId, path: &str, found: Option<Found>, now_ms: u64) {
+        let mut directories = self.directories.lock();
+        directories.remove(mount, path);
+        directories.mark_changed(mount, path);
         let (key, mut shard) = self.locate(mount, path);
         shard.changes += 1;
         match found {
@@ -290,9 +293,21 @@ impl MetadataCache {
         }
     }
 
+    /// Records a change below a directory, which may have created it or changed its time.
+    pub(crate) fn changed_in(&self, mount: MountId, directory: &str) {
+        self.directories.lock().mark_changed(mount, directory);
+        let (key, mut shard) = self.locate(mount, directory);
+        shard.changes += 1;
+        // A directory outlasts its last entry, so one without a time stays as it is.
+        if shard.entries.peek(&key as &dyn KeyParts).is_some_and(|it| it.found != Found::Directory { modified_ms: 0 }) {
+            shard.entries.pop(&key as &dyn KeyParts);
+        }
+    }
+
     /// Records that a path and everything below it may have changed. Scans all entries, so use it only for rare and
     /// expensive operations such as renaming or deleting a directory.
     pub(crate) fn changed_under(&self, mount: MountId, path: &str) {
+        self.directories.lock().remove_tree(mount, path);
         for shard in &self.shards {
             let mut shard = shard.lock();
             shard.changes += 1;
@@ -300,7 +315,7 @@ impl MetadataCache {
                 .entries
                 .iter()
                 .map(|(key, _)| key)
-                .filter(|key| key.mount == mount && is_under(&key.path, path))
+                .filter(|key| key.mount == mount && is_at_or_below(&key.path, path))
                 .cloned()
                 .collect();
             for key in gone {
@@ -347,6 +362,15 @@ impl MetadataCache {
 }
 
 impl Shard {
+    /// Keeps the entry of the later request. A listing may take so long that entries fetched meanwhile are newer.
+    fn keep(&mut self, key: &BorrowedKey<'_>, entry: Entry) {
+        match self.entries.get_mut(key as &dyn KeyParts) {
+            Some(known) if known.requested_ms <= entry.requested_ms => *known = entry,
+            Some(_) => {}
+            None => drop(self.entries.put(key.to_owned_key(), entry)),
+        }
+    }
+
     /// Removes a fetch when it has finished or no caller waits for it any more.
     fn remove_finished_fetch(&mut self, key: &BorrowedKey<'_>) {
         let name = key as &dyn KeyParts;
@@ -354,10 +378,6 @@ impl Shard {
             self.in_flight.remove(name);
         }
     }
-}
-
-fn is_under(path: &str, base: &str) -> bool {
-    base.is_empty() || path.strip_prefix(base).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// A key with its own copy of the path. [`BorrowedKey`] borrows the path; both look each other up through [`KeyParts`].
@@ -579,21 +599,6 @@ mod tests {
         gate.notify_one();
         assert_eq!(slow.await.unwrap(), Ok(directory(1)));
         assert_eq!(cache.fresh(MOUNT, "a", MINUTE, 7), Some(directory(40)));
-    }
-
-    /// A listing of many pages reported at its end what the directory had held at its start. It replaced newer metadata
-    /// of a file, which then stayed wrong for the rest of its interval.
-    #[tokio::test]
-    async fn a_slow_listing_does_not_replace_newer_entries() {
-        let cache = MetadataCache::new(1024);
-        let listing = cache.listing_stamp(1_000);
-        cache.get(MOUNT, "a", MINUTE, 2_000, async { Ok(directory(2)) }).await.unwrap();
-        cache.keep_listed(&listing, MOUNT, "a", directory(1));
-        cache.keep_listed(&listing, MOUNT, "b", directory(1));
-        assert_eq!(cache.fresh(MOUNT, "a", MINUTE, 3_000), Some(directory(2)));
-        assert_eq!(cache.fresh(MOUNT, "b", MINUTE, 3_000), Some(directory(1)));
-        cache.keep_listed(&cache.listing_stamp(4_000), MOUNT, "a", directory(4));
-        assert_eq!(cache.fresh(MOUNT, "a", MINUTE, 4_000), Some(directory(4)));
     }
 
     #[tokio::test]

@@ -39,6 +39,15 @@ impl SyncInterval {
         if uri.starts_with('/') || uri.starts_with("file:") { 0 } else { OBJECT_STORE_DEFAULT_MS }
     }
 
+    /// The length in milliseconds.
+    pub(crate) fn as_ms(self) -> u64 {
+        match self {
+            Self::Infinite => u64::MAX,
+            Self::Zero => 0,
+            Self::Millis(interval) => interval,
+        }
+    }
+
     /// Whether metadata requested at `at_ms` may still be used at `now_ms`.
     pub(crate) fn is_fresh(self, at_ms: u64, now_ms: u64) -> bool {
         match self {

@@ -2,13 +2,24 @@
 //!
 //! The metadata of a file in an under-store can always be fetched again, so it is never replicated. The mount's sync
 //! interval ([`SyncInterval`]) says how long an entry is used without asking again.
+//!
+//! | file | content |
+//! |---|---|
+//! | `cache` | the metadata of single paths |
+//! | `directories` | the names that listings have shown, and the gaps between them |
+//! | `pages` | listings, into and out of those two |
+//! | `demand` | which directories are worth listing in the background |
 
 mod cache;
+mod demand;
+mod directories;
 mod found;
 mod interval;
-mod refill;
+mod pages;
 
-pub(crate) use cache::{CACHE_ENTRIES_DEFAULT, CacheFigures, ListingStamp, MetadataCache};
+pub(crate) use cache::{CACHE_ENTRIES_DEFAULT, CacheFigures, MetadataCache};
+pub(crate) use demand::{Bursts, Readers, RevalidationId};
+pub(crate) use directories::ListingStamp;
 pub(crate) use found::{Found, FoundFile};
 pub(crate) use interval::SyncInterval;
-pub(crate) use refill::RefillPlan;
+pub(crate) use pages::{ListedPage, Trust};

@@ -28,13 +28,13 @@ pub(crate) use failure::of_mount as store_failure;
 pub use fault::{FaultHook, FaultPoint};
 pub use mounts::checkup::check_under_store;
 pub(crate) use mounts::table::{
-    HOME_ROOT, REOPEN_INTERVAL, folder_of, open as open_unchecked, open_checked, read_type_of, resolve_home_root,
+    CacheOptions, HOME_ROOT, REOPEN_INTERVAL, folder_of, open as open_unchecked, open_checked, resolve_home_root,
     store_spec,
 };
 pub(crate) use namespace::listing::PageSink;
 pub use state_machine::{Interceptor, StateMachine};
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -97,6 +97,8 @@ pub(crate) struct Service {
     pub(crate) recovery_needed: Notify,
     pub(crate) started: Instant,
     runtime: Handle,
+    /// Itself, for the tasks that requests start.
+    weak: Weak<Self>,
     mounts: Arc<MountTable>,
     access: StoreAccess,
     namespace: Namespace,
@@ -114,7 +116,8 @@ impl Service {
         addresses: Addresses,
         runtime: Handle,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|weak| Self {
+            weak: Weak::clone(weak),
             raft: raft.for_term(term),
             addresses,
             term,

@@ -20,14 +20,24 @@ await server.run("cat", "/data/trips.csv", "/data/trips.csv");
 await server.run("load", "--ttl=7d", "/data/2026-01");
 await server.run("cp", "/data/trips.csv", "/trips.csv");
 await server.run("load", "--detach", "/data/README.md", "/data/<b>missing");
-const [{ workers }] = await server.json("cluster");
+const [{ workers, interfaces }] = await server.json("cluster");
+await (await fetch(interfaces[0].urls[0])).text();
 const test = await browserTests(server);
 
 const VIEWS = [
   {
     name: "overview",
     hash: "#/overview",
-    texts: ["Hit ratio", "of 512 MiB", "of 256 MiB", "of 400 MiB", "/data/models"],
+    texts: [
+      "Hit ratio",
+      "of 512 MiB",
+      "of 256 MiB",
+      "of 400 MiB",
+      "/data/models",
+      "Unused read-ahead took 0 requests",
+      interfaces[0].urls[0],
+      "1 request, 0 failures",
+    ],
   },
   { name: "directory", hash: "#/files/data", texts: ["7 items", "trips.csv"] },
   { name: "table", hash: "#/files/data/trips.csv", texts: ["Bergen", "Persisted"] },
@@ -80,7 +90,7 @@ test("settings show their source, and can be filtered and sorted", {}, async (us
     ["3GiB", "file"],
     ["keep-memory", "environment"],
     ["http-listen", "flag"],
-    ["s3-fifo", "default"],
+    ["reuse", "default"],
   ]) {
     await user.fill("Filter", filter);
     await user.seesAll("td .badge", [source]);

@@ -60,6 +60,9 @@ pub(super) struct Entry {
     pub(super) rules: Arc<[usize]>,
     /// Number of the event that last used it.
     pub(super) used_at: u64,
+    /// See `idle`.
+    pub(super) idle_from_ms: u64,
+    pub(super) is_taken_for_idle: bool,
     /// Its requests for memory that are waiting.
     pub(super) requests: u32,
     pub(super) is_held: bool,
@@ -167,6 +170,8 @@ pub(super) struct Entries {
     /// All pinned blocks in memory, by [`Entry::pinned_at`].
     pins_by_age: BTreeSet<(u64, EntryId)>,
     pin_state: PinState,
+    /// The possible victims in memory, by [`Entry::idle_from_ms`].
+    by_idle_time: BTreeSet<(u64, EntryId)>,
     /// The current version at each path that has copies. Only it is pinned.
     versions: BTreeMap<FilePath, FileKey>,
     rules: Rules,
@@ -185,6 +190,10 @@ fn is_pin_in_memory(entry: &Entry) -> bool {
 
 fn is_movable_pin(entry: &Entry) -> bool {
     is_pin_in_memory(entry) && (entry.can_demote || !entry.has_unstored_bytes)
+}
+
+fn can_become_idle(entry: &Entry) -> bool {
+    entry.class() == Class::Evictable && !entry.is_held && !entry.is_preloaded && space_of(entry.location) == 0
 }
 
 fn number_pin(entry: &mut Entry, state: &mut PinState) {
@@ -208,6 +217,7 @@ impl Entries {
             pinned: BTreeSet::new(),
             pins_by_age: BTreeSet::new(),
             pin_state: PinState::default(),
+            by_idle_time: BTreeSet::new(),
             versions: BTreeMap::new(),
             rules: Rules::default(),
         }
@@ -257,6 +267,10 @@ impl Entries {
 
     pub(super) fn pin_state(&self) -> PinState {
         self.pin_state
+    }
+
+    pub(super) fn first_idle(&self, now_ms: u64) -> Option<EntryId> {
+        self.by_idle_time.first().filter(|(from_ms, _)| *from_ms <= now_ms).map(|(_, id)| *id)
     }
 
     /// The block in memory that got its pin last.
@@ -326,8 +340,10 @@ impl Entries {
     }
 
     /// Records a use.
-    pub(super) fn touch(&mut self, id: EntryId, now: u64) {
-        self.update(id, |entry| entry.used_at = now);
+    pub(super) fn touch(&mut self, id: EntryId, now: u64, idle_from_ms: u64) {
+        self.update(id, |entry| {
+            (entry.used_at, entry.idle_from_ms, entry.is_taken_for_idle) = (now, idle_from_ms, false)
+        });
         if let Some(entry) = self.by_id.get(&id) {
             self.spaces[space_of(entry.location)].policy.touch(id.0);
         }
@@ -439,6 +455,9 @@ impl Entries {
             if !is_same_block {
                 set_member(&mut self.by_block, (entry.block, id), sign > 0);
             }
+            if can_become_idle(entry) {
+                set_member(&mut self.by_idle_time, (entry.idle_from_ms, id), sign > 0);
+            }
             if is_pin_in_memory(entry) {
                 set_member(&mut self.pins_by_age, (entry.pinned_at, id), sign > 0);
             }
@@ -465,6 +484,7 @@ impl Entries {
             assert!(self.by_block.contains(&(entry.block, *id)));
             assert_eq!(self.pinned.contains(&(entry.has_unstored_bytes, entry.used_at, *id)), is_movable_pin(entry));
             assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), is_pin_in_memory(entry));
+            assert_eq!(self.by_idle_time.contains(&(entry.idle_from_ms, *id)), can_become_idle(entry));
             if entry.stored_on().is_some() {
                 assert_eq!(self.stored(entry.block).map(|(first, _)| first), Some(*id), "one file for each block");
             }

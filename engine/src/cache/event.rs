@@ -92,6 +92,8 @@ pub(crate) enum Purpose {
     Read(Option<EntryId>),
     /// A whole block to load or map: also waits for other loads.
     Load(Option<EntryId>),
+    /// A block that may never be read: comes last, and waits only for the eviction of idle blocks.
+    Speculation(Option<EntryId>),
     /// The next pages of a block that may grow to `claim_bytes`: waits its turn. With a claim of 0 they are all of its pages;
     /// such a block is about to be sealed, and is not spilled.
     Write { shard: u16, writer: WriterId, claim_bytes: u64 },

@@ -33,6 +33,7 @@ struct ReadRequest {
     bytes: u64,
     since_ms: u64,
     is_load: bool,
+    is_speculative: bool,
 }
 
 #[derive(Default)]
@@ -110,9 +111,10 @@ impl Cache {
                 self.writers.enqueue(WriteRequest { ticket, writer, bytes, since_ms }, bytes, Growth::Mapped);
             }
             Purpose::MapWrite(_) => self.refuse(ticket),
-            Purpose::Read(entry) | Purpose::Load(entry) => {
+            Purpose::Read(entry) | Purpose::Load(entry) | Purpose::Speculation(entry) => {
+                let is_speculative = matches!(purpose, Purpose::Speculation(_));
                 let is_load = matches!(purpose, Purpose::Load(_));
-                self.enqueue_read(ReadRequest { ticket, entry, bytes, since_ms, is_load });
+                self.enqueue_read(ReadRequest { ticket, entry, bytes, since_ms, is_load, is_speculative });
             }
         }
     }
@@ -131,7 +133,8 @@ impl Cache {
         if let Some(id) = request.entry {
             self.entries.update(id, |entry| entry.requests += 1);
         }
-        self.budget.reads.push_back(request);
+        let at = self.budget.reads.partition_point(|earlier| earlier.is_speculative <= request.is_speculative);
+        self.budget.reads.insert(at, request);
     }
 
     /// Removes a request from its queue.
@@ -194,7 +197,9 @@ impl Cache {
 
     /// Evicts blocks for the waiting requests, for the headroom, and for the limit on memfds.
     pub(super) fn make_room(&mut self) {
-        let mut shortage = self.demand().saturating_sub(self.budget.free_bytes());
+        let is_speculative =
+            self.writers.admitted.is_empty() && self.budget.reads.front().is_some_and(|it| it.is_speculative);
+        let mut shortage = self.demand(is_speculative).saturating_sub(self.budget.free_bytes());
         if shortage > 0 {
             shortage = shortage.saturating_sub(self.trim());
         }
@@ -208,7 +213,11 @@ impl Cache {
                 return;
             }
             let may_move_pins = lacks_memfds || is_short && self.must_move_pins();
-            let Some(victim) = self.victim().or_else(|| self.pinned_victim().filter(|_| may_move_pins)) else { return };
+            let victim = match is_speculative && !lacks_headroom && !lacks_memfds {
+                true => self.idle_victim(),
+                false => self.victim().or_else(|| self.pinned_victim().filter(|_| may_move_pins)),
+            };
+            let Some(victim) = victim else { return };
             self.demote(victim);
         }
     }
@@ -230,10 +239,11 @@ impl Cache {
     }
 
     /// Bytes of the requests that are next in line.
-    fn demand(&self) -> u64 {
+    fn demand(&self, is_speculative: bool) -> u64 {
         let capacity = self.budget.capacity_bytes;
         let may_load = self.entries.memory().busy_bytes < capacity / FETCHING_PART;
-        let reads = self.budget.reads.iter().take_while(|request| may_load || !request.is_load);
+        let reads =
+            self.budget.reads.iter().take_while(|it| (may_load || !it.is_load) && it.is_speculative == is_speculative);
         let mut demand = 0;
         for bytes in self.writers.admitted.iter().map(|request| request.bytes).chain(reads.map(|request| request.bytes))
         {

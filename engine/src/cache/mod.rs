@@ -15,6 +15,7 @@
 //! | `writers` | which unfinished block may grow |
 //! | `spill` | which unfinished block moves to disk |
 //! | [`policy`] | which block is the next victim |
+//! | `idle` | which blocks a speculative load may displace |
 //! | `preload` | how long the blocks of `citius load` are no victims |
 //! | `tiers` | where a victim goes |
 //! | `heat` | when a block on a device moves up |
@@ -32,6 +33,7 @@
 mod entries;
 mod event;
 mod heat;
+mod idle;
 mod memory;
 mod pin_schedule;
 mod pins;
@@ -194,7 +196,7 @@ impl Cache {
                 self.entries.confirm_version(id);
             }
             Event::Loaded(id, file) => self.finish_load(id, &file),
-            Event::Read(id) => self.entries.touch(id, self.events),
+            Event::Read(id) => self.touch(id),
             Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
             Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
             Event::Spared(id) => self.entries.update(id, |entry| entry.state = State::Resident),
@@ -247,6 +249,8 @@ impl Cache {
             retention: Retention::Clean,
             rules: Arc::default(),
             used_at: self.events,
+            idle_from_ms: self.now_ms + idle::IDLE_TIMEOUT_MS,
+            is_taken_for_idle: false,
             requests: 0,
             is_held: false,
             is_pinned: false,

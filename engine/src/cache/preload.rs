@@ -2,7 +2,7 @@
 //!
 //! To a policy a load looks like a scan, so it would evict the first blocks of the load for its last ones, and keep the
 //! popular blocks of yesterday. But the user has said what is needed next. So loaded blocks reach the policy only when the
-//! load is over, as blocks that were read twice. Until then they are evicted last, and the oldest first.
+//! load is over, as blocks that were read three times. Until then they are evicted last, and the oldest first.
 
 use super::Cache;
 use super::entries::Class;
@@ -46,7 +46,8 @@ impl Cache {
             let Some(&(_, id)) = self.preloaded.front().filter(is_due) else { return };
             self.preloaded.pop_front();
             self.entries.update(id, |entry| entry.is_preloaded = false);
-            self.entries.touch(id, self.events);
+            self.touch(id);
+            self.touch(id);
         }
     }
 }

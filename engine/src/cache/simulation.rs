@@ -284,8 +284,10 @@ impl Simulation {
         let (purpose, pages) = self.model.requests.remove(&ticket).expect("a request is answered once");
         *self.seen.entry(if is_granted { "grant" } else { "refuse" }).or_default() += 1;
         match purpose {
-            Purpose::Read(id) | Purpose::Load(id) if !is_granted => Some(Event::Held(id?, false)),
-            Purpose::Read(id) | Purpose::Load(id) => {
+            Purpose::Read(id) | Purpose::Load(id) | Purpose::Speculation(id) if !is_granted => {
+                Some(Event::Held(id?, false))
+            }
+            Purpose::Read(id) | Purpose::Load(id) | Purpose::Speculation(id) => {
                 let block = self.block(id?);
                 (block.pages, block.usage) = (block.pages + pages, Use::Fetching);
                 Some(Event::Resized(id?, Size { bytes: block.pages * PAGE, has_file: true }))
@@ -352,6 +354,8 @@ impl Simulation {
         let missing = BLOCK_PAGES - self.block(id).pages;
         if self.random.one_in(2) {
             self.request(missing, Purpose::Load(Some(id)))
+        } else if self.random.one_in(4) {
+            self.request(1, Purpose::Speculation(Some(id)))
         } else {
             self.request(1, Purpose::Read(Some(id)))
         }

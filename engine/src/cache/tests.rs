@@ -306,7 +306,7 @@ fn a_full_device_keeps_its_size_for_a_while() {
 #[test]
 fn a_load_displaces_popular_blocks_and_a_scan_does_not() {
     for (eviction, is_load) in
-        [Eviction::S3Fifo, Eviction::Lrfu].into_iter().flat_map(|one| [(one, false), (one, true)])
+        [Eviction::Reuse, Eviction::S3Fifo, Eviction::Lrfu].into_iter().flat_map(|one| [(one, false), (one, true)])
     {
         let mut rig = Rig::with_policy(eviction, 20 * 64, &[]);
         rig.scan(0..20);
@@ -364,4 +364,20 @@ fn an_obsolete_pinned_version_is_evicted_first() {
     rig.send([Event::Tick { now_ms: 2_000 }]);
     rig.scan(10..11);
     assert_eq!([1, 2, 3].map(|key| rig.locations(key).len()), [1, 0, 1]);
+}
+
+#[test]
+fn a_speculative_load_displaces_only_idle_blocks() {
+    let mut rig = Rig::new(128, &[]);
+    rig.load(1, "read-twice");
+    rig.send([Event::Read(EntryId(rig.numbers))]);
+    rig.load(2, "read-once");
+    let (once_ms, twice_ms) = (idle::IDLE_TIMEOUT_MS, idle::REUSED_IDLE_TIMEOUT_MS);
+    for (now_ms, is_granted, copies) in
+        [(1, false, [1, 1]), (once_ms, true, [1, 0]), (twice_ms - 1, false, [1, 0]), (twice_ms, true, [0, 0])]
+    {
+        rig.send([Event::Tick { now_ms }]);
+        assert_eq!(rig.request(BLOCK, Purpose::Speculation(None)).map(|answer| answer.is_ok()), Some(is_granted));
+        assert_eq!([1, 2].map(|key| rig.locations(key).len()), copies, "at {now_ms} ms");
+    }
 }

@@ -314,7 +314,8 @@ impl Connection {
                 match AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms()) {
                     Ok(file) => {
                         self.spawn_task(shard, Kind::Load, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-                            let result = shard.load(&Rc::new(file), request.index).await.map(|()| Done {});
+                            let result =
+                                shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {});
                             this.answer::<Load>(&shard, id, &result);
                         })
                     }

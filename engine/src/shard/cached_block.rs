@@ -20,11 +20,27 @@ pub(super) struct CacheLink {
     reread: RefCell<Vec<EntryId>>,
     /// Counts how often `reread` was sent.
     batch: Cell<u64>,
+    /// The sum over all blocks, also those that are gone.
+    pub(super) unused: Unused,
+}
+
+/// Fetches for readers that nobody has read.
+#[derive(Default)]
+pub(super) struct Unused {
+    pub(super) requests: Cell<u64>,
+    pub(super) bytes: Cell<u64>,
 }
 
 impl CacheLink {
     pub(super) fn new(shared: Arc<SharedCache>, shard: u16) -> Rc<Self> {
-        Rc::new(Self { shared, shard, entries: RefCell::default(), reread: RefCell::default(), batch: Cell::new(1) })
+        Rc::new(Self {
+            shared,
+            shard,
+            entries: RefCell::default(),
+            reread: RefCell::default(),
+            batch: Cell::new(1),
+            unused: Unused::default(),
+        })
     }
 
     /// Sends events, after the reads since the last ones.
@@ -83,6 +99,7 @@ impl CacheLink {
             holds: Cell::new(0),
             shares: Cell::new(0),
             read_end: Cell::new(0),
+            unused: Unused::default(),
             reread_in_batch: Cell::new(0),
         });
         self.entries.borrow_mut().insert(id, Rc::downgrade(&entry));
@@ -127,6 +144,7 @@ pub(super) struct CacheEntry {
     /// End of the last read.
     read_end: Cell<u32>,
     reread_in_batch: Cell<u64>,
+    unused: Unused,
 }
 
 impl CacheEntry {
@@ -137,6 +155,28 @@ impl CacheEntry {
         if end <= self.read_end.replace(end) && self.reread_in_batch.replace(batch) != batch {
             self.link.reread.borrow_mut().push(self.id);
         }
+    }
+
+    /// Counts a fetch as unused until [`CacheEntry::count_served`].
+    pub(super) fn count_fetch(&self, bytes: usize) {
+        for unused in [&self.unused, &self.link.unused] {
+            unused.requests.update(|requests| requests + 1);
+            unused.bytes.update(|sum| sum + bytes as u64);
+        }
+    }
+
+    /// Counts bytes that a reader has got. Those that it gets twice can hide unused ones.
+    pub(super) fn count_served(&self, bytes: usize) {
+        let (requests, bytes) = (self.unused.requests.get(), self.unused.bytes.get().min(bytes as u64));
+        for unused in [&self.unused, &self.link.unused] {
+            unused.requests.update(|sum| sum - requests);
+            unused.bytes.update(|sum| sum - bytes);
+        }
+    }
+
+    /// Records the first read of a block, which may have been fetched ahead. Later reads that have to wait are no reuse.
+    pub(super) fn record_first_read(&self, end: u32) {
+        self.read_end.update(|before| if before == 0 { end } else { before });
     }
 
     /// Reports that the block has got pages, or other memory.

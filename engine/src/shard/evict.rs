@@ -37,6 +37,9 @@ impl Shard {
         if !cached.entry.can_evict() {
             self.cache.send([Event::Spared(id)]);
         } else if let Some(inode) = cached.memory.mapped_inode() {
+            if self.cache.shared.ask(|cache| cache.is_taken_for_idle(id)) {
+                return self.cache.send([Event::Spared(id), Event::Read(id)]);
+            }
             self.start_recall(cached, inode);
         } else {
             if matches!(&cached.memory, Memory::Part(part) if part.file().begin_eviction()) {

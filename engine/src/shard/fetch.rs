@@ -60,6 +60,8 @@ pub(super) enum Fill {
     Read { ahead: u32 },
     /// Somebody who needs them in memory, and waits for room.
     Load,
+    /// A reader who has not asked for them yet.
+    Ahead(fn(Option<EntryId>) -> Purpose),
 }
 
 impl Fill {
@@ -67,6 +69,7 @@ impl Fill {
         match self {
             Self::Read { .. } => Purpose::Read(block),
             Self::Load => Purpose::Load(block),
+            Self::Ahead(purpose) => purpose(block),
         }
     }
 }
@@ -88,6 +91,9 @@ impl Shard {
                 return Err(no_source_failure(file, wanted.block));
             }
             let (hold, memory) = self.hold_block(file, wanted, fill).await?;
+            if matches!(fill, Fill::Read { .. }) {
+                hold.record_first_read(wanted.range.end);
+            }
             if !self.is_cached(wanted) {
                 let store = self.usable_store(file.right.mount).await?;
                 if let Some(store) = &store {
@@ -95,11 +101,12 @@ impl Shard {
                 }
                 let range = self.take_pages(&hold, &memory, wanted, fill).await?;
                 if let Some(store) = &store
+                    && !matches!(fill, Fill::Ahead(_))
                     && self.blocks.borrow().is_in_flight(wanted.block, wanted.range.clone())
                 {
                     store.traffic().count_saved(1);
                 }
-                self.start_fetches(file, store.is_some_and(|store| store.local().is_some()), wanted, range);
+                self.start_fetches(file, store.is_some_and(|store| store.local().is_some()), wanted, range, fill);
                 self.wait_for_fetches(wanted).await?;
             }
             if self.is_cached(wanted) && self.indexed(hold.id).is_some() {
@@ -151,9 +158,6 @@ impl Shard {
                 FilePath::new(file.right.mount, &file.right.path),
                 &memory,
             );
-            if matches!(fill, Fill::Read { .. }) {
-                hold.record_read(wanted.range.end);
-            }
             let cached = CachedBlock { memory: memory.clone(), entry: Rc::clone(&hold) };
             let inserted = self.blocks.borrow_mut().insert(wanted.block, wanted.block_length, cached);
             debug_assert!(inserted.is_ok(), "it was not found");
@@ -175,10 +179,10 @@ impl Shard {
                 return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
             }
             Fill::Read { ahead } => ahead,
-            Fill::Load => 0,
+            Fill::Load | Fill::Ahead(_) => 0,
         };
         let _growing = hold.growing.lock().await;
-        hold.is_load_waiting.set(matches!(fill, Fill::Load));
+        hold.is_load_waiting.set(matches!(fill.purpose(None), Purpose::Load(_)));
         let Range { start, end } = wanted.range;
         let take = async |end: u32| {
             let allocate = async || memory.begin_allocation(start as usize..end as usize);
@@ -224,6 +228,7 @@ impl Shard {
         is_store_local: bool,
         wanted: &BlockRange,
         range: Range<u32>,
+        fill: Fill,
     ) {
         let disk_file = self.disk_file(wanted);
         let on_disk = |range: &Range<u32>| disk_file.as_ref().filter(|disk| disk.stored.file.contains(range));
@@ -241,6 +246,11 @@ impl Shard {
             let Some(fetch) = blocks.begin_fetch(wanted.block, piece.clone()) else { continue };
             drop(blocks);
             self.in_flight.start(wanted.block);
+            if !matches!(fill, Fill::Load) && on_disk(&piece).is_none() {
+                let is_ahead = matches!(fill, Fill::Ahead(_)) || piece.start >= wanted.range.end;
+                add(&self.counters.read_ahead_requests, is_ahead.into());
+                entry.count_fetch(piece.len());
+            }
             let task = FetchTask {
                 file: Rc::clone(file),
                 block: wanted.block,

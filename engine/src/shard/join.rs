@@ -164,6 +164,7 @@ impl Shard {
         let blocks = self.blocks.borrow();
         let (crcs, cached, length) = (blocks.crcs(block)?, blocks.memory(block)?, blocks.stat(block)?.length);
         cached.entry.record_read(length);
+        cached.entry.count_served(length as usize);
         self.shared_blocks.share(cached.memory.span(0..length as usize), crcs.into(), cached.entry.hold())
     }
 }

@@ -8,7 +8,7 @@ use super::{Shard, add};
 use crate::cache::{Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, MemError, Memory};
 use citius_wire::units::PAGE_BYTES;
-use citius_wire::{Failure, Map, MapMode, Mapped, Status};
+use citius_wire::{Failure, LoadReason, Map, MapMode, Mapped, Status};
 use std::mem::discriminant;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -55,6 +55,7 @@ impl Shard {
             };
             if let Some(exported) = self.export(&hold, accepts_offset).await? {
                 hold.record_read(wanted.block_length);
+                hold.count_served(wanted.range.len());
                 hold.is_in_file_map.update(|before| before || mode == MapMode::Copy);
                 add(&self.counters.maps, 1);
                 add(outcome, 1);
@@ -69,8 +70,18 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::map`]; `NoSpace` also if its file is pinned, and pins have reached their limit.
-    pub(crate) async fn load(self: &Rc<Self>, file: &Rc<AttachedFile>, index: u32) -> Result<(), Failure> {
+    pub(crate) async fn load(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        index: u32,
+        reason: LoadReason,
+    ) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
+        match reason {
+            LoadReason::Requested => {}
+            LoadReason::Upcoming => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Read)).await,
+            LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
+        }
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, MapMode::Complete).await).await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
         self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)).map_or(Ok(()), |refusal| Err(failure_of(&refusal)))

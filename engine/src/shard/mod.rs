@@ -123,6 +123,7 @@ pub(crate) struct ShardCounters {
     written_bytes: Cell<u64>,
     fetched_bytes: Cell<u64>,
     moved_bytes: Cell<u64>,
+    read_ahead_requests: Cell<u64>,
     evictions: Cell<u64>,
     refetched_sectors: Cell<u64>,
     maps: Cell<u64>,
@@ -404,6 +405,9 @@ impl Shard {
             wrong_epochs: totals.wrong_epochs.get(),
             refetched_sectors: totals.refetched_sectors.get(),
             maps: totals.maps.get(),
+            read_ahead_requests: totals.read_ahead_requests.get(),
+            unused_requests: self.cache.unused.requests.get(),
+            unused_bytes: self.cache.unused.bytes.get(),
         }
     }
 }

@@ -11,6 +11,7 @@ use super::disk::DiskFile;
 use super::fetch::{Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
+use crate::cache::Purpose;
 use crate::index::{Located, verify_sectors};
 use crate::net::outbox::Outbox;
 use crate::uring::{Span, SpanMut};
@@ -63,6 +64,7 @@ impl Shard {
             return Ok(None);
         }
         let record = |cached: &CachedBlock| {
+            cached.entry.count_served(wanted.range.len());
             if read.mode != ReadMode::NoCache {
                 cached.entry.record_read(wanted.range.end);
             }
@@ -134,13 +136,22 @@ impl Shard {
         let mut wanted = file.read_range(ahead.offset, 1, |_| None)?;
         let end = wanted.range.start + ahead.length.clamp(1, wanted.block_length);
         wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
-        if self.is_cached(&wanted)
-            || self.disk_file(&wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
+        self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await
+    }
+
+    /// Fetches a range unless a tier has it.
+    pub(super) async fn fetch_ahead(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        wanted: &BlockRange,
+        fill: Fill,
+    ) -> Result<(), Failure> {
+        if self.is_cached(wanted) || self.disk_file(wanted).is_some_and(|disk| disk.stored.file.contains(&wanted.range))
         {
             return Ok(());
         }
         self.check_owner(file, wanted.block.index).await?;
-        self.fetch_missing(file, &wanted, Fill::Load).await.map(drop)
+        self.fetch_missing(file, wanted, fill).await.map(drop)
     }
 
     /// Serves a read whose bytes are in a disk tier, and moves them up if the mode or the use of the block asks for it.
@@ -208,6 +219,7 @@ impl Shard {
         let hit = blocks.lookup(wanted.block, wanted.range.start, wanted.range.end - wanted.range.start).ok()?;
         let range = hit.range.start as usize..hit.range.end as usize;
         add(&self.counters.read_bytes, range.len() as u64);
+        hit.memory.entry.count_served(range.len());
         Some(ColdReply {
             reply: ReadReply { offset: wanted.block_start + u64::from(hit.range.start), crcs: hit.crcs.into() },
             payload: vec![hit.memory.memory.span(range)],

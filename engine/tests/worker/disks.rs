@@ -49,7 +49,8 @@ impl Rig {
     fn load(&self, files: std::ops::Range<usize>) {
         let mut peer = self.cluster.tcp();
         for (right, _) in &self.files[files] {
-            peer.ask(&Load { capability: right.sign(&KEY), index: 0 }).unwrap();
+            peer.ask(&Load { capability: right.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested })
+                .unwrap();
         }
     }
 

@@ -126,7 +126,7 @@ fn loads_a_block_of_many_pieces() {
     right.block_bytes = 64 << 20;
     let mut peer = cluster.unix();
     let handle = peer.attach(&right);
-    peer.ask(&Load { capability: right.sign(&KEY), index: 0 }).unwrap();
+    peer.ask(&Load { capability: right.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested }).unwrap();
     let resident = peer.ask(&Resident { handle }).unwrap().blocks;
     assert_eq!((resident.len(), resident[0].memory_bytes, resident[0].complete), (1, 48 << 20, true));
     assert_eq!(cluster.counters().fetched_bytes, 48 << 20);
@@ -192,7 +192,10 @@ fn loads_blocks_one_by_one_if_they_do_not_fit_together() {
         let loads: Vec<_> = rights
             .iter()
             .map(|right| {
-                let (mut peer, warm) = (cluster.unix(), Load { capability: right.sign(&KEY), index: 0 });
+                let (mut peer, warm) = (
+                    cluster.unix(),
+                    Load { capability: right.sign(&KEY), index: 0, reason: citius_wire::LoadReason::Requested },
+                );
                 scope.spawn(move || peer.ask(&warm))
             })
             .collect();

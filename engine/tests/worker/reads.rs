@@ -187,7 +187,10 @@ fn warm_loads_a_block_without_a_handle() {
     let bytes = noise(100_000, 9);
     let right = cluster.put("f", &bytes);
     let mut peer = cluster.tcp();
-    let mut warm = |capability, index| peer.ask(&Load { capability, index }).map_err(|failure| failure.status);
+    let mut warm = |capability, index| {
+        peer.ask(&Load { capability, index, reason: citius_wire::LoadReason::Requested })
+            .map_err(|failure| failure.status)
+    };
     assert_eq!(warm(right.sign(&MacKey([1; 32])), 0), Err(Status::CapabilityForged));
     let expired = Right { expires_ms: 1, ..right.clone() };
     assert_eq!(warm(expired.sign(&KEY), 0), Err(Status::CapabilityExpired));

@@ -224,6 +224,15 @@ counters! {
     refetched_sectors,
     /// Blocks mapped by clients.
     maps,
+    /// Fetches that began before a reader had asked for their bytes.
+    #[rkyv(with = crate::Added<9>)]
+    read_ahead_requests,
+    /// Gauge: those of them whose block nobody has read since.
+    #[rkyv(with = crate::Added<10>)]
+    unused_requests,
+    /// Gauge: bytes that were fetched for readers, and that nobody has read.
+    #[rkyv(with = crate::Added<11>)]
+    unused_bytes,
 }
 
 #[cfg(test)]

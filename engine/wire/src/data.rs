@@ -351,6 +351,21 @@ pub struct Load {
     pub capability: Vec<u8>,
     /// The block.
     pub index: u32,
+    /// Why it is wanted.
+    #[rkyv(with = Added<8>)]
+    pub reason: LoadReason,
+}
+
+/// Why a block is loaded, which decides what it may displace.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LoadReason {
+    /// A user has asked for it.
+    #[default]
+    Requested,
+    /// A reader is about to reach it. It displaces what that read would.
+    Upcoming,
+    /// A reader may want it at some time. It displaces only idle blocks, and otherwise fails with `NoSpace`.
+    Speculative,
 }
 
 impl fmt::Debug for Load {

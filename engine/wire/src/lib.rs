@@ -87,10 +87,10 @@ pub use cluster::{
 };
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
-    Attach, Attached, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX, Extend, Free, Freed, Get, Load, Map,
-    MapFile, MapMode, MapWrite, Mapped, PUT_BYTES_MAX, Publish, Published, Put, Read, ReadAhead, ReadMode, ReadReply,
-    ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage, StageCopy, Staged,
-    TRANSFER_BYTES_MAX, Write,
+    Attach, Attached, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX, Extend, Free, Freed, Get, Load,
+    LoadReason, Map, MapFile, MapMode, MapWrite, Mapped, PUT_BYTES_MAX, Publish, Published, Put, Read, ReadAhead,
+    ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Resident, ResidentBlock, ResidentReply, Seal, Stage,
+    StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
 };
 pub use frame::{
     FRAME_BYTES_MAX, Flags, FrameError, HEADER_ALIGN, HEADER_BYTES_MAX, Kind, MAGIC, PAYLOAD_BYTES_MAX, PRELUDE_BYTES,

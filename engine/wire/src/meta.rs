@@ -607,6 +607,9 @@ pub struct Opened {
     /// Those of this version.
     #[rkyv(with = Added<3>)]
     pub properties: Properties,
+    /// Whether its under-store is remote, and its mount allows fetching its neighbours before they are read.
+    #[rkyv(with = Added<7>)]
+    pub may_prefetch: bool,
 }
 
 impl fmt::Debug for Opened {
@@ -712,6 +715,9 @@ pub struct List {
     pub after: String,
     /// The most entries to return; 0 for all.
     pub limit: u64,
+    /// Whether the master may answer from its cache, within the sync interval of the mount.
+    #[rkyv(with = Added<6>)]
+    pub may_be_cached: bool,
 }
 
 /// One page of a listing, in name order. [`crate::Flags::MORE`] on its frame means that another page follows.

@@ -10,6 +10,7 @@ use crate::mapped::file_map::FileMaps;
 use crate::mapped::readahead::Readahead;
 use crate::mapped::recall::RecallListeners;
 use crate::namespace::cache::MetadataCache;
+use crate::prefetch::Prefetcher;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use crate::write::lease::LeaseRenewer;
@@ -50,6 +51,7 @@ pub(crate) struct ClientInner {
     pub(crate) file_maps: FileMaps,
     pub(crate) leases: Arc<LeaseRenewer>,
     pub(crate) readahead: Arc<Readahead>,
+    pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) recall_listeners: RecallListeners,
     pub(crate) host: String,
     serial_next: AtomicU64,
@@ -86,6 +88,7 @@ impl AsyncClient {
             file_maps: FileMaps::default(),
             leases: Arc::default(),
             readahead: Arc::default(),
+            prefetcher: Mutex::default(),
             recall_listeners: RecallListeners::default(),
             host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             serial_next: AtomicU64::new(1),

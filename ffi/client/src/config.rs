@@ -77,6 +77,8 @@ pub struct Config {
     /// Number of names whose metadata is cached under leases; each takes about 500 bytes. Default: 131,072. With 0, every stat,
     /// open and listing asks the master. Changes through Citius are seen at once in both cases.
     pub cached_names_max: usize,
+    /// Whether the master may answer listings from its cache, within the sync interval of their mount. Default: true.
+    pub cached_listings: bool,
     /// Number of blocks to map ahead of a sequential reader. Default: 3.
     pub readahead_blocks: u32,
     /// Number of connections that concurrent calls may use to each shard and to the master; further calls share
@@ -91,7 +93,7 @@ impl Config {
     /// The defaults without the cache of metadata. It suits tools that must list what an under-store has right now, and
     /// short-lived ones, whose leases would outlive them.
     pub fn without_leases() -> Self {
-        Self { cached_names_max: 0, ..Self::default() }
+        Self { cached_names_max: 0, cached_listings: false, ..Self::default() }
     }
 }
 
@@ -108,6 +110,7 @@ impl Default for Config {
             read_type: None,
             mapped_blocks_max: 256,
             cached_names_max: 128 << 10,
+            cached_listings: true,
             readahead_blocks: 3,
             connections_max: 64,
             runtime: &System,

@@ -25,6 +25,7 @@
 //! | `cluster/` | calls to the master, routes to workers, retries, and why a call waits |
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
 //! | `read/` | open files, and their requests to the owners of blocks |
+//! | `prefetch` | has workers fetch what a reader will want: the next bytes of its file, and other files of its directory |
 //! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
 //! | `write/` | files being written |
 //! | `transfer/` | copies; loads, persists, reads and writes of many files |
@@ -41,6 +42,7 @@ mod endpoint;
 mod error;
 mod mapped;
 mod namespace;
+mod prefetch;
 mod read;
 mod stats;
 mod transfer;

@@ -63,7 +63,10 @@ impl DiskTier {
         let (mut connection, handle) = self.0.attach("/data/filler")?;
         let capability = self.0.open("/data/filler")?.capability;
         for index in (0..).take_while(|index| goes_on(*index)) {
-            connection.call(&Load { capability: capability.clone(), index }, Deadline::after(CALL_TIMEOUT))?;
+            connection.call(
+                &Load { capability: capability.clone(), index, reason: citius_wire::LoadReason::Requested },
+                Deadline::after(CALL_TIMEOUT),
+            )?;
         }
         connection.call(&Free { handle }, Deadline::after(CALL_TIMEOUT))?;
         // Lets the last move and the deletions end.

@@ -98,6 +98,12 @@ pub struct Totals {
     pub fetched_bytes: u64,
     /// Bytes given to readers, less those fetched from under-stores.
     pub saved_bytes: u64,
+    /// Reads and lookups that needed no request to an under-store, less the requests of read-ahead.
+    pub saved_requests: u64,
+    /// Requests of read-ahead whose block nobody has read.
+    pub unused_requests: u64,
+    /// Bytes of read-ahead that nobody has read.
+    pub unused_bytes: u64,
 }
 
 /// One tier, summed over workers.
@@ -189,6 +195,7 @@ pub struct Device {
 impl Cluster {
     pub(crate) fn new(info: ClusterInfo, masters: Vec<Master>) -> Self {
         let tiers = sum_tiers(&info.workers);
+        let saved_by_mounts = info.mounts.iter().map(|mount| mount.traffic.saved_requests).sum();
         let workers: Vec<Worker> = info.workers.into_iter().map(Worker::from).collect();
         let live = || workers.iter().filter(|worker| worker.live);
         Self {
@@ -201,7 +208,7 @@ impl Cluster {
             applied_index: info.applied_index,
             inodes: info.inodes,
             health: Health::new(&info.warnings, &workers),
-            totals: Totals::new(|name| live().map(|worker| worker.counter(name)).sum()),
+            totals: Totals::new(saved_by_mounts, |name| live().map(|worker| worker.counter(name)).sum()),
             tiers,
             backlog: info.backlog.into(),
             interfaces: info.interfaces.into_iter().map(Interface::from).collect(),
@@ -240,8 +247,8 @@ fn sum_tiers(workers: &[WorkerInfo]) -> Vec<Tier> {
 }
 
 impl Totals {
-    /// `counter` returns the value of a worker counter by its name.
-    pub(super) fn new(counter: impl Fn(&str) -> u64) -> Self {
+    /// `counter` returns the value of a worker counter by its name. `saved_by_mounts` are the requests that were saved besides hits.
+    pub(super) fn new(saved_by_mounts: u64, counter: impl Fn(&str) -> u64) -> Self {
         let (hits, misses) = (counter("hits") + counter("disk_hits"), counter("misses"));
         let (read_bytes, fetched_bytes) = (counter("read_bytes"), counter("fetched_bytes"));
         Self {
@@ -253,6 +260,9 @@ impl Totals {
             written_bytes: counter("written_bytes"),
             fetched_bytes,
             saved_bytes: read_bytes.saturating_sub(fetched_bytes),
+            saved_requests: (hits + saved_by_mounts).saturating_sub(counter("read_ahead_requests")),
+            unused_requests: counter("unused_requests"),
+            unused_bytes: counter("unused_bytes"),
         }
     }
 }
@@ -265,7 +275,7 @@ impl Worker {
 
     /// Its traffic since it started.
     pub fn totals(&self) -> Totals {
-        Totals::new(|name| self.counter(name))
+        Totals::new(0, |name| self.counter(name))
     }
 }
 

@@ -49,7 +49,7 @@ impl Sample {
                 .find(|then| then.id == now.id && then.incarnation == now.incarnation && has_reported(then))
         };
         let pairs: Vec<_> = chosen().filter_map(|now| Some((before(now)?, now))).collect();
-        let growth = Totals::new(|name| {
+        let growth = Totals::new(0, |name| {
             pairs.iter().map(|(then, now)| now.counter(name).saturating_sub(then.counter(name))).sum()
         });
         let interval_ms = later.time_ms.saturating_sub(earlier.time_ms).max(1);

@@ -37,6 +37,11 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
         0 => writeln!(out)?,
         _ => writeln!(out, ", the oldest for {} s", backlog.oldest_age_ms / 1000)?,
     }
+    let (totals, traffic) =
+        (&cluster.totals, |requests, bytes| format!("{} and {}", counted(requests, "request"), human_bytes(bytes)));
+    let (saved, unused) =
+        (traffic(totals.saved_requests, totals.saved_bytes), traffic(totals.unused_requests, totals.unused_bytes));
+    writeln!(out, "cache   saved {saved}; unused read-ahead took {unused}")?;
     for warning in &cluster.warnings {
         writeln!(out, "warning: {}", escape_unprintable(warning))?;
     }

@@ -69,7 +69,15 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
     let on_wait = (!is_silent)
         .then(|| citius_client::WaitObserver::reporting(|line| eprint_line!("{}", escape_unprintable(&line))));
     let wait_timeout = global.has_timeout.then_some(timeout);
-    let client = connect(global, Config { timeout, wait_timeout, on_wait, read_type, ..Config::without_leases() })?;
+    // A walk costs a request for each directory. One directory costs little, and people list it to see what has just arrived.
+    let cached_listings = match &cli.command {
+        Command::Ls(args) => args.recursive,
+        other => matches!(other, Command::Find(_) | Command::Du(_)),
+    };
+    let client = connect(
+        global,
+        Config { timeout, wait_timeout, on_wait, read_type, cached_listings, ..Config::without_leases() },
+    )?;
     url::check_addresses(&client, global, &addresses)?;
     match &cli.command {
         Command::Local(_)

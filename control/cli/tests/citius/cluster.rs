@@ -312,9 +312,9 @@ fn new_worker_fetches_blocks_from_the_previous_owner() {
         length,
         "each file must be fetched from the under-store once; {moved} bytes moved"
     );
-    // If the previous owner does not have a file, it is fetched from the under-store.
-    prefix.put("late", bytes(1));
-    assert!(read(&cluster.client(Local::Never), "/s3/late") == bytes(1));
+    // If the previous owner does not have a file, it is fetched from the under-store. The top directory may have been listed.
+    prefix.put("later/file", bytes(1));
+    assert!(read(&cluster.client(Local::Never), "/s3/later/file") == bytes(1));
 }
 
 /// One of three workers shuts down while clients read files from it.

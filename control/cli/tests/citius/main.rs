@@ -13,6 +13,7 @@ mod conflicts;
 mod corruption;
 mod crash;
 mod disaster;
+mod distant;
 mod docs;
 mod doctor;
 mod drain;

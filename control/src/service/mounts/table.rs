@@ -44,6 +44,7 @@ pub(crate) struct Mounted {
     pub(crate) path: NamespacePath,
     pub(crate) read_only: bool,
     pub(crate) read_type: ReadType,
+    pub(crate) may_prefetch: bool,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
     /// The URI without secrets.
@@ -82,20 +83,36 @@ pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: boo
 
 /// The options of a mount that are for its under-store.
 pub(crate) fn store_options(options: &[(String, Secret)]) -> impl Iterator<Item = (String, Secret)> {
-    options.iter().filter(|(name, _)| !is_read_type(name)).cloned()
+    options.iter().filter(|(name, _)| !CacheOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own))).cloned()
 }
 
-/// The read type that the options of a mount set, if any.
-///
-/// # Errors
-/// `InvalidArgument` for an unknown one.
-pub(crate) fn read_type_of(options: &[(String, Secret)]) -> Result<Option<ReadType>, Failure> {
-    let parsed = options.iter().find(|(name, _)| is_read_type(name)).map(|(_, value)| value.expose().parse());
-    parsed.transpose().map_err(|message: String| Failure::new(Status::InvalidArgument, message))
+/// The options of a mount that are for the cache, as far as they are set.
+pub(crate) struct CacheOptions {
+    read_type: Option<ReadType>,
+    may_prefetch: Option<bool>,
 }
 
-fn is_read_type(option: &str) -> bool {
-    option.eq_ignore_ascii_case(ReadType::MOUNT_OPTION)
+impl CacheOptions {
+    const NAMES: [&str; 2] = [ReadType::MOUNT_OPTION, "prefetch"];
+
+    /// # Errors
+    /// `InvalidArgument` for an unknown value.
+    pub(crate) fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
+        let find =
+            |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
+        let ([read_type, prefetch], invalid) =
+            (Self::NAMES.map(find), |text: String| Failure::new(Status::InvalidArgument, text));
+        let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
+        Ok(Self {
+            read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
+            may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
+        })
+    }
+
+    fn shown(&self) -> impl Iterator<Item = (String, String)> {
+        let values = [self.read_type.map(|it| it.name().to_owned()), self.may_prefetch.map(|it| it.to_string())];
+        Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
 }
 
 /// Opens a store and checks that it works. `previous_traffic` is that of the store it replaces, if there is one.
@@ -150,14 +167,15 @@ impl Mounted {
     /// If its sync interval or read type is invalid. Both are checked before they are logged.
     fn new(under_stores: Registry, uri: &str, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
         let spec = store_spec(uri, &mount.options.0, mount.read_only);
-        let read_type = read_type_of(&mount.options.0)?;
+        let cache = CacheOptions::of(&mount.options.0)?;
         let mut options_shown = under_stores.redacted_options(&spec);
-        options_shown.extend(read_type.map(|it| (ReadType::MOUNT_OPTION.to_owned(), it.name().to_owned())));
+        options_shown.extend(cache.shown());
         Ok(Self {
             id: mount.id,
             path: mount.path.clone(),
             read_only: mount.read_only,
-            read_type: read_type.unwrap_or_default(),
+            read_type: cache.read_type.unwrap_or_default(),
+            may_prefetch: cache.may_prefetch.unwrap_or(true),
             interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
             sync_interval_ms: mount.sync_interval_ms,
             uri_shown: redact(uri),
@@ -182,6 +200,11 @@ impl Mounted {
     /// The store, if it is open.
     pub(crate) fn open(&self) -> Option<&Arc<dyn UnderStore>> {
         self.store.get().filter(|_| !self.is_disputed())
+    }
+
+    /// Whether the store is open, and is not a file system of this machine.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.open().is_some_and(|store| store.local().is_none())
     }
 
     /// The folder, if the store is one. A disputed one too.
@@ -366,7 +389,7 @@ impl MountTable {
 
 /// Refuses duplicate options and an unknown read type. The under-store checks the rest.
 pub(crate) fn check_options(options: &[(String, Secret)]) -> Result<(), Failure> {
-    read_type_of(options)?;
+    CacheOptions::of(options)?;
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {

@@ -12,16 +12,17 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::future::Future;
+use std::sync::Arc;
 
-use citius_understore::{Page, Pages};
 use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, NamespacePath, Status};
-use futures::StreamExt;
 
+use super::leases::is_unsettled;
 use super::reading::list_entry;
-use super::resolve::{MemoryFile, PathEntry, not_found, parse_store_path, relative_to_mount};
-use crate::metadata_cache::{Found, ListingStamp};
+use super::resolve::{MemoryFile, PathEntry, not_found, relative_to_mount};
+use super::store_listing::StoreListing;
+use crate::metadata_cache::{Found, SyncInterval, Trust};
+use crate::service::Service;
 use crate::service::mounts::table::Mounted;
-use crate::service::{Service, failure};
 use crate::state::{Intent, Overlay, State};
 
 /// Receives all pages of a listing except the last.
@@ -47,12 +48,20 @@ struct StateCursor {
 /// The under-store's side of the merge.
 struct StoreCursor {
     /// `None` if the under-store has no such directory, or has no more pages.
-    pages: Option<Pages>,
-    entries: VecDeque<citius_understore::Entry>,
+    listing: Option<StoreListing>,
+    entries: VecDeque<(String, Found)>,
     unnameable: u64,
-    asked: ListingStamp,
-    /// Whether the last entry contradicted the metadata cache, because another program has changed it.
-    has_foreign_change: bool,
+}
+
+impl StoreCursor {
+    async fn refill(&mut self, service: &Service) -> Result<(), Failure> {
+        if let Some(listing) = &mut self.listing {
+            self.entries = listing.next(service).await?.entries.into();
+            self.unnameable = self.unnameable.max(listing.unnameable);
+            self.listing.take_if(|_| self.entries.is_empty());
+        }
+        Ok(())
+    }
 }
 
 impl Service {
@@ -74,26 +83,23 @@ impl Service {
         let mounted = self.mounts.find(mount)?;
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);
-        let mut store_cursor = self.open_store_cursor(&mounted, &path, &list.after, is_known_directory).await?;
+        let mut store_cursor = self.open_store_cursor(&mounted, &path, &list, is_known_directory).await?;
 
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
         while remaining > 0 {
             if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
-                let (after, unnameable) = (state_cursor.after.clone(), store_cursor.unnameable);
+                let (rest, unnameable) =
+                    (List { after: state_cursor.after.clone(), ..list.clone() }, store_cursor.unnameable);
                 self.refill_from_state(&path, &mut state_cursor);
                 // A file that was persisted since the store's page was read is in neither of them.
-                store_cursor = self.open_store_cursor(&mounted, &path, &after, true).await?;
+                store_cursor = self.open_store_cursor(&mounted, &path, &rest, true).await?;
                 store_cursor.unnameable = store_cursor.unnameable.max(unnameable);
             }
             if store_cursor.entries.is_empty() {
-                self.refill_from_store(&path, &mut store_cursor).await?;
+                store_cursor.refill(self).await?;
             }
             let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
-            if std::mem::take(&mut store_cursor.has_foreign_change) {
-                // Its client may hand the names to others, which must not open older versions.
-                drop(self.recall_for_path(&path).await);
-            }
             // The state hides this name.
             let Some(info) = info else { continue };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
@@ -127,22 +133,20 @@ impl Service {
     /// Starts to list the under-store, and reads the first page.
     async fn open_store_cursor(
         &self,
-        mounted: &Mounted,
+        mounted: &Arc<Mounted>,
         path: &NamespacePath,
-        after: &str,
+        list: &List,
         may_be_missing: bool,
     ) -> Result<StoreCursor, Failure> {
-        let pages = mounted.store()?.list(&parse_store_path(mounted, path)?, after);
-        let asked = self.namespace.cache.listing_stamp(self.now_ms());
-        let mut cursor = StoreCursor {
-            pages: Some(pages),
-            entries: VecDeque::new(),
-            unnameable: 0,
-            asked,
-            has_foreign_change: false,
-        };
-        match self.refill_from_store(path, &mut cursor).await {
-            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.pages = None,
+        // During a change, the store may have shown another reader what the cache does not have yet.
+        let may_be_cached = list.may_be_cached
+            && mounted.interval != SyncInterval::Zero
+            && !self.state(|state| is_unsettled(state, path));
+        let age_max = if may_be_cached { mounted.interval } else { SyncInterval::Zero };
+        let listing = Some(StoreListing::new(mounted, path, &list.after, age_max, Trust::Replaces));
+        let mut cursor = StoreCursor { listing, entries: VecDeque::new(), unnameable: 0 };
+        match cursor.refill(self).await {
+            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.listing = None,
             other => other?,
         }
         Ok(cursor)
@@ -160,22 +164,6 @@ impl Service {
         }
     }
 
-    /// Reads pages from the under-store until one has an entry.
-    async fn refill_from_store(&self, path: &NamespacePath, store_cursor: &mut StoreCursor) -> Result<(), Failure> {
-        while store_cursor.entries.is_empty() {
-            let Some(pages) = &mut store_cursor.pages else { return Ok(()) };
-            match pages.next().await {
-                None => store_cursor.pages = None,
-                Some(Err(error)) => return Err(failure::of_store("listing", &error, path)),
-                Some(Ok(Page { entries, refused })) => {
-                    store_cursor.unnameable += refused.len() as u64;
-                    store_cursor.entries = entries.into();
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// The next entry in name order; the state wins if both sides have the name. `None` at the end, `Some(None)` for a name
     /// that the state hides.
     fn next_entry(
@@ -189,13 +177,12 @@ impl Service {
             (None, None) => return Ok(None),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            (Some(in_state), Some(entry)) => in_state.name.as_str().cmp(&entry.name),
+            (Some(in_state), Some((name, _))) => in_state.name.cmp(name),
         };
         if order != Ordering::Less {
-            let in_store = store_cursor.entries.pop_front().expect("the store has the next name");
+            let (name, found) = store_cursor.entries.pop_front().expect("the store has the next name");
             if order == Ordering::Greater {
-                let found = self.cache_listed(mounted, path, &in_store, store_cursor);
-                return Ok(Some(list_entry(mounted.id, in_store.name, &found.into())));
+                return Ok(Some(list_entry(mounted.id, name, &found.into())));
             }
         }
         let in_state = state_cursor.chunk.pop_front().expect("the state has the next name");
@@ -208,25 +195,6 @@ impl Service {
             _ => mounted.id,
         };
         Ok(Some(list_entry(mount, in_state.name, &in_state.entry)))
-    }
-
-    /// Converts a listed entry, and keeps it in the metadata cache like the answer to a `stat`.
-    fn cache_listed(
-        &self,
-        mounted: &Mounted,
-        path: &NamespacePath,
-        entry: &citius_understore::Entry,
-        cursor: &mut StoreCursor,
-    ) -> Found {
-        let directory = relative_to_mount(mounted, path);
-        let store_path = if directory.is_empty() { entry.name.clone() } else { format!("{directory}/{}", entry.name) };
-        let found = Found::of_stat(mounted.id, &store_path, &entry.stat, None);
-        if mounted.interval != crate::metadata_cache::SyncInterval::Zero {
-            let cached = self.namespace.cache.last(mounted.id, &store_path);
-            cursor.has_foreign_change = cached.is_some_and(|cached| found.differs_from(&cached));
-            self.namespace.cache.keep_listed(&cursor.asked, mounted.id, &store_path, found.clone());
-        }
-        found
     }
 }
 

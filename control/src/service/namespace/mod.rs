@@ -6,7 +6,8 @@
 //! | `reading` | `stat`, `open` and `ring` |
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
-//! | `refill` | lists a directory in place of many stats |
+//! | `store_listing` | those pages, through the metadata cache |
+//! | `revalidation` | lists busy directories in the background, in place of many stats |
 //! | `leases` | lets clients cache metadata, and recalls it before a change |
 //! | `attributes` | owner, mode and times |
 //! | `objects` | conditional deletes, properties, uploads and keys |
@@ -37,21 +38,20 @@ pub(super) mod overlap;
 pub(super) mod pending_intents;
 pub(super) mod pipelined_stats;
 pub(super) mod reading;
-mod refill;
 pub(super) mod resolve;
+mod revalidation;
 pub(super) mod settings;
+mod store_listing;
 pub(super) mod ttls;
 pub(super) mod waits;
 
-use parking_lot::Mutex;
-
-use crate::metadata_cache::{MetadataCache, RefillPlan};
+use crate::metadata_cache::MetadataCache;
 use crate::state::State;
 
 /// The memory of a leader about the namespace. Its successor starts without it.
 pub(crate) struct Namespace {
     pub(super) cache: MetadataCache,
-    refills: Mutex<RefillPlan>,
+    revalidations: revalidation::Revalidations,
     leases: leases::Leases,
     pub(super) locks: locks::PathLocks,
     pub(super) lock_waits: waits::LockWaits,
@@ -63,7 +63,7 @@ impl Namespace {
     pub(super) fn new(cache_entries_max: usize, state: &State) -> Self {
         Self {
             cache: MetadataCache::new(cache_entries_max),
-            refills: Mutex::default(),
+            revalidations: revalidation::Revalidations::new(cache_entries_max),
             leases: leases::Leases::new(state),
             locks: locks::PathLocks::default(),
             lock_waits: waits::LockWaits::default(),

@@ -129,7 +129,11 @@ impl Service {
         match operation {
             Operation::Stat { path } => {
                 let path = NamespacePath::parse(path)?;
-                Ok(Outcome::Info(self.resolved_info(&self.resolve_for_reader(&path, now_ms).await?, &path)?))
+                let resolved = self.resolve_for(Some(caller.client), &path, now_ms).await?;
+                if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) {
+                    self.note_reader(&resolved.mounted, &path, now_ms);
+                }
+                Ok(Outcome::Info(self.resolved_info(&resolved, &path)?))
             }
             // It never waits, so it precedes the later reads of its group.
             Operation::Lease { path, is_listing } => self.grant_lease(caller.client, path, *is_listing),
@@ -138,7 +142,7 @@ impl Service {
             Operation::ReportAccess(report) => Ok(self.record_access(report)),
             Operation::Open { path, stale } => {
                 let path = NamespacePath::parse(path)?;
-                let mut resolved = self.resolve_for_reader(&path, now_ms).await?;
+                let mut resolved = self.resolve_for(Some(caller.client), &path, now_ms).await?;
                 if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == *stale) {
                     resolved.entry = self.stat_uncached(&resolved.mounted, &path).await?.into();
                 }
@@ -205,6 +209,7 @@ impl Service {
         }
         let (origin, place, epoch) = match &resolved.entry {
             PathEntry::StoredFile(file) => {
+                self.note_reader(&resolved.mounted, path, now_ms);
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
                 (origin, Place::of_path(mount, store_path), self.state(|state| state.ring().epoch))
             }
@@ -243,6 +248,7 @@ impl Service {
             capability: self.sign(&right)?,
             expires_ms,
             read_type: resolved.mounted.read_type,
+            may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
         })
     }
 

@@ -13,10 +13,10 @@
 use std::sync::Arc;
 
 use citius_understore::{Kind, LocalDirectory, LocalStat, StorePath, UnderStore};
-use citius_wire::{Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status, WriteType};
+use citius_wire::{ClientId, Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status, WriteType};
 
 use super::batch_cache::{BatchCache, Directory};
-use crate::metadata_cache::{Found, FoundFile, SyncInterval};
+use crate::metadata_cache::{Found, FoundFile, MetadataCache, SyncInterval};
 use crate::service::mounts::table::Mounted;
 use crate::service::{Service, failure};
 use crate::state::{Overlay, Resolution, State, WrittenFile};
@@ -120,6 +120,28 @@ pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateA
     }
 }
 
+/// Whether a listing within `age_max` has shown that nothing is at a path, which saves a stat. A name that the store may refuse is
+/// left to that stat.
+pub(super) fn listed_as_missing(
+    cache: &MetadataCache,
+    mounted: &Mounted,
+    path: &NamespacePath,
+    age_max: SyncInterval,
+    now_ms: u64,
+) -> bool {
+    if age_max != SyncInterval::Zero
+        && let Some(at_ms) = cache.missing_since(mounted.id, relative_to_mount(mounted, path))
+        && age_max.is_fresh(at_ms, now_ms)
+        && let (Some(store), Ok(parsed)) = (mounted.open(), parse_store_path(mounted, path))
+        && store.capabilities().check_name(&parsed).is_ok()
+        && parsed.as_str().len() < store.capabilities().path_bytes_max
+    {
+        store.traffic().count_saved(1);
+        return true;
+    }
+    false
+}
+
 /// Stats a path in the under-store. A missing path is an answer, not an error.
 pub(crate) async fn stat_store(
     store: Arc<dyn UnderStore>,
@@ -215,6 +237,17 @@ impl Service {
 
     /// Resolves a path. Cached metadata is at most as old as the mount's sync interval.
     pub(crate) async fn resolve(&self, path: &NamespacePath, now_ms: u64) -> Result<ResolvedPath, Failure> {
+        self.resolve_for(None, path, now_ms).await
+    }
+
+    /// The same for a reader. If that caches metadata itself, it also learns of missing names from listings. Commands and jobs do
+    /// not: they are often given a path that another program has just made.
+    pub(super) async fn resolve_for(
+        &self,
+        reader: Option<ClientId>,
+        path: &NamespacePath,
+        now_ms: u64,
+    ) -> Result<ResolvedPath, Failure> {
         self.wait_for_locks(path, self.namespace.locks.wait_until_readable(path.as_str())).await?;
         let (id, answer, is_changing) =
             self.state(|state| state.resolve(path).map(|it| (it.mount.id, state_answer(state, &it), it.is_changing)))?;
@@ -226,14 +259,16 @@ impl Service {
         let previous = self.namespace.cache.last(id, store_path);
         let parsed = parse_store_path(&mounted, path)?;
         let interval = if is_changing { SyncInterval::Zero } else { mounted.interval };
-        let answer = match mounted.store() {
-            Ok(store) => stat_store(Arc::clone(store), id, parsed, path.clone(), previous),
-            // Cached metadata is served until it expires, also while the store is unavailable.
-            Err(failure) => match self.namespace.cache.fresh(id, store_path, interval, now_ms) {
-                Some(found) => return Ok(ResolvedPath { mounted, entry: found.into() }),
-                None => return Err(failure),
-            },
-        };
+        // Cached metadata is served until it expires, also while the store is unavailable.
+        if let Some(found) = self.namespace.cache.fresh(id, store_path, interval, now_ms) {
+            return Ok(ResolvedPath { mounted, entry: found.into() });
+        }
+        if reader.is_some_and(|client| self.namespace.leases.has_session(client))
+            && listed_as_missing(&self.namespace.cache, &mounted, path, interval, now_ms)
+        {
+            return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
+        }
+        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous);
         let found = self.namespace.cache.get(id, store_path, interval, now_ms, answer).await?;
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
@@ -384,7 +419,7 @@ impl Service {
         // In an object store, a new entry also makes the directories above it.
         let mut rest = store_path;
         while let Some((parent, _)) = rest.rsplit_once('/') {
-            self.namespace.cache.changed(mount, parent, None, now_ms);
+            self.namespace.cache.changed_in(mount, parent);
             rest = parent;
         }
     }

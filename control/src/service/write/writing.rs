@@ -67,6 +67,9 @@ impl Service {
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
+        if matches!(resolved.entry, PathEntry::Missing) {
+            self.note_new_file(&resolved.mounted, path);
+        }
         let create = Create {
             path: path.as_str().to_owned(),
             mount: resolved.mounted.id,
@@ -89,6 +92,9 @@ impl Service {
         parents: bool,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
+        if let Some(resolved) = self.resolve_in_burst(path) {
+            return resolved.mounted.check_writable(path).map(|()| (resolved, None));
+        }
         let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
         resolved.mounted.check_writable(path)?;
         let exists = || {
@@ -140,6 +146,12 @@ impl Service {
 
     /// Prepares an operation on a file being written.
     pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
+        if let Operation::PublishFailed { file } = operation
+            && let Some((mount, path)) = self.state(|state| state.file(*file).map(|it| (it.mount, state.path_of(it))))
+            && let Some(mounted) = self.mounts.get(mount).filter(|mounted| path.is_under(&mounted.path))
+        {
+            self.note_refused_file(&mounted, &path);
+        }
         Ok(match operation.clone() {
             Operation::Renew { file } => Change::Renew { file, lease_ms: self.config.lease_ms },
             Operation::Complete { file, length } => Change::Complete { file, length },

@@ -63,6 +63,14 @@ function CacheRules() {
     )}`;
 }
 
+function Savings({ saved_requests, saved_bytes, unused_requests, unused_bytes }) {
+  return html`
+    <${Card} title="Under-stores">
+      <p>The cache has saved ${plural(saved_requests, "request")} and ${bytes(saved_bytes)}</p>
+      <p>Unused read-ahead took ${plural(unused_requests, "request")} and ${bytes(unused_bytes)}</p>
+    <//>`;
+}
+
 function Interface({ name, urls, requests, failures, read_bytes, written_bytes }) {
   const more = urls.length > 1 ? ` and ${urls.length - 1} more` : "";
   return html`
@@ -99,6 +107,7 @@ export function Overview() {
         )}
       <//>
       <${Card} title="Pins and quotas"><${CacheRules} /><//>
+      <${Savings} ...${cluster.totals} />
       ${cluster.interfaces.map((traffic) => html`<${Interface} ...${traffic} />`)}
     </div>`;
 }

@@ -183,7 +183,7 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Batch>("batch.workers", Ok(workers::reply()), &[]);
     s.ask("batch.lineage", &lineage::batch(), &[]);
     s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
-    s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10 }, &[]);
+    s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10, may_be_cached: false }, &[]);
     s.answer::<List>("list", Ok(ListPage { entries: vec![file_info(), directory_info()], unnameable: 1 }), &[]);
     s.ask("register", &Register { member: member(1), backing: "hugetlb".into(), memory_bytes: 1 << 30 }, &[]);
     s.answer::<Register>("register", Ok(Registered { view: view(), heartbeat_ms: 1_000, now_ms: NOW_MS }), &[]);
@@ -266,7 +266,7 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<Put>("put", Ok(Published { file }), &[]);
     s.ask("get", &Get { file: Attach { capability: vec![7; 40] }, length: 7, mode: ReadMode::Refetch }, &[]);
     s.answer::<Get>("get", Err(Failure::unknown_request(Kind::Get)), &[]);
-    s.ask("load", &Load { capability: vec![7; 40], index: 1 }, &[]);
+    s.ask("load", &Load { capability: vec![7; 40], index: 1, reason: citius_wire::LoadReason::Requested }, &[]);
     s.answer::<Load>("load", Ok(Done {}), &[]);
     s.ask("free", &Free { handle }, &[]);
     s.answer::<Free>("free", Ok(Freed { bytes: 1 << 40 }), &[]);
@@ -649,6 +649,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Done,
         Outcome::Info(file_info()),
         Outcome::Opened(Box::new(Opened {
+            may_prefetch: false,
             properties: Vec::new(),
             info: file_info(),
             place: Place(77),
@@ -699,6 +700,12 @@ fn leases(s: &mut Samples) {
         Operation::Lease { path: "/a/b".into(), is_listing: true },
         Operation::PollRecalls(RecallPoll { session, acknowledged: 2, is_renewal: true, can_wait: false }),
     ];
+    s.ask("list.cached", &List { path: "/a".into(), after: String::new(), limit: 0, may_be_cached: true }, &[]);
+    s.ask(
+        "load.speculative",
+        &Load { capability: vec![7], index: 0, reason: citius_wire::LoadReason::Speculative },
+        &[],
+    );
     s.ask("batch.leases", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![
         Ok(Outcome::Lease(Some(LeaseGrant { session, valid_ms: 30_000 }))),

@@ -21,6 +21,7 @@ impl File {
         fn info() -> FileInfo;
         fn path() -> &NamespacePath;
         fn read_mapped(buffer: &mut [u8], offset: u64) -> Option<usize>;
+        fn read_ahead(range: Range<u64>) -> ();
         async fn read_exact_at(buffer: &mut [u8], offset: u64) -> ();
         async fn readv(ranges: &mut [(u64, &mut [u8])]) -> usize;
         async fn view(offset: u64, length: usize) -> View;

@@ -86,6 +86,11 @@ impl Routes {
         self.members.iter().position(|member| member.is_local.load(Ordering::Relaxed))
     }
 
+    /// Memory of all workers.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.ring.members.iter().map(|member| member.weight * PAGE_BYTES as u64).sum()
+    }
+
     /// Memory of the workers whose Unix sockets are used.
     pub(crate) fn local_memory_bytes(&self) -> u64 {
         let members = self.ring.members.iter().zip(&self.members);

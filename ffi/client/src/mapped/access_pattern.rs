@@ -5,6 +5,7 @@
 //! once a quarter of it was read. For sequential reads an eighth is enough, and the next block is fetched as well.
 //! Random reads, and reads of only the start of a file, thus fetch little that they do not use.
 
+use citius_wire::units::PAGE_BYTES;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes read at once, or sequentially, from which on mapping is worthwhile.
@@ -15,6 +16,14 @@ const MAP_READS_MIN: u32 = 4;
 const COMPLETE_DIVISOR: u64 = 4;
 /// The same for sequential reads, from the second one on. Until then the store is nearly idle.
 const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
+
+/// Reads from which on a small file is worth a page of its own.
+const SMALL_FILE_READS_MIN: u32 = 256;
+
+/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to one of its own.
+pub(super) fn wastes_memory(file_bytes: u64, reads: u32) -> bool {
+    file_bytes + file_bytes / 10 < PAGE_BYTES as u64 && reads < SMALL_FILE_READS_MIN
+}
 
 /// Detects sequential reads. Two threads that read through the same handle can hide each other's sequence, which only
 /// leads to fewer mapped blocks.

@@ -3,7 +3,7 @@
 
 use crate::client::ClientInner;
 use crate::error::Error;
-use crate::mapped::access_pattern::{AccessPattern, MAP_BYTES_MIN, ReadMethod};
+use crate::mapped::access_pattern::{AccessPattern, MAP_BYTES_MIN, ReadMethod, wastes_memory};
 use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{BadSector, MapError, MappedBlock, Touch};
 use crate::mapped::view::View;
@@ -123,6 +123,7 @@ impl FileState {
         .read_method(readahead_max);
         budget.is_block_late |= slot.is_late();
         if method == ReadMethod::Inline
+            || wastes_memory(version.info.length, reads)
             || slot.is_unmappable()
             || !self.is_local(version, span.index, budget.deadline).await?
         {
@@ -228,7 +229,11 @@ impl FileState {
         deadline: Deadline,
     ) -> Result<Option<View>, Error> {
         let wanted = version.info.length.saturating_sub(offset).min(length as u64);
-        if wanted == 0 || !self.client.config.map || version.read_type == ReadType::NoCache {
+        if wanted == 0
+            || wastes_memory(version.info.length, 1)
+            || !self.client.config.map
+            || version.read_type == ReadType::NoCache
+        {
             return Ok(None);
         }
         let index = (offset / u64::from(version.info.block_bytes)) as u32;
@@ -265,7 +270,8 @@ impl FileState {
         let (index, deadline) =
             ((offset / u64::from(version.info.block_bytes)) as u32, self.client.deadline_after(PROBE_TIMEOUT));
         let may_map = self.client.config.map && version.read_type != ReadType::NoCache && length > 0;
-        if !may_map || u64::from(version.block_length(index)) <= MAP_BYTES_MIN {
+        if !may_map || wastes_memory(version.info.length, 1) || u64::from(version.block_length(index)) <= MAP_BYTES_MIN
+        {
             return None;
         }
         let slot = version.slots.get_or_make(index, &self.client.blocks).filter(|slot| !slot.is_unmappable())?;
@@ -414,6 +420,12 @@ impl FileState {
         if self.map_block(version, index, slot, deadline).await.is_ok() {
             add(&self.client.stats.readaheads, 1);
         }
+    }
+
+    /// Whether this client maps the block at an offset, once it reads much of it.
+    pub(crate) async fn can_map(&self, version: &Version, offset: u64) -> Result<bool, Error> {
+        let index = (offset / u64::from(version.info.block_bytes)) as u32;
+        Ok(self.client.config.map && self.is_local(version, index, self.client.deadline()).await?)
     }
 
     /// Whether requests to the owner of a block use its Unix socket.

@@ -155,6 +155,7 @@ impl AsyncListing {
             path: self.path.to_string(),
             after: self.after.clone(),
             limit: self.remaining.unwrap_or(0),
+            may_be_cached: self.client.config.cached_listings,
         });
         Ok(Box::new(leader))
     }

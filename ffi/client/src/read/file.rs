@@ -19,13 +19,16 @@ use crate::mapped::access_pattern::SequenceDetector;
 use crate::mapped::reads::{MappedRead, TimeBudget};
 use crate::mapped::view::View;
 use crate::namespace::parse_path;
+use crate::prefetch::ReadHistory;
 use crate::read::dispatch::{ShardRequest, Tracked, dispatch, no_worker_running};
 use crate::read::shard_requests::{FreeRequest, LoadRequest, ReadRequest, ResidentRequest};
 use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
 use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{FileInfo, FileKey, NamespacePath, Persistence, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
+use citius_wire::{
+    FileInfo, FileKey, LoadReason, NamespacePath, Persistence, ReadMode, ReadType, ResidentBlock, Status, WorkerId,
+};
 use core::fmt;
 use core::ops::Range;
 use core::sync::atomic::Ordering;
@@ -52,6 +55,7 @@ pub(crate) struct FileState {
     /// Held to replace or pin the current version.
     version_lock: Mutex<()>,
     sequence: SequenceDetector,
+    pub(crate) history: ReadHistory,
 }
 
 /// A block in the cache of a worker, completely or in part.
@@ -124,7 +128,13 @@ impl AsyncFile {
     /// An open file that starts with this version.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let (client, version_lock) = (Arc::clone(client), Mutex::new(()));
-        Self(Arc::new(FileState { client, first, version_lock, sequence: SequenceDetector::default() }))
+        Self(Arc::new(FileState {
+            client,
+            first,
+            version_lock,
+            sequence: SequenceDetector::default(),
+            history: ReadHistory::default(),
+        }))
     }
 
     /// Length of the file in bytes.
@@ -241,7 +251,12 @@ impl AsyncFile {
     pub async fn view_if_worthwhile(&self, offset: u64, length: usize) -> Result<Option<View>, Error> {
         let deadline = self.0.client.transfer_deadline();
         let view = |version| self.0.view_if_worthwhile(version, offset, length, deadline);
-        self.0.with_version(deadline, view, Option::is_some).await
+        let began = self.0.client.config.runtime.now();
+        Ok(self
+            .0
+            .with_version(deadline, view, Option::is_some)
+            .await?
+            .inspect(|view| self.0.record_read(view.len(), began)))
     }
 
     /// Loads all blocks of the file into the memory of their workers, and waits until they are there. Each part may
@@ -532,11 +547,15 @@ impl FileState {
     ) -> BoxFuture<'a, Result<usize, Error>> {
         // As `with_version`, whose action cannot borrow the buffers.
         Box::pin(async move {
-            let mut retry = Retry::new(self.client.deadline(), &self.client);
+            let (mut retry, began) =
+                (Retry::new(self.client.deadline(), &self.client), self.client.config.runtime.now());
             loop {
                 let version = self.current();
                 match self.read_version(version, ranges).await {
-                    Ok(count) if count == 0 || self.pin(version) => return Ok(count),
+                    Ok(count) if count == 0 || self.pin(version) => {
+                        self.record_read(count, began);
+                        return Ok(count);
+                    }
                     Ok(_) => {}
                     Err(error) => self.recover(version, error, &mut retry).await?,
                 }
@@ -555,6 +574,10 @@ impl FileState {
             let count = version.info.length.saturating_sub(*offset).min(buffer.len() as u64) as usize;
             total += count;
             let earlier = self.sequence.record(*offset, count as u64);
+            // A block on this host is completed and mapped instead.
+            if earlier > 0 && version.may_prefetch && !self.can_map(version, *offset).await? {
+                AsyncFile(Arc::clone(self)).announce_read(*offset..*offset + count as u64);
+            }
             for span in split_by_blocks(version, *offset, &mut buffer[..count], earlier) {
                 let queued_before = requests.len();
                 self.read_span(version, span, &mut requests, &mut budget).await?;
@@ -621,7 +644,8 @@ fn split_by_blocks<'a>(
 /// Has the owners load blocks into their memory.
 pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
     for part in indexes.chunks(LOAD_BLOCKS_MAX) {
-        let requests = part.iter().map(|&index| Tracked::new(LoadRequest { index })).collect();
+        let requests =
+            part.iter().map(|&index| Tracked::new(LoadRequest { index, reason: LoadReason::Requested })).collect();
         dispatch(client, version, requests, client.transfer_deadline()).await?;
     }
     Ok(())

@@ -19,6 +19,7 @@ impl AsyncFile {
             return Some(view);
         }
         Box::pin(self.0.map_if_cached(version, offset, length as u64)).await?;
+        self.0.record_read(version.info.length as usize, self.0.client.config.runtime.now());
         self.view_mapped(offset, length)
     }
 
@@ -37,6 +38,9 @@ impl AsyncFile {
             dispatch(client, version, vec![Tracked::new(request)], client.deadline()).await?;
             Ok(piece)
         };
-        Box::pin(self.0.with_version(client.deadline(), read, |_| true)).await
+        let began = client.config.runtime.now();
+        let piece = Box::pin(self.0.with_version(client.deadline(), read, |_| true)).await?;
+        self.0.record_read(piece.len(), began);
+        Ok(piece)
     }
 }

@@ -47,7 +47,7 @@ impl AsyncFile {
 
     /// Has the workers fetch a range of bytes in the background, if the read type caches. Errors are left to the read that follows.
     pub fn read_ahead(&self, range: Range<u64>) {
-        let (version, mut requests) = (self.0.pinned(), Vec::new());
+        let (version, mut requests) = (self.0.current(), Vec::new());
         let (mut offset, end) = (range.start, range.end.min(version.info.length));
         while offset < end && version.read_type != ReadType::NoCache {
             let index = (offset / u64::from(version.info.block_bytes)) as u32;

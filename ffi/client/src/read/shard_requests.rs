@@ -6,7 +6,8 @@ use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Fault};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Attach, Free, Get, Handle, Load, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status, WorkerId,
+    Attach, Free, Get, Handle, Load, LoadReason, Map, MapMode, Mapped, Read, ReadMode, Resident, ResidentBlock, Status,
+    WorkerId,
 };
 use rustix::fd::OwnedFd;
 
@@ -114,6 +115,7 @@ impl ShardRequest for MapRequest {
 /// Loads a block into the worker's memory.
 pub(crate) struct LoadRequest {
     pub(crate) index: u32,
+    pub(crate) reason: LoadReason,
 }
 
 impl ShardRequest for LoadRequest {
@@ -126,7 +128,7 @@ impl ShardRequest for LoadRequest {
     }
 
     fn queue(&self, channel: &mut Channel, _: Handle, capability: &[u8]) {
-        channel.queue(&Load { capability: capability.to_vec(), index: self.index });
+        channel.queue(&Load { capability: capability.to_vec(), index: self.index, reason: self.reason });
     }
 
     async fn receive(&mut self, channel: &mut Channel) -> Result<(), Fault> {

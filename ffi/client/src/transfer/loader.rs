@@ -15,7 +15,7 @@ use crate::read::dispatch::{Tracked, dispatch_retrying};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::LoadRequest;
 use crate::read::version::Version;
-use citius_wire::Status;
+use citius_wire::{LoadReason, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures::{Stream, StreamExt as _, future, stream};
 use parking_lot::Mutex;
@@ -91,7 +91,13 @@ impl Loader {
             let loaded_before = self.loaded.load(Ordering::Relaxed);
             let is_down = self.is_cluster_down.load(Ordering::Relaxed);
             let retry = Retry::new(client.transfer_deadline(), client).single_attempt(is_down);
-            let result = dispatch_retrying(client, version, vec![Tracked::new(LoadRequest { index })], retry).await;
+            let result = dispatch_retrying(
+                client,
+                version,
+                vec![Tracked::new(LoadRequest { index, reason: LoadReason::Requested })],
+                retry,
+            )
+            .await;
             let status = result.as_ref().err().map(Error::status);
             // The block may have waited for its turn behind the others.
             if status != Some(Status::TimedOut) || self.loaded.load(Ordering::Relaxed) == loaded_before {

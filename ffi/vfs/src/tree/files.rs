@@ -7,7 +7,6 @@ use super::locks::LockState;
 use super::metadata::{NS_PER_MS, now_ns};
 use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
-use super::reads::Sequences;
 use super::saved::Record;
 use super::{BackingId, Call, Entry, Metadata, NewNode, NodeId, Vfs};
 use crate::draft::{Base, Draft, FILE_BYTES_MAX, OpenMode};
@@ -87,7 +86,6 @@ pub(super) struct Content {
     /// There while the node is open, but not before its first use by this process.
     pub(super) draft: Arc<RwLock<Option<Box<Draft>>>>,
     pub(super) locks: Mutex<LockState>,
-    pub(super) sequences: parking_lot::Mutex<Sequences>,
 }
 
 /// Exclusive access to the content of a node. Dropping it brings the node up to date, also if the call was cancelled.
@@ -439,7 +437,6 @@ impl Drop for Editor<'_> {
             self.vfs.close_unused_backing(&mut nodes, self.id);
             nodes.forget(self.id, 0);
             drop(nodes);
-            *self.content.sequences.lock() = Sequences::default();
             *self.draft = None;
         }
     }

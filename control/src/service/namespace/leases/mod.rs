@@ -22,7 +22,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::table::{LeaseTable, PendingRecall};
-use crate::metadata_cache::SyncInterval;
+use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::service::Service;
 use crate::state::{Change, ConditionChange, Mount, State};
 
@@ -58,6 +58,10 @@ impl Leases {
             polled: Notify::new(),
             inherited_until: Instant::now() + inherited,
         }
+    }
+
+    pub(super) fn has_session(&self, client: ClientId) -> bool {
+        self.table.lock().has_session(client)
     }
 
     /// Returns when no client uses cached metadata that a change of these paths touches.
@@ -125,14 +129,13 @@ impl Service {
         let (now_ms, mut table) = (self.now_ms(), self.namespace.leases.table.lock());
         self.state(|state| {
             let resolution = state.resolve(&path)?;
-            let fresh_ms = match SyncInterval::from_ms(resolution.mount.sync_interval_ms)? {
-                SyncInterval::Zero => return Ok(Outcome::Lease(None)),
-                SyncInterval::Infinite => u64::MAX,
-                SyncInterval::Millis(interval_ms) if is_listing => interval_ms,
-                interval @ SyncInterval::Millis(interval_ms) => interval_ms.saturating_sub(
-                    self.namespace.cache.age_ms(resolution.mount.id, resolution.store_path, interval, now_ms),
-                ),
-            };
+            let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+            if interval == SyncInterval::Zero {
+                return Ok(Outcome::Lease(None));
+            }
+            let age_ms = if is_listing { MetadataCache::listing_age_ms } else { MetadataCache::age_ms };
+            let age_ms = age_ms(&self.namespace.cache, resolution.mount.id, resolution.store_path, interval, now_ms);
+            let fresh_ms = interval.as_ms().saturating_sub(age_ms);
             let valid_ms = fresh_ms.min(LEASE_MS_MAX).min(self.config.capability_ms / 2);
             // The clock of the client may be slower.
             let (now, term) = (Instant::now(), Duration::from_millis(valid_ms) * 5 / 4);
@@ -177,7 +180,7 @@ fn may_be_cached(state: &State, path: &NamespacePath) -> bool {
 }
 
 /// Whether an intent or a publication touches a directory.
-fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
+pub(super) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
     let claimed = state.intents().flat_map(|intent| intent.action.paths()).flat_map(NamespacePath::parse);
     let mut paths = claimed.chain(state.unsettled().map(|file| state.path_of(file)));
     paths.any(|path| (path.is_under(directory) || directory.is_under(&path)) && may_be_cached(state, &path))

@@ -80,6 +80,10 @@ impl LeaseTable {
         self.lease_count
     }
 
+    pub(super) fn has_session(&self, client: ClientId) -> bool {
+        self.sessions.contains_key(&client)
+    }
+
     /// Grants a lease for a period that begins now. `is_unsettled` tells whether a change that has ended here still goes on in the
     /// under-store; it is asked only for the first holder.
     pub(super) fn grant(

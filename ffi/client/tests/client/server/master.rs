@@ -55,6 +55,7 @@ impl State {
                     if is_persisted { Origin::UnderStore { token: vec![1] } } else { Origin::Memory { epoch } };
                 let right = self.right(path, &stored, origin, Access::Read);
                 Ok(Outcome::Opened(Box::new(Opened {
+                    may_prefetch: false,
                     properties: Vec::new(),
                     info: info(path, &stored),
                     place: stored.place,

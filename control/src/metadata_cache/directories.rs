@@ -1,0 +1,192 @@
+//! The names of listed directories, and when the gaps between them were seen to be empty. Pure: the time is an argument.
+//!
+//! ```text
+//!  ""  ─ empty at 12:00 ─  "a"  ─ empty at 12:00 ─  "c"  ─ unknown ─  "x"  ─ empty at 12:01 ─▶
+//! ```
+//! A name here only *may* exist; `cache` has its metadata. So a change never has to remove a name, and a directory that was listed in
+//! part still tells which names of that part are missing.
+//!
+//! Invariant: a name that this master has changed since a gap was seen does not lie in that gap.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use citius_wire::{MountId, is_at_or_below};
+use lru::LruCache;
+
+use super::SyncInterval;
+
+/// The beginning of a listing.
+#[derive(Clone, Debug)]
+pub(crate) struct ListingStamp {
+    pub(super) directory: DirectoryKey,
+    serial: u64,
+    pub(super) at_ms: u64,
+}
+
+/// A mount, and a path in its store.
+type DirectoryKey = (MountId, String);
+
+/// The directories that were listed last.
+pub(super) struct Directories {
+    by_path: LruCache<DirectoryKey, Directory>,
+    names: usize,
+    names_max: usize,
+    /// Orders changes and the beginnings of listings.
+    serial: u64,
+}
+
+pub(super) struct Directory {
+    /// The empty name has the gap in front of the first one.
+    names: BTreeMap<Box<str>, Name>,
+    /// Listings that began earlier are ignored: the changes since then are no longer all known.
+    serial_min: u64,
+    /// When a listing began whose first page may still arrive.
+    begun_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Name {
+    changed_serial: u64,
+    /// When the store had nothing between this name and the next.
+    gap_ms: Option<u64>,
+}
+
+/// The directory and the name of a path.
+pub(super) fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+impl Directories {
+    pub(super) fn new(names_max: usize) -> Self {
+        Self { by_path: LruCache::unbounded(), names: 0, names_max, serial: 0 }
+    }
+
+    pub(super) fn get(&mut self, mount: MountId, path: &str) -> Option<&Directory> {
+        self.by_path.get(&(mount, path.to_owned()))
+    }
+
+    /// From now on the changes in this directory are recorded.
+    pub(super) fn follow(&mut self, directory: &DirectoryKey) -> &mut Directory {
+        self.trim();
+        self.serial += 1;
+        self.by_path.get_or_insert_mut_ref(directory, || {
+            self.names += 1;
+            Directory { names: [Default::default()].into(), serial_min: self.serial, begun_ms: None }
+        })
+    }
+
+    pub(super) fn begin_listing(
+        &mut self,
+        directory: DirectoryKey,
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> ListingStamp {
+        let begun_ms = &mut self.follow(&directory).begun_ms;
+        *begun_ms = begun_ms.filter(|at_ms| interval.is_fresh(*at_ms, now_ms)).or(Some(now_ms));
+        ListingStamp { directory, serial: self.serial, at_ms: now_ms }
+    }
+
+    /// Applies a page of a listing to its directory. `None` if the listing is outdated.
+    pub(super) fn update<T>(&mut self, stamp: &ListingStamp, apply: impl FnOnce(&mut Directory) -> T) -> Option<T> {
+        let directory = self.by_path.get_mut(&stamp.directory).filter(|it| it.serial_min <= stamp.serial)?;
+        directory.serial_min = stamp.serial;
+        self.names -= directory.names.len();
+        let result = apply(directory);
+        self.names += directory.names.len();
+        self.trim();
+        Some(result)
+    }
+
+    /// Records that a path may exist now, whatever the listings in progress will say.
+    pub(super) fn mark_changed(&mut self, mount: MountId, path: &str) {
+        let (parent, name) = split(path);
+        let Some(directory) = self.by_path.peek_mut(&(mount, parent.to_owned())) else { return };
+        self.serial += 1;
+        let changed = Name { changed_serial: self.serial, gap_ms: directory.gap_at(name).1 };
+        self.names += usize::from(directory.names.insert(name.into(), changed).is_none());
+        self.trim();
+    }
+
+    pub(super) fn remove(&mut self, mount: MountId, path: &str) {
+        self.names -= self.by_path.pop(&(mount, path.to_owned())).map_or(0, |directory| directory.names.len());
+    }
+
+    pub(super) fn remove_tree(&mut self, mount: MountId, top: &str) {
+        let below = self.by_path.iter().filter(|((own, path), _)| *own == mount && is_at_or_below(path, top));
+        below.map(|((_, path), _)| path.clone()).collect::<Vec<_>>().iter().for_each(|path| self.remove(mount, path));
+    }
+
+    fn trim(&mut self) {
+        while self.names > self.names_max {
+            self.names -= self.by_path.pop_lru().expect("each name is in a directory").1.names.len();
+        }
+    }
+}
+
+impl Directory {
+    /// The last known name up to `name`, and the time of the gap behind it.
+    pub(super) fn gap_at(&self, name: &str) -> (&str, Option<u64>) {
+        let last = self.names.range::<str, _>((Unbounded, Included(name))).next_back();
+        last.map(|(name, it)| (&**name, it.gap_ms)).expect("the empty name is the first")
+    }
+
+    /// When the store had no such name.
+    pub(super) fn missing_since(&self, name: &str) -> Option<u64> {
+        let (before, gap_ms) = self.gap_at(name);
+        gap_ms.filter(|_| before != name)
+    }
+
+    /// The names behind `after`, each with the time of the gap behind it.
+    pub(super) fn names_after(&self, after: &str) -> impl Iterator<Item = (&str, Option<u64>)> {
+        self.names.range::<str, _>((Excluded(after), Unbounded)).map(|(name, it)| (&**name, it.gap_ms))
+    }
+
+    /// The time of the oldest listing that can be served from now on.
+    pub(super) fn listed_ms(&self, is_fresh: impl Fn(&u64) -> bool) -> Option<u64> {
+        self.gap_at("").1.into_iter().chain(self.begun_ms).find(is_fresh)
+    }
+
+    pub(super) fn has_changed_since(&self, stamp: &ListingStamp, name: &str) -> bool {
+        self.names.get(name).is_some_and(|it| it.changed_serial > stamp.serial)
+    }
+
+    /// Records that the store had exactly the `listed` names from `after` up to the last of them, or none behind `after` if there
+    /// are none. An unlisted name that `is_known_to_exist` makes all gaps unknown, because the listings of some stores lag.
+    pub(super) fn replace(
+        &mut self,
+        stamp: &ListingStamp,
+        after: &str,
+        listed: &[&str],
+        is_known_to_exist: impl Fn(&str) -> bool,
+    ) {
+        let end = listed.last().copied();
+        if let Some(last) = end {
+            let gap_ms = self.gap_at(last).1;
+            self.names.entry(last.into()).or_insert(Name { gap_ms, ..Name::default() });
+        }
+        for name in listed {
+            self.names.entry((*name).into()).or_default();
+        }
+        let mut gone = Vec::new();
+        let from_start = self.names.range_mut::<str, _>((Included(after), Unbounded));
+        for (name, it) in from_start.take_while(|(name, _)| end.is_none_or(|end| ***name < *end)) {
+            let is_listed = **name == *after || listed.binary_search(&&**name).is_ok();
+            it.gap_ms = Some(stamp.at_ms);
+            if !is_listed && it.changed_serial <= stamp.serial {
+                gone.push(name.clone());
+            }
+        }
+        if gone.iter().any(|name| is_known_to_exist(name)) {
+            return self.forget_gaps();
+        }
+        for name in gone {
+            self.names.remove(&name);
+        }
+    }
+
+    /// Makes all gaps unknown.
+    pub(super) fn forget_gaps(&mut self) {
+        self.names.values_mut().for_each(|it| it.gap_ms = None);
+    }
+}

@@ -1,0 +1,258 @@
+//! Pages of listings on their way into and out of the cache. The directories are locked before a shard.
+
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId};
+
+use super::directories::{Directory, ListingStamp, split};
+use super::{Found, MetadataCache, SyncInterval};
+
+/// Consecutive entries of a directory. A page without entries ends its listing.
+pub(crate) struct ListedPage {
+    pub(crate) entries: Vec<(String, Found)>,
+    /// When the store was asked.
+    pub(crate) at_ms: u64,
+}
+
+/// Whether a listing may contradict the cache. Those of some stores lag, or show directories that have just been deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trust {
+    /// Yes: a client gets it, and must not open older versions afterwards.
+    Replaces,
+    /// No: a difference is left to the next stat.
+    Confirms,
+}
+
+fn join(directory: &str, name: &str) -> String {
+    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
+}
+
+impl MetadataCache {
+    /// Call this before listing a directory, and pass the result to [`MetadataCache::keep_page`].
+    pub(crate) fn begin_listing(
+        &self,
+        mount: MountId,
+        path: &str,
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> ListingStamp {
+        self.directories.lock().begin_listing((mount, path.to_owned()), interval, now_ms)
+    }
+
+    /// Caches a page that follows the name `after`. That is `None` if the store has names that pages cannot show. Returns whether the
+    /// page has replaced other answers.
+    pub(crate) fn keep_page(
+        &self,
+        stamp: &ListingStamp,
+        after: Option<&str>,
+        entries: &[(String, Found)],
+        (trust, interval): (Trust, SyncInterval),
+    ) -> bool {
+        let (mount, path_of) = (stamp.directory.0, |name: &str| join(&stamp.directory.1, name));
+        let apply = |directory: &mut Directory| {
+            let mut has_replaced = false;
+            for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
+                let path = path_of(name);
+                let differs = self.last(mount, &path).map(|cached| found.differs_from(&cached));
+                if trust == Trust::Replaces || differs.map_or(found.file().is_some(), |differs| !differs) {
+                    self.keep_listed(mount, &path, found.clone(), stamp.at_ms);
+                    has_replaced |=
+                        trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some());
+                }
+            }
+            let exists = |name: &str| {
+                let cached = self.last_with_time(mount, &path_of(name));
+                cached.is_some_and(|(found, at_ms)| found != Found::Nothing && interval.is_fresh(at_ms, stamp.at_ms))
+            };
+            let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
+            match after {
+                Some(after) => directory.replace(stamp, after, &names, exists),
+                None => directory.forget_gaps(),
+            }
+            has_replaced
+        };
+        if !entries.is_empty() && self.missing_since(mount, &stamp.directory.1).is_some() {
+            self.changed_in(mount, &stamp.directory.1);
+        }
+        let kept = self.directories.lock().update(stamp, apply);
+        kept.unwrap_or_else(|| trust == Trust::Replaces && self.drop_contradicted(stamp, entries))
+    }
+
+    /// For a page that is too old to be cached. Returns whether it has dropped anything.
+    fn drop_contradicted(&self, stamp: &ListingStamp, entries: &[(String, Found)]) -> bool {
+        let ((mount, directory), mut has_dropped) = (&stamp.directory, false);
+        for (name, found) in entries {
+            let path = join(directory, name);
+            let is_contradicted = match self.last(*mount, &path) {
+                Some(cached) => found.differs_from(&cached),
+                None => self.missing_since(*mount, &path).is_some(),
+            };
+            if is_contradicted {
+                self.changed(*mount, &path, None, stamp.at_ms);
+                has_dropped = true;
+            }
+        }
+        has_dropped
+    }
+
+    /// The page behind a name, if all of it is at most as old as [`MetadataCache::listing_age_ms`] has said.
+    pub(crate) fn page(
+        &self,
+        (mount, path): (MountId, &str),
+        after: &str,
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> Option<ListedPage> {
+        let mut directories = self.directories.lock();
+        let directory = directories.get(mount, path)?;
+        let at_ms = directory.gap_at("").1.filter(|at_ms| interval.is_fresh(*at_ms, now_ms))?;
+        let (mut entries, mut names, mut gap_ms) =
+            (Vec::new(), directory.names_after(after), directory.gap_at(after).1);
+        while entries.len() < LIST_PAGE_ENTRIES_MAX {
+            gap_ms.filter(|gap_ms| *gap_ms >= at_ms)?;
+            let Some((name, next_gap_ms)) = names.next() else { break };
+            let (found, _) = self.last_with_time(mount, &join(path, name)).filter(|(_, own_ms)| *own_ms >= at_ms)?;
+            entries.extend((found != Found::Nothing).then(|| (name.to_owned(), found)));
+            gap_ms = next_gap_ms;
+        }
+        Some(ListedPage { entries, at_ms })
+    }
+
+    /// How old a listing that starts now can be.
+    pub(crate) fn listing_age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
+        let listed_ms = |it: &Directory| it.listed_ms(|at_ms| interval.is_fresh(*at_ms, now_ms));
+        self.directories.lock().get(mount, path).and_then(listed_ms).map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
+    }
+
+    /// When a listing has shown that nothing is at a path, unless something was found there before or since.
+    pub(crate) fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
+        let ((parent, name), mut directories) = (split(path), self.directories.lock());
+        let gap_ms = directories.get(mount, parent)?.missing_since(name);
+        gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
+    }
+
+    /// The name behind which a listing must begin to cover a path.
+    pub(crate) fn name_before(&self, mount: MountId, path: &str) -> String {
+        let (parent, name) = split(path);
+        self.directories.lock().get(mount, parent).map_or("", |directory| directory.gap_at(name).0).to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MOUNT: MountId = MountId(1);
+    const MINUTE: SyncInterval = SyncInterval::Millis(60_000);
+
+    type Entries = Vec<(String, Found)>;
+
+    fn entry(name: &str, modified_ms: u64) -> (String, Found) {
+        (name.to_owned(), Found::Directory { modified_ms })
+    }
+
+    fn keep_all(cache: &MetadataCache, stamp: &ListingStamp, entries: &[(String, Found)]) {
+        cache.keep_page(stamp, Some(""), entries, (Trust::Replaces, MINUTE));
+        cache.keep_page(stamp, entries.last().map(|(name, _)| &**name), &[], (Trust::Replaces, MINUTE));
+    }
+
+    fn list(cache: &MetadataCache, now_ms: u64) -> Option<Entries> {
+        cache.page((MOUNT, "d"), "", MINUTE, now_ms).map(|page| page.entries)
+    }
+
+    #[test]
+    fn a_listing_follows_changes_and_ends_with_its_interval() {
+        let cache = MetadataCache::new(1024);
+        let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1_000);
+        cache.changed(MOUNT, "d/b", Some(entry("b", 2).1), 1_001);
+        keep_all(&cache, &stamp, &[entry("a", 1)]);
+        assert_eq!(list(&cache, 60_999), Some(vec![entry("a", 1), entry("b", 2)]));
+        assert_eq!(list(&cache, 61_000), None);
+        assert_eq!(["d/b", "d/c"].map(|path| cache.missing_since(MOUNT, path)), [None, Some(1_000)]);
+        assert_eq!(cache.age_ms(MOUNT, "d/c", MINUTE, 5_000), 4_000, "a lease ends with the listing");
+        assert_eq!(cache.listing_age_ms(MOUNT, "d", MINUTE, 5_000), 4_000);
+    }
+
+    /// A listing of many pages reported at its end what the directory had held at its start. It replaced newer metadata
+    /// of a file, which then stayed wrong for the rest of its interval.
+    #[test]
+    fn a_slow_listing_does_not_replace_newer_entries() {
+        let cache = MetadataCache::new(1024);
+        cache.changed(MOUNT, "d/a", Some(entry("a", 1).1), 0);
+        let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1_000);
+        cache.keep(cache.fetch_stamp(MOUNT, "d/a", 2_000), MOUNT, "d/a", entry("a", 2).1);
+        keep_all(&cache, &stamp, &[entry("a", 1), entry("b", 1)]);
+        assert_eq!(list(&cache, 3_000), Some(vec![entry("a", 2), entry("b", 1)]));
+    }
+
+    #[test]
+    fn a_listing_that_lags_is_not_repeated() {
+        let cache = MetadataCache::new(1024);
+        keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
+        cache.changed(MOUNT, "d/b", Some(entry("b", 2).1), 1);
+        keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 2), &[entry("a", 1)]);
+        assert_eq!((list(&cache, 3), cache.missing_since(MOUNT, "d/b")), (None, None));
+    }
+
+    #[tokio::test]
+    async fn a_listing_that_omits_a_readable_name_proves_nothing() {
+        let cache = MetadataCache::new(1024);
+        assert!(cache.get(MOUNT, "d/z", MINUTE, 0, async { Ok(entry("z", 1).1) }).await.is_ok());
+        keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 1), &[entry("b", 1)]);
+        assert_eq!(cache.missing_since(MOUNT, "d/a"), None);
+    }
+
+    #[test]
+    fn a_name_in_a_gap_is_reported_so_that_leases_are_recalled() {
+        let cache = MetadataCache::new(1024);
+        keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
+        let (stamp, entries) = (cache.begin_listing(MOUNT, "d", MINUTE, 1), [entry("a", 1), entry("b", 1)]);
+        let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], (Trust::Replaces, MINUTE));
+        assert_eq!([1, 2].map(keep), [false, true]);
+    }
+
+    proptest! {
+        /// Listings begin anywhere, and their pages arrive at any later time, also in a cache that overflows.
+        #[test]
+        fn answers_agree_with_a_store_that_only_this_master_changes(
+            entries_max in prop::sample::select(&[5, 1024]),
+            steps in prop::collection::vec((0..10, 0..6_usize), 0..100),
+        ) {
+            const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+            let (cache, mut store) = (MetadataCache::new(entries_max), BTreeMap::from([entry("b", 0), entry("e", 0)]));
+            let mut listings: Vec<(ListingStamp, String, Entries)> = Vec::new();
+            for (now_ms, (step, at)) in (1..).zip(steps) {
+                let (name, path) = (NAMES[at], join("d", NAMES[at]));
+                match step {
+                    0 => {
+                        store.extend([entry(name, now_ms)]);
+                        cache.changed(MOUNT, &path, store.get(name).cloned(), now_ms);
+                    }
+                    1 => {
+                        store.remove(name);
+                        cache.changed(MOUNT, &path, None, now_ms);
+                    }
+                    2 | 3 => {
+                        let after = if step == 2 { "" } else { name };
+                        let rest = store.clone().into_iter().filter(|(name, _)| name.as_str() > after).collect();
+                        listings.push((cache.begin_listing(MOUNT, "d", MINUTE, now_ms), after.to_owned(), rest));
+                    }
+                    _ if listings.is_empty() => {}
+                    _ => {
+                        let (stamp, after, mut page) = listings.remove(at % listings.len());
+                        let rest = page.split_off(page.len().min(2));
+                        cache.keep_page(&stamp, Some(&after), &page, (Trust::Replaces, MINUTE));
+                        listings.extend(page.pop().map(|(last, _)| (stamp, last, rest)));
+                    }
+                }
+                prop_assert!(list(&cache, now_ms).is_none_or(|entries| entries.into_iter().eq(store.clone())));
+                for (name, path) in NAMES.map(|name| (name, join("d", name))) {
+                    prop_assert!(cache.missing_since(MOUNT, &path).is_none() || !store.contains_key(name));
+                    prop_assert!(cache.last(MOUNT, &path).is_none_or(|found| Some(&found) == store.get(name)));
+                }
+            }
+        }
+    }
+}

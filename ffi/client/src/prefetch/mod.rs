@@ -1,0 +1,156 @@
+//! Has the workers fetch what a reader will want, while it still waits for what it has asked. Failures are left to the read.
+//!
+//! | file | decides on |
+//! |---|---|
+//! | `sequences` | the next bytes of a file |
+//! | `siblings` | other small files of its directory |
+//!
+//! Budget: a cached read looks at the clock twice, and a whole small file into one table. Only reads that have waited cause requests
+//! for other files.
+
+mod sequences;
+mod siblings;
+
+use crate::client::ClientInner;
+use crate::namespace::listing::AsyncListing;
+use crate::read::dispatch::{Tracked, dispatch};
+use crate::read::file::{AsyncFile, FileState};
+use crate::read::shard_requests::LoadRequest;
+use crate::read::version::Version;
+use citius_wire::{EntryKind, LoadReason, NamespacePath, Persistence, ReadType, Status};
+use core::ops::Range;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use sequences::Sequences;
+use siblings::{Action, FILE_BYTES_MAX, Listed, Sibling, Siblings};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A read that takes this long has waited for an under-store that is worth fetching ahead from.
+const SLOW_READ_MIN: Duration = Duration::from_millis(4);
+/// Directories that are followed, and files that are known in all of them.
+const DIRECTORIES_MAX: usize = 4096;
+const SIBLINGS_MAX: usize = 1 << 20;
+/// A directory is forgotten when it was not read for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Files in flight for all directories. The reader's own misses queue behind them.
+const FILES_IN_FLIGHT_MAX: usize = 64;
+
+/// The directories in which a client has had to wait, with the time of their last read.
+#[derive(Default)]
+pub(crate) struct Prefetcher {
+    directories: BTreeMap<String, (Siblings, Instant)>,
+    files_in_flight: usize,
+}
+
+/// How an open file has been read so far.
+#[derive(Default)]
+pub(crate) struct ReadHistory(Mutex<History>);
+
+#[derive(Default)]
+struct History {
+    sequences: Sequences,
+    bytes: u64,
+    has_waited: bool,
+}
+
+impl Prefetcher {
+    fn on_file_read(&mut self, path: &NamespacePath, has_waited: bool, now: Instant) -> Option<Action> {
+        let directory = path.parent_str()?;
+        if self.directories.get(directory).is_none_or(|(_, read_at)| now > *read_at + IDLE_TIMEOUT) {
+            if !has_waited {
+                return None;
+            }
+            self.directories.retain(|_, (_, read_at)| now <= *read_at + IDLE_TIMEOUT);
+            if self.directories.len() < DIRECTORIES_MAX {
+                self.directories.insert(directory.to_owned(), (Siblings::default(), now));
+            }
+        }
+        let (siblings, read_at) = self.directories.get_mut(directory)?;
+        *read_at = now;
+        let action = siblings.on_read(path.name()?, has_waited, FILES_IN_FLIGHT_MAX - self.files_in_flight)?;
+        if let Action::Load(names, _) = &action {
+            self.files_in_flight += names.len();
+        }
+        Some(action)
+    }
+
+    fn siblings(&mut self, directory: &NamespacePath) -> Option<&mut Siblings> {
+        self.directories.get_mut(directory.as_str()).map(|(siblings, _)| siblings)
+    }
+}
+
+impl AsyncFile {
+    /// Tells the client of a read that is about to be made in any way, so that it can fetch ahead of a sequence of them.
+    pub fn announce_read(&self, range: Range<u64>) {
+        let ahead = self.0.history.0.lock().sequences.record(range, self.0.client.memory_bytes());
+        self.read_ahead(ahead);
+    }
+}
+
+impl FileState {
+    /// Records a read that has just succeeded. A file counts once half of it is read, so readers of headers fetch no others.
+    pub(crate) fn record_read(&self, bytes: usize, began: Instant) {
+        let (version, runtime) = (self.current(), self.client.config.runtime);
+        if !version.may_prefetch || version.read_type == ReadType::NoCache || version.info.length > FILE_BYTES_MAX {
+            return;
+        }
+        let (now, mut history) = (runtime.now(), self.history.0.lock());
+        let read = history.bytes..history.bytes + bytes as u64;
+        (history.bytes, history.has_waited) = (read.end, history.has_waited || now >= began + SLOW_READ_MIN);
+        let has_waited = history.has_waited;
+        drop(history);
+        let report = || self.client.prefetcher.lock().on_file_read(&version.path, has_waited, now);
+        if let Some(action) = read.contains(&(version.info.length / 2)).then(report).flatten()
+            && let Some(directory) = version.path.parent()
+        {
+            let client = Arc::clone(&self.client);
+            drop(runtime.spawn(Box::pin(async move {
+                match action {
+                    Action::List { after, limit } => client.list_siblings(&directory, after, limit).await,
+                    Action::Load(names, reason) => client.load_siblings(&directory, &names, reason).await,
+                }
+            })));
+        }
+    }
+}
+
+impl ClientInner {
+    fn memory_bytes(&self) -> u64 {
+        self.rings.newest().map_or(0, |routes| routes.memory_bytes())
+    }
+
+    async fn list_siblings(self: &Arc<Self>, directory: &NamespacePath, after: String, limit: usize) {
+        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), after, Some(limit as u64));
+        let (mut files, mut entries) = (Vec::new(), 0);
+        while let Some(Ok(info)) = listing.next().await {
+            entries += 1;
+            let is_stored = info.kind == EntryKind::File && info.persistence == Persistence::Persisted;
+            if is_stored && (1..=FILE_BYTES_MAX).contains(&info.length) {
+                files.push(Sibling { name: info.path, bytes: info.length });
+            }
+        }
+        let (memory_bytes, mut prefetcher) = (self.memory_bytes(), self.prefetcher.lock());
+        files.truncate(
+            SIBLINGS_MAX.saturating_sub(prefetcher.directories.values().map(|(it, _)| it.known_files()).sum()),
+        );
+        if let Some(siblings) = prefetcher.siblings(directory) {
+            siblings.on_listed(Listed { files, is_complete: entries < limit, memory_bytes });
+        }
+    }
+
+    async fn load_siblings(&self, directory: &NamespacePath, names: &[String], reason: LoadReason) {
+        let paths = names.iter().map(|name| Ok(directory.join(name)?)).collect();
+        let load = |opened: Result<Version, _>| async move {
+            let request = vec![Tracked::new(LoadRequest { index: 0, reason })];
+            let loaded = async { dispatch(self, &opened?, request, self.deadline()).await }.await;
+            let mut prefetcher = self.prefetcher.lock();
+            prefetcher.files_in_flight -= 1;
+            if loaded.is_err_and(|error| !matches!(error.status(), Status::NotFound | Status::VersionChanged)) {
+                prefetcher.siblings(directory).into_iter().for_each(Siblings::on_refused);
+            }
+        };
+        join_all(Version::open_all(self, paths).await.into_iter().map(load)).await;
+    }
+}

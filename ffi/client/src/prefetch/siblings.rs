@@ -1,0 +1,250 @@
+//! Decides which files of one directory to fetch before their reader asks. Pure.
+//!
+//! | the reader has | so it gets |
+//! |---|---|
+//! | waited for five files in ascending order, and goes on without a gap | the next files, as many as it has read since |
+//! | waited for 24 files, and for one in 256 of the directory | any others, a few more with each further wait |
+//!
+//! Only a read causes an action, so the fetching stops with its reader.
+
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, LoadReason};
+use std::collections::VecDeque;
+
+/// Larger files take longer than the distance of their store, and are read ahead by themselves.
+pub(super) const FILE_BYTES_MAX: u64 = 4 << 20;
+const ASCENDING_WAITS_MIN: usize = 5;
+const SHUFFLED_WAITS_MIN: usize = 24;
+const FILES_PER_WAIT_MAX: usize = 256;
+/// The largest directory that is fetched for a shuffled reader.
+const SHUFFLED_FILES_MAX: usize = 200_000;
+/// Files ahead of a reader, and files for each wait of a shuffled one.
+const WINDOW_FILES_MAX: usize = 64;
+/// They take at most one of this many parts of the workers' memory, or the cache would evict them unread.
+const MEMORY_PARTS: u64 = 64;
+/// Files that a reader may skip or repeat, and still count as going in order.
+const STRAYS_MAX: usize = 8;
+
+pub(super) struct Sibling {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// The caller owes a [`Siblings::on_listed`].
+    List {
+        after: String,
+        limit: usize,
+    },
+    Load(Vec<String>, LoadReason),
+}
+
+/// The small files of a listing, in order.
+pub(super) struct Listed {
+    pub(super) files: Vec<Sibling>,
+    pub(super) is_complete: bool,
+    pub(super) memory_bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Siblings {
+    pattern: Pattern,
+    /// The files that the pattern leads to.
+    files: VecDeque<Sibling>,
+    is_listing: bool,
+    window_bytes: u64,
+    last_name: String,
+    /// Reads that have waited while there was no pattern: all, and the last ones in ascending order.
+    waits: usize,
+    ascending_waits: usize,
+    /// Listings that have led nowhere. Each makes the next harder to earn.
+    ordered_failures: usize,
+    shuffled_failures: u32,
+}
+
+#[derive(Default)]
+enum Pattern {
+    #[default]
+    None,
+    Ordered(Order),
+    Shuffled {
+        waits: usize,
+    },
+}
+
+#[derive(Default)]
+struct Order {
+    /// Files that were read, less those that were skipped.
+    score: usize,
+    strays: usize,
+    /// This many of the first files are requested.
+    requested: usize,
+    has_more: bool,
+}
+
+impl Siblings {
+    pub(super) fn known_files(&self) -> usize {
+        self.files.len()
+    }
+
+    /// Records the read of a file. At most `room` files may be requested.
+    pub(super) fn on_read(&mut self, name: &str, has_waited: bool, room: usize) -> Option<Action> {
+        if name == self.last_name {
+            return None;
+        }
+        self.ascending_waits = usize::from(has_waited) + if *name > *self.last_name { self.ascending_waits } else { 0 };
+        name.clone_into(&mut self.last_name);
+        match &mut self.pattern {
+            _ if self.is_listing && self.files.is_empty() => None,
+            Pattern::Ordered(_) => self.follow_order(room),
+            _ if !has_waited => None,
+            Pattern::None => self.find_pattern(),
+            Pattern::Shuffled { waits } => {
+                *waits += 1;
+                let count = window(&self.files, room.min(*waits), self.window_bytes);
+                let names = self.files.drain(..count).map(|file| file.name).collect();
+                if self.files.is_empty() {
+                    self.end_pattern();
+                }
+                (count > 0).then_some(Action::Load(names, LoadReason::Speculative))
+            }
+        }
+    }
+
+    pub(super) fn on_listed(&mut self, Listed { mut files, is_complete, memory_bytes }: Listed) {
+        (self.is_listing, self.window_bytes) = (false, memory_bytes / MEMORY_PARTS);
+        let passed = files.partition_point(|file| file.name <= self.last_name);
+        match &mut self.pattern {
+            Pattern::Ordered(order) => {
+                order.has_more = !is_complete && !files.is_empty();
+                self.files.extend(files.drain(passed..));
+            }
+            // Otherwise its files would displace each other before they are read.
+            Pattern::Shuffled { .. }
+                if is_complete && files.iter().map(|file| file.bytes).sum::<u64>() <= memory_bytes =>
+            {
+                // Several readers begin at different files.
+                files.rotate_left(passed);
+                self.files = files.into();
+            }
+            _ => self.end_pattern(),
+        }
+    }
+
+    /// A worker has no room, or has failed.
+    pub(super) fn on_refused(&mut self) {
+        self.end_pattern();
+    }
+
+    fn find_pattern(&mut self) -> Option<Action> {
+        self.waits += 1;
+        let action = if self.ascending_waits >= ASCENDING_WAITS_MIN << self.ordered_failures.min(8) {
+            self.pattern = Pattern::Ordered(Order::default());
+            Action::List { after: self.last_name.clone(), limit: LIST_PAGE_ENTRIES_MAX / 2 }
+        } else if self.waits >= SHUFFLED_WAITS_MIN << self.shuffled_failures.min(32) {
+            self.pattern = Pattern::Shuffled { waits: 0 };
+            Action::List { after: String::new(), limit: SHUFFLED_FILES_MAX.min(self.waits * FILES_PER_WAIT_MAX) }
+        } else {
+            return None;
+        };
+        self.is_listing = true;
+        Some(action)
+    }
+
+    fn follow_order(&mut self, room: usize) -> Option<Action> {
+        let Pattern::Ordered(order) = &mut self.pattern else { return None };
+        let passed = self.files.partition_point(|file| file.name <= self.last_name);
+        self.files.drain(..passed);
+        order.requested = order.requested.saturating_sub(passed);
+        order.score = (order.score + 2).saturating_sub(passed.max(1)).min(WINDOW_FILES_MAX);
+        order.strays = if passed == 1 { 0 } else { order.strays + passed.abs_diff(1) };
+        let Some(last) = self.files.back().filter(|_| order.strays <= STRAYS_MAX) else {
+            self.end_pattern();
+            return None;
+        };
+        if order.has_more
+            && !self.is_listing
+            && self.files.len() < LIST_PAGE_ENTRIES_MAX / 2
+            && order.score > STRAYS_MAX
+        {
+            self.is_listing = true;
+            return Some(Action::List { after: last.name.clone(), limit: LIST_PAGE_ENTRIES_MAX });
+        }
+        let size = if passed == 1 { window(&self.files, order.score, self.window_bytes) } else { 0 };
+        let next = order.requested..size.min(order.requested + room);
+        // Files share their call to the master.
+        (next.len() > size / 8 || !next.is_empty() && next.end == self.files.len()).then(|| {
+            order.requested = next.end;
+            Action::Load(self.files.range(next).map(|file| file.name.clone()).collect(), LoadReason::Upcoming)
+        })
+    }
+
+    fn end_pattern(&mut self) {
+        match core::mem::take(&mut self.pattern) {
+            Pattern::Ordered(order) if order.score > STRAYS_MAX => (self.ordered_failures, self.waits) = (0, 0),
+            Pattern::Ordered(_) => self.ordered_failures += 1,
+            Pattern::Shuffled { .. } => self.shuffled_failures += 1,
+            Pattern::None => {}
+        }
+        (self.files, self.ascending_waits) = (VecDeque::new(), 0);
+    }
+}
+
+/// How many of the first files are within both limits.
+fn window(files: &VecDeque<Sibling>, files_max: usize, bytes_max: u64) -> usize {
+    let starts = files.iter().scan(0, |sum, file| Some(core::mem::replace(sum, *sum + file.bytes)));
+    starts.take(files_max.min(WINDOW_FILES_MAX)).take_while(|start| *start < bytes_max).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Reads some of `count` files of 100 KB. Returns how many reads have waited, and how many files were fetched in vain.
+    fn run(count: usize, memory_bytes: u64, reads: impl Iterator<Item = usize>) -> (usize, usize) {
+        let (mut siblings, mut fetched, mut read, mut waits) =
+            (Siblings::default(), BTreeSet::new(), BTreeSet::new(), 0);
+        let name_of = |number| format!("{number:06}");
+        for name in reads.map(name_of) {
+            let has_waited = fetched.insert(name.clone());
+            waits += usize::from(has_waited);
+            match siblings.on_read(&name, has_waited, WINDOW_FILES_MAX) {
+                Some(Action::List { after, limit }) => {
+                    let names = (0..count).map(name_of).filter(|name| *name > after).take(limit);
+                    let files: Vec<_> = names.map(|name| Sibling { name, bytes: 100_000 }).collect();
+                    siblings.on_listed(Listed { is_complete: files.len() < limit, files, memory_bytes });
+                }
+                Some(Action::Load(names, _)) => fetched.extend(names),
+                None => {}
+            }
+            read.insert(name);
+        }
+        (waits, fetched.len() - read.len())
+    }
+
+    fn shuffled(count: usize) -> impl Iterator<Item = usize> {
+        (0..count).map(move |at| at * 61_803 % count)
+    }
+
+    #[test]
+    fn a_reader_of_all_files_rarely_waits() {
+        assert_eq!(run(5000, 1 << 30, 0..5000), (6, 0));
+        assert_eq!(run(5000, 64 << 20, 0..5000), (6, 0));
+        assert!(run(5000, 1 << 30, shuffled(5000)).0 < 150);
+    }
+
+    #[test]
+    fn a_reader_of_some_files_fetches_at_most_as_many_others() {
+        assert!((1..=20).contains(&run(100_000, 1 << 40, 500..520).1));
+        assert_eq!(run(100_000, 1 << 40, shuffled(100_000).take(300)), (300, 0));
+        for step in [2, 5, 100] {
+            assert_eq!(run(100_000, 1 << 40, (0..100_000).step_by(step).take(20)), (20, 0));
+        }
+    }
+
+    #[test]
+    fn a_shuffled_directory_that_does_not_fit_is_left_to_the_eviction_policy() {
+        assert_eq!(run(5000, 250_000_000, shuffled(5000)), (5000, 0));
+    }
+}
