@@ -116,6 +116,14 @@ impl Reader {
         }
     }
 
+    /// Has the workers fetch ranges in the background, each a start and an end.
+    fn read_ahead(&self, py: Python<'_>, ranges: Vec<(u64, u64)>) -> PyResult<()> {
+        self.with_file(py, |file| {
+            ranges.into_iter().for_each(|(start, end)| file.read_ahead(start..end));
+            Ok(())
+        })
+    }
+
     /// Maps the whole file.
     fn map(&self, py: Python<'_>) -> PyResult<MappedFile> {
         self.with_file(py, File::map).map(MappedFile::new)

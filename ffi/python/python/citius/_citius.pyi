@@ -199,6 +199,7 @@ class Reader:
     def read_into(self, buffer: Buffer, offset: int) -> int:
         """Reads into a buffer, from an offset on. Returns the number of bytes, which is less than requested only at the end."""
 
+    def read_ahead(self, ranges: list[tuple[int, int]]) -> None: ...
     def read_ranges(self, ranges: list[tuple[int, int]]) -> list[bytes]:
         """Reads ranges, each an offset and a length, in parallel. Ranges end at the end of the file."""
 

@@ -8,6 +8,7 @@ import warnings
 
 from citius import _citius
 from citius.closing import Opening, Reason
+from citius.parquet import ArrowReader
 
 # The length of a range that ends with its file.
 TO_THE_END = 2**63 - 1
@@ -39,6 +40,7 @@ class File(io.RawIOBase):
 
     _reader: _citius.Reader | None = None
     _writer: _citius.Writer | None = None
+    _arrow_reader: ArrowReader | None = None
     # Set if the reason of the next close is known.
     _reason: Reason | None = None
     _is_in_block = False
@@ -134,6 +136,19 @@ class File(io.RawIOBase):
     def readall(self) -> bytes:
         return self._read(TO_THE_END)
 
+    def read_buffer(self, size: int):
+        """pyarrow calls this in place of `read`."""
+        if self._reader is None or size < 0:
+            return self.read(size)
+        buffer = self.read_buffer_at(self._position, size)
+        self._position += len(buffer)
+        return buffer
+
+    def read_buffer_at(self, offset: int, size: int):
+        """Reads into a new `pyarrow.Buffer`, and leaves the position alone."""
+        self._arrow_reader = self._arrow_reader or ArrowReader(self._open_reader(), self.name)
+        return self._arrow_reader.read(offset, size)
+
     def tell(self) -> int:
         self._check_open()
         return self._position
@@ -170,7 +185,7 @@ class File(io.RawIOBase):
 
     def close(self) -> None:
         """Closes the file. One that was written is complete in its under-store, and visible, when this returns from a deliberate close."""
-        self._reader = None
+        self._reader = self._arrow_reader = None
         super().close()
         if self._writer is None or self._is_decided:
             return

@@ -30,6 +30,8 @@ from citius.url import SCHEME, ambiguous, check_address, possible_directory, spl
 
 # Small reads are answered from a buffer of this size.
 BUFFER_BYTES = 64 << 10
+# Smaller reads of pyarrow go through that buffer too.
+ARROW_READ_BYTES_MIN = 8 << 10
 
 
 class CitiusFileSystem(AbstractFileSystem):
@@ -379,6 +381,14 @@ class BufferedFile(io.BufferedReader):
     def map(self):
         """The whole file as read-only memory; see `citius.File.map`."""
         return self.raw.map()
+
+    def read_buffer(self, size: int):
+        """pyarrow calls this in place of `read`."""
+        if size < ARROW_READ_BYTES_MIN:
+            return self.read(size)
+        buffer = self.raw.read_buffer_at(self.tell(), size)
+        self.seek(len(buffer), os.SEEK_CUR)
+        return buffer
 
 
 def _parse(path) -> tuple[str | None, str]:
