@@ -184,9 +184,10 @@ def small(stack: ExitStack, options: argparse.Namespace) -> None:
     compare("signed GET of 4 KiB: citius to s3s with a constant", "requests", own, constant)
 
 
-def client(bucket: Bucket, **settings: bool):
+def client(bucket: Bucket, connections: int = 10, **settings: bool):
     keys = {"aws_access_key_id": bucket.key, "aws_secret_access_key": bucket.secret}
-    return boto3.client("s3", bucket.region, endpoint_url=bucket.endpoint, config=Config(s3=settings, retries={"max_attempts": 0}), **keys)
+    config = Config(s3=settings, retries={"max_attempts": 0}, max_pool_connections=connections)
+    return boto3.client("s3", bucket.region, endpoint_url=bucket.endpoint, config=config, **keys)
 
 
 def put_round(rig: Rig) -> list[Sample]:

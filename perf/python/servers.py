@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import math
 import multiprocessing
 import os
 import select
@@ -119,22 +120,35 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
 
 @contextlib.contextmanager
-def delayed(bucket: Bucket, seconds: float, sent=None) -> Iterator[Bucket]:
-    """The bucket behind a proxy that delays the start of each response. `sent`, a `multiprocessing.Value`, counts the bytes of requests."""
+def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf) -> Iterator[Bucket]:
+    """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
+
+    `sent` and `requests`, each a `multiprocessing.Value`, count the bytes and the number of requests.
+    """
+
+    def count(counter, amount: int) -> None:
+        if counter is not None:
+            with counter.get_lock():
+                counter.value += amount
 
     def relay(client: socket.socket, *_: object) -> None:
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", int(bucket.endpoint.split(":")[2]))) as store:
             for end in client, store:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            previous = None
+            previous, due = None, 0.0
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
-                if source is store and previous is client:
-                    time.sleep(seconds)
+                if source is not previous:
+                    due = time.monotonic()
+                    if source is store and not data.startswith(b"HTTP/1.1 100"):
+                        due += seconds
+                        count(requests, 1)
+                due += len(data) / bytes_per_second
+                if (pause := due - time.monotonic()) > 0.001:
+                    time.sleep(pause)
                 (client if source is store else store).sendall(data)
                 previous = source
-                if sent is not None and source is client:
-                    with sent.get_lock():
-                        sent.value += len(data)
+                if source is client:
+                    count(sent, len(data))
 
     class Proxy(socketserver.ThreadingTCPServer):
         daemon_threads, request_queue_size = True, 128

@@ -40,6 +40,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use context::Context;
 use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 
 /// Smallest number of rounds for a median.
@@ -61,6 +62,13 @@ enum Command {
     Compare(compare::CompareArgs),
     /// Replay traces through the eviction policies, and print their hit ratios by cache size beside the optimum.
     Policies(policies::PoliciesArgs),
+    /// Measure everyday work on a bucket that is 20 ms away, beside boto3, rclone and tmpfs.
+    #[command(disable_help_flag = true)]
+    Distant {
+        /// See `distant --help`.
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Run the server of a baseline until standard input ends.
     #[command(hide = true)]
     Serve(raw::Serve),
@@ -96,6 +104,7 @@ fn main() -> Result<()> {
         Command::Ratios(args) => ratios(&args),
         Command::Compare(args) => compare::run(&args),
         Command::Policies(args) => policies::run(&args),
+        Command::Distant { arguments } => distant(&arguments),
         Command::Serve(serve) => raw::serve(&serve),
     }
 }
@@ -120,6 +129,14 @@ fn ratios(args: &RatiosArgs) -> Result<()> {
         std::fs::write(path, report::json(&rows)?).with_context(|| format!("writing {}", path.display()))?;
     }
     Ok(())
+}
+
+/// Its baselines are Python's libraries, so it is written in Python.
+fn distant(arguments: &[String]) -> Result<()> {
+    let citius = citius_to_measure(std::env::var_os("CITIUS_BIN").map(PathBuf::from))?;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/python/distant.py");
+    let error = std::process::Command::new("python3").arg(script).args(arguments).env("CITIUS_BIN", citius).exec();
+    Err(error).context("running python3")
 }
 
 fn citius_to_measure(given: Option<PathBuf>) -> Result<PathBuf> {
