@@ -25,7 +25,7 @@ impl Cache {
     /// In a memory of less than four blocks, the room for writers grows with the block that waits for it.
     fn pinned_bytes_max(&self) -> u64 {
         let (capacity, block) = (self.budget.capacity_bytes, u64::from(BLOCK_BYTES_DEFAULT));
-        capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_queued(block)))
+        capacity.saturating_sub((capacity / WRITER_PART).min(block).max(self.writers.room_for_waiting(block)))
     }
 
     /// Takes the pin from the block that got it last, if pins exceed their limit and no device takes them. Returns whether it did.

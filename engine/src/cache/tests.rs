@@ -215,6 +215,20 @@ fn pins_in_a_small_memory_yield_to_a_large_block() {
     assert_eq!((rig.write(1, 2), rig.locations(1).len()), (Some(Ok(())), 0));
 }
 
+/// The loader of pins gave the block its pin back before it was evicted, and the writer failed with `NoSpace`.
+#[test]
+fn a_pin_that_has_yielded_does_not_return_while_its_writer_waits() {
+    let mut rig = Rig::new(96, &[]);
+    rig.send([rule("hot", true, None)]);
+    rig.load(1, "hot");
+    let id = EntryId(rig.numbers);
+    rig.send([Event::Held(id, true)]);
+    assert_eq!([rig.write(1, 32), rig.write(1, 2)], [Some(Ok(())), None]);
+    rig.send([Event::Loaded(id, FilePath::new(MountId(1), "hot"))]);
+    rig.send([Event::Held(id, false)]);
+    assert_eq!(rig.last_answer(), Some(Ok(())));
+}
+
 #[test]
 fn blocks_without_a_name_go_first_and_not_to_disk() {
     let mut rig = Rig::new(5 * 64 + 32, &[1000]);

@@ -101,9 +101,13 @@ impl Writers {
         running.any(|writer| writer.is_spilling || !writer.is_idle(STALL_MS, now_ms))
     }
 
-    /// The room that lets each queued block go on up to `block_bytes_max`, beside the blocks that local writers map.
-    pub(super) fn room_for_queued(&self, block_bytes_max: u64) -> u64 {
-        let Some(largest) = self.queued.iter().map(|request| self.bytes_after(request)).max() else { return 0 };
+    /// The room that lets each waiting block go on up to `block_bytes_max`, beside the blocks that local writers map.
+    pub(super) fn room_for_waiting(&self, block_bytes_max: u64) -> u64 {
+        let admitted = self.admitted.iter().map(|request| &self.writers[&request.writer]);
+        let admitted = admitted.filter(|writer| writer.growth != Growth::Mapped).map(|writer| writer.held_bytes);
+        let Some(largest) = self.queued.iter().map(|request| self.bytes_after(request)).chain(admitted).max() else {
+            return 0;
+        };
         let mapped = self.writers.values().filter(|writer| writer.growth == Growth::Mapped);
         largest.min(block_bytes_max) + mapped.map(|writer| writer.held_bytes).sum::<u64>()
     }
