@@ -265,6 +265,13 @@ impl Master {
         self.member.raft.with_state(|machine| machine.state.backlog().files() as u64)
     }
 
+    /// Lets the files of the backlog begin that wait for the commit of their job or upload.
+    pub fn hasten_backlog(&self) {
+        if let Some(service) = self.member.service() {
+            service.hasten(&citius_wire::NamespacePath::root(), u64::MAX);
+        }
+    }
+
     /// The current warnings of the cluster; none on a follower.
     pub fn warnings(&self) -> Vec<String> {
         self.member.service().map(|service| service.cluster_info().warnings).unwrap_or_default()

@@ -41,6 +41,7 @@ const RULES: Rules = Rules {
     directory_marker: DirectoryMarker::WithSlash,
     copies_parts: true,
     expires_uploads: false,
+    is_consistent: true,
 };
 /// Delay of [`RequestFault::Slow`].
 const SLOW: Duration = Duration::from_secs(12);
@@ -320,7 +321,12 @@ fn to_etag(version: u64) -> String {
 
 impl StoredObject {
     fn object(&self) -> Object {
-        Object { len: self.content.len() as u64, version: to_etag(self.version), mtime_ms: self.version as i64 }
+        Object {
+            len: self.content.len() as u64,
+            version: to_etag(self.version),
+            mtime_ms: self.version as i64,
+            properties: None,
+        }
     }
 }
 

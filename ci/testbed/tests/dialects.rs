@@ -135,20 +135,19 @@ async fn gcs_rename_copies_and_deletes_one_version() {
         head("3"),
         refusal(404, "NoSuchKey", "no"),
         answer(200, &[], nothing),
-        head("3"),
         answer(200, &[], "<CopyObjectResult><ETag>\"e\"</ETag></CopyObjectResult>"),
         head("4"),
         answer(204, &[], ""),
     ]);
     let moved = gcs(&endpoint).rename(&path("a b"), &path("c"), &Condition::MustNotExist).await.unwrap();
     assert_eq!(moved.token, generation(4));
-    let heads: Vec<String> = requests.iter().take(8).collect();
-    assert!(heads[5].starts_with("put /bucket/p/c "), "{}", heads[5]);
-    assert_eq!(header(&heads[5], "x-goog-copy-source"), Some("bucket/p/a%20b"));
-    assert_eq!(header(&heads[5], "x-goog-copy-source-if-generation-match"), Some("3"));
-    assert_eq!(header(&heads[5], "x-goog-if-generation-match"), Some("0"));
-    assert!(heads[7].starts_with("delete /bucket/p/a%20b "), "{}", heads[7]);
-    assert_eq!(header(&heads[7], "x-goog-if-generation-match"), Some("3"));
+    let heads: Vec<String> = requests.iter().take(7).collect();
+    assert!(heads[4].starts_with("put /bucket/p/c "), "{}", heads[4]);
+    assert_eq!(header(&heads[4], "x-goog-copy-source"), Some("bucket/p/a%20b"));
+    assert_eq!(header(&heads[4], "x-goog-copy-source-if-generation-match"), Some("3"));
+    assert_eq!(header(&heads[4], "x-goog-if-generation-match"), Some("0"));
+    assert!(heads[6].starts_with("delete /bucket/p/a%20b "), "{}", heads[6]);
+    assert_eq!(header(&heads[6], "x-goog-if-generation-match"), Some("3"));
 }
 
 /// Some S3 implementations cannot copy parts. The client detects this once, and reads the source instead.

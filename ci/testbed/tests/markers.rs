@@ -78,3 +78,24 @@ async fn markers_of_other_tools_are_no_files_and_go_with_their_directories() {
         assert_eq!(left, ["t/a-empty", "t/data_$folder$", "t/e/f", "t/lone_$folder$"], "{emulated:?}");
     }
 }
+
+/// Pages end at many places: within directories, and between a marker, `a-b` and `a/`.
+#[tokio::test]
+async fn trees_are_listed_like_their_directories() {
+    for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
+        let bucket = Bucket::default().emulating(emulated);
+        let store = bucket.mount("top");
+        for number in 0..1000 {
+            store.mkdir_missing(&path(&format!("d{number}/a"))).await.unwrap();
+            for name in ["a-b/f", "a.tmp", "a/deep/f", "a/f", "a0", "a_$folder$"] {
+                bucket.put_object(&format!("top/d{number}/{name}"), "");
+            }
+        }
+        bucket.put_object("top/d5/a-b//no-name", "x");
+        let directories = store.list_trees_from(&path("d1")).unwrap().try_concat().await.unwrap();
+        assert_eq!(directories.len(), 999 * 4 - 1);
+        for (dir, entries) in directories {
+            assert_eq!(entries, store.list(&dir, "").try_next().await.unwrap().unwrap().entries, "{dir}");
+        }
+    }
+}

@@ -300,11 +300,11 @@ async fn unreadable_rename_target_is_not_reported_as_existing() {
     assert_eq!(bucket.all_keys(), ["d/f"]);
 }
 
-/// Copies and deletions run eight at a time. The paused clock advances only when all tasks wait, so requests that start
+/// Copies and deletions run at the default of `max_concurrency`. The paused clock advances only when all tasks wait, so requests that start
 /// at the same time run concurrently.
 #[tokio::test(start_paused = true)]
-async fn directory_rename_handles_eight_objects_at_once() {
-    const AT_ONCE: usize = 8;
+async fn directory_rename_handles_many_objects_at_once() {
+    const AT_ONCE: usize = 256;
     for slow in [Request::Copy, Request::Delete] {
         let begun: Arc<Mutex<BTreeMap<tokio::time::Instant, usize>>> = Arc::default();
         let sender = Arc::clone(&begun);

@@ -15,7 +15,7 @@
 //! | [`cache`] | pins of whole trees |
 //! | [`jobs`] | lists jobs and TTLs; runs a job and waits for it |
 //! | `listings` | snapshots of directories, for pages at any offset and in any order |
-//! | `ticket` | signed, expiring credentials: sign-in codes, sessions, download links |
+//! | `ticket` | signed, expiring credentials: sign-in codes, sessions, download links, webhooks |
 //! | `monitor` | samples the cluster for the stream of events |
 //! | `http/` | routes, authentication, the embedded web UI |
 //! | [`text`] | sizes and counts in messages |
@@ -33,7 +33,7 @@ mod ticket;
 pub use http::{Api, ApiConfig, openapi};
 pub use model::*;
 pub use queries::{blocks, file, masters, mounts, pins, quotas, remove_master, status, writers};
-pub use ticket::sign_in_link;
+pub use ticket::{sign_in_link, webhook_url};
 
 use citius_client::{Error, Status};
 

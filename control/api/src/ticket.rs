@@ -23,6 +23,8 @@ pub(crate) enum Purpose<'a> {
     Session,
     /// To read the file at this path.
     Download(&'a str),
+    /// To report the change events of the mount at this path.
+    Webhook(&'a str),
 }
 
 impl Purpose<'_> {
@@ -31,6 +33,8 @@ impl Purpose<'_> {
             Self::SignIn(_) => 3_600_000,
             Self::Session => 7 * 24 * 3_600_000,
             Self::Download(_) => 60_000,
+            // A store cannot renew it.
+            Self::Webhook(_) => 100 * 365 * 24 * 3_600_000,
         }
     }
 
@@ -39,6 +43,7 @@ impl Purpose<'_> {
             Self::SignIn(address) => ("citius 2026-12-25 sign-in code", address),
             Self::Session => ("citius 2026-12-25 session", ""),
             Self::Download(path) => ("citius 2026-12-25 download link", path),
+            Self::Webhook(path) => ("citius 2026-12-28 webhook", path),
         };
         blake3::keyed_hash(&blake3::derive_key(context, &token.0), format!("{head}{subject}").as_bytes())
     }
@@ -81,14 +86,27 @@ pub(crate) fn verify(token: &Token, purpose: Purpose<'_>, text: &str, now_ms: u6
 /// # Errors
 /// If the kernel has no random bytes.
 pub fn sign_in_link(cluster: &crate::Cluster, token: &Token, host: &str, path: Option<&str>) -> Result<String, Error> {
-    let listen = &cluster.endpoints.http;
-    let address = match listen.parse::<std::net::SocketAddr>() {
-        Ok(any) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
-        _ => listen.clone(),
-    };
+    let (listen, address) = (&cluster.endpoints.http, http_address(cluster, host));
     let code = issue(token, Purpose::SignIn(listen), cluster.time_ms.max(crate::now_ms()))?;
     let path = path.map(|path| format!("&path={}", utf8_percent_encode(path, ESCAPED_IN_PATHS))).unwrap_or_default();
     Ok(format!("http://{address}/#code={code}{path}"))
+}
+
+/// Returns the URL to which a store can send the change events of the mount at `path`. It allows nothing else.
+///
+/// # Errors
+/// If the kernel has no random bytes.
+pub fn webhook_url(cluster: &crate::Cluster, token: &Token, host: &str, path: &str) -> Result<String, Error> {
+    let (ticket, path) =
+        (issue(token, Purpose::Webhook(path), cluster.time_ms)?, utf8_percent_encode(path, ESCAPED_IN_PATHS));
+    Ok(format!("http://{}/api/v1/mounts/events?path={path}&ticket={ticket}", http_address(cluster, host)))
+}
+
+fn http_address(cluster: &crate::Cluster, host: &str) -> String {
+    match cluster.endpoints.http.parse::<std::net::SocketAddr>() {
+        Ok(any) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
+        _ => cluster.endpoints.http.clone(),
+    }
 }
 
 /// Makes sure that each sign-in code works once.

@@ -534,6 +534,17 @@ pub(crate) enum MountCommand {
     ///
     /// Options that do not work are rejected, and the mount keeps the previous ones.
     Set(MountSetArgs),
+    /// Print the URL to which an object store can send its change events.
+    ///
+    /// Changes by other programs then show at once, also with a long sync interval. The URL contains a credential that allows
+    /// nothing else. For Amazon S3, set the option events_queue instead.
+    #[command(before_help = "Example:
+  citius mount webhook /lake")]
+    Webhook {
+        /// Path of the mount.
+        #[arg(value_name = "PATH")]
+        path: String,
+    },
     /// Remove a mount; the files stay in the under-store.
     ///
     /// This fails while files in the mount are being written, if some are not persisted, or if there is another

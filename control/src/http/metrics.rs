@@ -148,6 +148,7 @@ fn of_leader(metrics: &mut MetricsPage, service: &Service) {
     metrics.tiers(&live_workers);
     metrics.devices(&live_workers);
     metrics.mounts(&cluster.mounts);
+    metrics.events(service);
 }
 
 #[derive(Default)]
@@ -174,6 +175,23 @@ impl MetricsPage {
         for mount in state.mounts() {
             let (_, bytes) = state.backlog().size_of(mount.id);
             self.line(format_args!("{name}{{mount=\"{}\"}} {bytes}", escaped(mount.path.as_str())));
+        }
+    }
+
+    fn events(&mut self, service: &Service) {
+        let (count, lag) = ("citius_mount_events_total", "citius_mount_event_lag_seconds");
+        self.head(count, "Change events of the under-store", "counter");
+        for mounted in service.mounts() {
+            self.line(format_args!(
+                "{count}{{mount=\"{}\"}} {}",
+                escaped(mounted.path.as_str()),
+                mounted.events.lock().count
+            ));
+        }
+        self.head(lag, "Time from the last change with an event until all clients could see it", "gauge");
+        for mounted in service.mounts() {
+            let seconds = mounted.events.lock().lag_ms as f64 / 1000.0;
+            self.line(format_args!("{lag}{{mount=\"{}\"}} {seconds}", escaped(mounted.path.as_str())));
         }
     }
 

@@ -30,7 +30,7 @@ use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::directories::{Directories, split};
-use super::{Found, SyncInterval};
+use super::{Found, FoundFile, SyncInterval};
 
 /// Default number of entries; they take about 60 MB, and as many names in listings 20 MB.
 pub(crate) const CACHE_ENTRIES_DEFAULT: usize = 256 << 10;
@@ -305,8 +305,9 @@ impl MetadataCache {
     }
 
     /// Records that a path and everything below it may have changed. Scans all entries, so use it only for rare and
-    /// expensive operations such as renaming or deleting a directory.
-    pub(crate) fn changed_under(&self, mount: MountId, path: &str) {
+    /// expensive operations such as renaming or deleting a directory. Returns the files that were cached there.
+    pub(crate) fn changed_under(&self, mount: MountId, path: &str) -> Vec<(String, FoundFile)> {
+        let mut files = Vec::new();
         self.directories.lock().remove_tree(mount, path);
         for shard in &self.shards {
             let mut shard = shard.lock();
@@ -319,9 +320,12 @@ impl MetadataCache {
                 .cloned()
                 .collect();
             for key in gone {
-                shard.entries.pop(&key);
+                if let Some(Entry { found: Found::File(file), .. }) = shard.entries.pop(&key) {
+                    files.push((key.path.to_string(), file));
+                }
             }
         }
+        files
     }
 
     /// Removes the entries and counters of a mount that was removed.

@@ -1,10 +1,11 @@
-//! Decides which directories are worth listing in the background. Pure: the time is an argument.
+//! Decides which directories are worth listing before anybody asks. Pure: the time is an argument.
 //!
 //! A page of a listing has the metadata of 1,000 files, and S3 bills it like 12 stats. So programs that use a few files cause none.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroUsize;
+use std::ops::Range;
 
 use lru::LruCache;
 
@@ -16,10 +17,23 @@ const PAGES_MAX: usize = 128;
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).expect("it is not 0");
 /// A directory is idle when nobody has used it for this long.
 const IDLE_TIMEOUT_MS: u64 = 120_000;
-/// New files that make a burst. Each has cost four requests.
+/// New files that make a burst. Each has cost two requests.
 const BURST_FILES: u32 = 8;
 /// A longer pause ends a burst.
 const BURST_TIMEOUT_MS: u64 = 2_000;
+/// Siblings that make a walk when they are listed in ascending order.
+const WALK_DIRECTORIES: u32 = 3;
+/// A page of a tree must save this many listings on average, and a walk can have saved at most this many for later.
+const WALK_PAGE_COST: i32 = 2;
+const WALK_CREDIT_MAX: i32 = 8;
+/// Siblings that make a walk in any order, as that of a POSIX mount. Then, and whenever they have doubled, their whole tree is listed
+/// if that takes at most so many pages for each of them.
+const SHUFFLED_DIRECTORIES: u32 = 6;
+const SHUFFLED_PAGES_PER_MISS: u32 = 4;
+/// Pages that one listing of such a walk waits for.
+const SHUFFLED_PAGES_MAX: usize = 32;
+/// Walks that are followed.
+const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 
 /// Identifies the task that revalidates a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +138,116 @@ impl Bursts {
     }
 }
 
+/// The directories whose subdirectories are listed one after another. `T` is the listing of such a tree.
+pub(crate) struct Walks<T>(LruCache<String, Walk<T>>);
+
+#[derive(Default)]
+struct Walk<T> {
+    /// The last subdirectory that has counted. The listing starts there.
+    first: String,
+    directories: u32,
+    credit: i32,
+    until_ms: u64,
+    listing: T,
+    /// Subdirectories that were listed on their own, in any order.
+    misses: u32,
+    is_shuffled: bool,
+}
+
+/// An estimate of the tree below a directory.
+pub(crate) struct TreeSize {
+    pub(crate) first_subdirectory: String,
+    pub(crate) pages: usize,
+}
+
+/// The listing that may have a directory.
+pub(crate) struct WalkStep<'a, T> {
+    pub(crate) top: &'a str,
+    /// The directory at which it starts.
+    pub(crate) first: String,
+    pub(crate) listing: T,
+    /// Pages that are worth waiting for.
+    pub(crate) pages_max: usize,
+}
+
+impl<T: Clone> Walk<T> {
+    fn step<'a>(&self, top: &'a str) -> WalkStep<'a, T> {
+        let pages_max = if self.is_shuffled { SHUFFLED_PAGES_MAX } else { 1 };
+        WalkStep { top, first: self.first.clone(), listing: self.listing.clone(), pages_max }
+    }
+}
+
+impl<T> Default for Walks<T> {
+    fn default() -> Self {
+        Self(LruCache::new(WALKS_MAX))
+    }
+}
+
+/// The directories above a path in the namespace, from the root down. The root is the empty text.
+fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
+    path.match_indices('/').map(|(at, _)| &path[..at])
+}
+
+impl<T: Clone + Default> Walks<T> {
+    /// Counts a directory that is not cached. Returns the walk whose next page may have it; that lasts for `period_ms`.
+    pub(crate) fn on_miss<'a>(
+        &mut self,
+        directory: &'a str,
+        period_ms: Range<u64>,
+        size_of_parent: impl FnOnce() -> Option<TreeSize>,
+    ) -> Option<WalkStep<'a, T>> {
+        let covers = |walk: &Walk<T>| walk.credit > 0 && period_ms.start < walk.until_ms && *directory >= *walk.first;
+        if let Some(top) = ancestors(directory).find(|top| self.0.get(*top).is_some_and(covers)) {
+            return Some(self.0.peek(top)?.step(top));
+        }
+        let top = ancestors(directory).next_back()?;
+        let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
+        if period_ms.start >= walk.until_ms {
+            *walk = Walk::default();
+        }
+        walk.misses += 1;
+        let has_doubled =
+            walk.misses.is_multiple_of(SHUFFLED_DIRECTORIES) && (walk.misses / SHUFFLED_DIRECTORIES).is_power_of_two();
+        let pages_max = walk.misses * SHUFFLED_PAGES_PER_MISS;
+        if has_doubled
+            && !walk.is_shuffled
+            && let Some(size) = size_of_parent().filter(|size| size.pages <= pages_max as usize)
+        {
+            *walk = Walk {
+                first: format!("{top}/{}", size.first_subdirectory),
+                directories: WALK_DIRECTORIES,
+                credit: pages_max.cast_signed() * WALK_PAGE_COST,
+                until_ms: period_ms.end,
+                is_shuffled: true,
+                ..Walk::default()
+            };
+            return Some(walk.step(top));
+        }
+        if walk.directories == WALK_DIRECTORIES || *directory <= *walk.first {
+            return None;
+        }
+        (walk.first, walk.directories, walk.until_ms) = (directory.to_owned(), walk.directories + 1, period_ms.end);
+        (walk.directories == WALK_DIRECTORIES).then(|| {
+            walk.credit = WALK_PAGE_COST + 1;
+            walk.step(top)
+        })
+    }
+
+    /// Counts a listing that the cache has answered.
+    pub(crate) fn on_hit(&mut self, directory: &str) {
+        for top in ancestors(directory) {
+            if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.directories == WALK_DIRECTORIES) {
+                walk.credit += i32::from(walk.credit < WALK_CREDIT_MAX);
+            }
+        }
+    }
+
+    /// Whether a walk has earned another page.
+    pub(crate) fn take_page(&mut self, top: &str) -> bool {
+        self.0.peek_mut(top).filter(|walk| walk.credit > 0).map(|walk| walk.credit -= WALK_PAGE_COST).is_some()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,5 +270,41 @@ mod tests {
             }
             assert_eq!((listed.len(), bursts.is_running("/d", 999 * pause_ms)), (pages, pages > 0));
         }
+    }
+
+    #[test]
+    fn a_walk_in_any_order_lists_its_whole_tree_the_later_the_larger_that_is() {
+        let misses = |pages| {
+            let (mut walks, size) =
+                (Walks::<()>::default(), || Some(TreeSize { first_subdirectory: "000".into(), pages }));
+            (1..200).find(|miss| {
+                walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|it| it.first == "/top/000")
+            })
+        };
+        assert_eq!([1, 21, 90, 1000].map(misses), [Some(6), Some(6), Some(24), None]);
+    }
+
+    #[test]
+    fn a_walk_gets_pages_only_while_they_save_listings() {
+        let pages = |order: &mut dyn Iterator<Item = u32>, directories_per_page: u32| {
+            let (mut walks, mut cached, mut pages) = (Walks::<()>::default(), 0..0, 0);
+            for (number, path) in order.map(|number| (number, format!("/top/{number:03}"))) {
+                if !cached.contains(&number)
+                    && walks.on_miss(&path, 0..1, || None).is_some_and(|step| walks.take_page(step.top))
+                {
+                    let start = if pages == 0 { number } else { cached.end };
+                    (cached, pages) = (start..start + directories_per_page, pages + 1);
+                }
+                if cached.contains(&number) {
+                    walks.on_hit(&path);
+                }
+            }
+            pages
+        };
+        assert_eq!([10, 1, 0].map(|per_page| pages(&mut (0..202), per_page)), [20, 3, 2]);
+        assert_eq!(
+            [pages(&mut (0..2), 10), pages(&mut (0..200).rev(), 10), pages(&mut (0..900).step_by(50), 10)],
+            [0, 0, 2]
+        );
     }
 }

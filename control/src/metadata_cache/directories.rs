@@ -8,13 +8,17 @@
 //!
 //! Invariant: a name that this master has changed since a gap was seen does not lie in that gap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use citius_wire::{MountId, is_at_or_below};
 use lru::LruCache;
 
 use super::SyncInterval;
+
+/// Listings of whole trees at a time, and the directories that may change in one before it is given up.
+const TREES_MAX: usize = 32;
+const TREE_CHANGES_MAX: usize = 1024;
 
 /// The beginning of a listing.
 #[derive(Clone, Debug)]
@@ -34,6 +38,20 @@ pub(super) struct Directories {
     names_max: usize,
     /// Orders changes and the beginnings of listings.
     serial: u64,
+    trees: VecDeque<Tree>,
+}
+
+/// A listing of all directories below one. Which these are is not known at its beginning.
+struct Tree {
+    stamp: ListingStamp,
+    /// Those of which the cache has learnt something since.
+    outdated: BTreeSet<String>,
+}
+
+impl Tree {
+    fn covers(&self, mount: MountId, path: &str) -> bool {
+        self.stamp.directory.0 == mount && is_at_or_below(path, &self.stamp.directory.1)
+    }
 }
 
 pub(super) struct Directory {
@@ -59,7 +77,7 @@ pub(super) fn split(path: &str) -> (&str, &str) {
 
 impl Directories {
     pub(super) fn new(names_max: usize) -> Self {
-        Self { by_path: LruCache::unbounded(), names: 0, names_max, serial: 0 }
+        Self { by_path: LruCache::unbounded(), names: 0, names_max, serial: 0, trees: VecDeque::new() }
     }
 
     pub(super) fn get(&mut self, mount: MountId, path: &str) -> Option<&Directory> {
@@ -82,9 +100,44 @@ impl Directories {
         interval: SyncInterval,
         now_ms: u64,
     ) -> ListingStamp {
+        self.outdate(directory.0, &directory.1);
         let begun_ms = &mut self.follow(&directory).begun_ms;
         *begun_ms = begun_ms.filter(|at_ms| interval.is_fresh(*at_ms, now_ms)).or(Some(now_ms));
         ListingStamp { directory, serial: self.serial, at_ms: now_ms }
+    }
+
+    pub(super) fn begin_tree(&mut self, top: DirectoryKey, now_ms: u64) -> ListingStamp {
+        self.serial += 1;
+        let stamp = ListingStamp { directory: top, serial: self.serial, at_ms: now_ms };
+        self.trees.truncate(TREES_MAX - 1);
+        self.trees.push_front(Tree { stamp: stamp.clone(), outdated: BTreeSet::new() });
+        stamp
+    }
+
+    /// The stamp for a directory that the listing of a tree has shown, unless that is outdated.
+    pub(super) fn stamp_in_tree(&mut self, tree: &ListingStamp, path: &str) -> Option<ListingStamp> {
+        let directory = (tree.directory.0, path.to_owned());
+        self.trees.iter().find(|it| it.stamp.serial == tree.serial && !it.outdated.contains(path))?;
+        if self.follow(&directory).gap_at("").1.is_some_and(|listed_ms| listed_ms >= tree.at_ms) {
+            return None;
+        }
+        Some(ListingStamp { directory, serial: self.serial, at_ms: tree.at_ms })
+    }
+
+    pub(super) fn end_tree(&mut self, tree: &ListingStamp) {
+        self.trees.retain(|it| it.stamp.serial != tree.serial);
+    }
+
+    /// When the listings of trees began that may still show a directory.
+    pub(super) fn trees_begun_ms(&self, mount: MountId, path: &str) -> impl Iterator<Item = u64> {
+        self.trees.iter().filter(move |tree| tree.covers(mount, path)).map(|tree| tree.stamp.at_ms)
+    }
+
+    fn outdate(&mut self, mount: MountId, path: &str) {
+        self.trees.retain_mut(|tree| {
+            tree.outdated.extend(tree.covers(mount, path).then(|| path.to_owned()));
+            tree.outdated.len() <= TREE_CHANGES_MAX
+        });
     }
 
     /// Applies a page of a listing to its directory. `None` if the listing is outdated.
@@ -101,6 +154,7 @@ impl Directories {
     /// Records that a path may exist now, whatever the listings in progress will say.
     pub(super) fn mark_changed(&mut self, mount: MountId, path: &str) {
         let (parent, name) = split(path);
+        self.outdate(mount, parent);
         let Some(directory) = self.by_path.peek_mut(&(mount, parent.to_owned())) else { return };
         self.serial += 1;
         let changed = Name { changed_serial: self.serial, gap_ms: directory.gap_at(name).1 };
@@ -109,10 +163,12 @@ impl Directories {
     }
 
     pub(super) fn remove(&mut self, mount: MountId, path: &str) {
+        self.outdate(mount, path);
         self.names -= self.by_path.pop(&(mount, path.to_owned())).map_or(0, |directory| directory.names.len());
     }
 
     pub(super) fn remove_tree(&mut self, mount: MountId, top: &str) {
+        self.trees.retain(|tree| !tree.covers(mount, top) && !is_at_or_below(&tree.stamp.directory.1, top));
         let below = self.by_path.iter().filter(|((own, path), _)| *own == mount && is_at_or_below(path, top));
         below.map(|((_, path), _)| path.clone()).collect::<Vec<_>>().iter().for_each(|path| self.remove(mount, path));
     }

@@ -8,7 +8,7 @@
 //! | `cache` | the metadata of single paths |
 //! | `directories` | the names that listings have shown, and the gaps between them |
 //! | `pages` | listings, into and out of those two |
-//! | `demand` | which directories are worth listing in the background |
+//! | `demand` | which directories are worth listing before anybody asks |
 
 mod cache;
 mod demand;
@@ -18,8 +18,8 @@ mod interval;
 mod pages;
 
 pub(crate) use cache::{CACHE_ENTRIES_DEFAULT, CacheFigures, MetadataCache};
-pub(crate) use demand::{Bursts, Readers, RevalidationId};
+pub(crate) use demand::{Bursts, Readers, RevalidationId, WalkStep, Walks};
 pub(crate) use directories::ListingStamp;
 pub(crate) use found::{Found, FoundFile};
 pub(crate) use interval::SyncInterval;
-pub(crate) use pages::{ListedPage, Trust};
+pub(crate) use pages::{ListedPage, Trust, found_entries};

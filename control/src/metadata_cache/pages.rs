@@ -1,7 +1,9 @@
 //! Pages of listings on their way into and out of the cache. The directories are locked before a shard.
 
+use citius_understore::Entry;
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId};
 
+use super::demand::TreeSize;
 use super::directories::{Directory, ListingStamp, split};
 use super::{Found, MetadataCache, SyncInterval};
 
@@ -25,7 +27,59 @@ fn join(directory: &str, name: &str) -> String {
     if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
+/// Converts the entries of a directory in a store.
+pub(crate) fn found_entries(mount: MountId, directory: &str, entries: Vec<Entry>) -> Vec<(String, Found)> {
+    let convert = |Entry { name, stat }| {
+        let found = Found::of_stat(mount, &join(directory, &name), &stat, None);
+        (name, found)
+    };
+    entries.into_iter().map(convert).collect()
+}
+
 impl MetadataCache {
+    /// Call this before listing the directories below `top`, and pass the result to [`MetadataCache::keep_directory`].
+    pub(crate) fn begin_tree(&self, mount: MountId, top: &str, now_ms: u64) -> ListingStamp {
+        self.directories.lock().begin_tree((mount, top.to_owned()), now_ms)
+    }
+
+    /// Caches all entries of a directory, unless it has changed since. Returns whether they have replaced other answers.
+    pub(crate) fn keep_directory(
+        &self,
+        tree: &ListingStamp,
+        path: &str,
+        entries: &[(String, Found)],
+        interval: SyncInterval,
+    ) -> bool {
+        let Some(stamp) = self.directories.lock().stamp_in_tree(tree, path) else { return false };
+        let keep = |after, entries| self.keep_page(&stamp, Some(after), entries, (Trust::Replaces, interval));
+        keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
+    }
+
+    /// Estimates a tree from the cached listings of its top and of some subdirectories. `None` unless listing it at once would save half of
+    /// the requests for the other ones.
+    pub(crate) fn tree_size(
+        &self,
+        (mount, top): (MountId, &str),
+        interval: SyncInterval,
+        now_ms: u64,
+    ) -> Option<TreeSize> {
+        let page = |path: &str, after: &str| Some(self.page((mount, path), after, interval, now_ms)?.entries);
+        let entries = std::iter::successors(page(top, ""), |entries| page(top, &entries.last()?.0)).flatten();
+        let (files, directories): (Vec<_>, Vec<_>) = entries.partition(|(_, found)| found.file().is_some());
+        let listed: Vec<_> =
+            directories.iter().filter_map(|(name, _)| Some(page(&join(top, name), "")?.len() + 1)).collect();
+        let keys = files.len() + (listed.iter().sum::<usize>() * directories.len()).checked_div(listed.len())?;
+        let size = TreeSize {
+            first_subdirectory: directories.first()?.0.clone(),
+            pages: keys.div_ceil(LIST_PAGE_ENTRIES_MAX),
+        };
+        (2 * size.pages <= directories.len() - listed.len()).then_some(size)
+    }
+
+    pub(crate) fn end_tree(&self, tree: &ListingStamp) {
+        self.directories.lock().end_tree(tree);
+    }
+
     /// Call this before listing a directory, and pass the result to [`MetadataCache::keep_page`].
     pub(crate) fn begin_listing(
         &self,
@@ -118,8 +172,10 @@ impl MetadataCache {
 
     /// How old a listing that starts now can be.
     pub(crate) fn listing_age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
-        let listed_ms = |it: &Directory| it.listed_ms(|at_ms| interval.is_fresh(*at_ms, now_ms));
-        self.directories.lock().get(mount, path).and_then(listed_ms).map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
+        let (mut directories, is_fresh) = (self.directories.lock(), |at_ms: &u64| interval.is_fresh(*at_ms, now_ms));
+        let listed_ms = directories.get(mount, path).and_then(|it| it.listed_ms(is_fresh));
+        let oldest_ms = directories.trees_begun_ms(mount, path).filter(is_fresh).chain(listed_ms).min();
+        oldest_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
     /// When a listing has shown that nothing is at a path, unless something was found there before or since.
@@ -185,6 +241,23 @@ mod tests {
         cache.keep(cache.fetch_stamp(MOUNT, "d/a", 2_000), MOUNT, "d/a", entry("a", 2).1);
         keep_all(&cache, &stamp, &[entry("a", 1), entry("b", 1)]);
         assert_eq!(list(&cache, 3_000), Some(vec![entry("a", 2), entry("b", 1)]));
+        keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 4_000), &[entry("a", 3), entry("b", 1)]);
+        assert_eq!(list(&cache, 5_000), Some(vec![entry("a", 3), entry("b", 1)]), "a later one does");
+    }
+
+    #[test]
+    fn the_listing_of_a_tree_skips_directories_that_have_changed_since() {
+        let after = |change: fn(&MetadataCache)| {
+            let cache = MetadataCache::new(1024);
+            let tree = cache.begin_tree(MOUNT, "", 1_000);
+            assert_eq!(cache.listing_age_ms(MOUNT, "d", MINUTE, 2_000), 1_000, "a lease ends with the listing");
+            change(&cache);
+            cache.keep_directory(&tree, "d", &[entry("a", 1)], MINUTE);
+            list(&cache, 3_000)
+        };
+        assert_eq!(after(|cache| cache.changed(MOUNT, "e/b", None, 2_000)), Some(vec![entry("a", 1)]));
+        assert_eq!(after(|cache| cache.changed(MOUNT, "d/b", None, 2_000)), None);
+        assert_eq!(after(|cache| drop(cache.changed_under(MOUNT, "d"))), None);
     }
 
     #[test]

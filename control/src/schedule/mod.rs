@@ -11,6 +11,7 @@
 //! | forget the files of a recovered state that were persisted since | every second, until the recovery is finished |
 //! | find the unpersisted files that need new copies | every second |
 //! | forget ended metadata leases | twice a minute |
+//! | read the queues with the change events of stores | all the time |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -54,6 +55,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("ttls", Box::pin(Arc::clone(service).watch_ttls())),
         ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
         ("copies", Box::pin(run_copies(Arc::clone(service)))),
+        ("events", Box::pin(Arc::clone(service).read_event_queues())),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {

@@ -56,6 +56,11 @@ impl State {
         })
     }
 
+    /// Whether a pin covers a path in the under-store of a mount.
+    pub fn is_pinned(&self, mount: MountId, store_path: &str) -> bool {
+        self.rules.iter().any(|(own, top, rule)| own == mount && rule.is_pinned && is_at_or_below(store_path, top))
+    }
+
     /// The namespace path of a rule that [`State::cache_rules`] has returned.
     pub fn path_of_rule(&self, rule: &CacheRule) -> String {
         let mount_path = self.mounts.by_id[&rule.mount].path.as_str();

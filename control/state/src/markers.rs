@@ -1,7 +1,8 @@
 //! Success markers: files named `_SUCCESS`, by which a job tells readers of the under-store that its output is complete.
 //!
 //! A marker waits for the files of the backlog in and below its directory that were closed before it got its name. It
-//! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it.
+//! never waits for a marker above it, so there is no cycle, and never for later files, so they cannot starve it. Nor does it wait for the
+//! uncommitted output of other jobs.
 //!
 //! These are only queries. The master asks them before it proposes the command that lets a marker reach the under-store.
 
@@ -9,7 +10,17 @@ use super::State;
 use super::files::WrittenFile;
 use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX};
 
+/// Whether a path leads through a directory in which Hadoop and Spark collect the output of a job until they commit it.
+fn is_in_staging_directory(path: &str) -> bool {
+    path.split('/').rev().skip(1).any(|name| name == "_temporary" || name.starts_with(".spark-staging-"))
+}
+
 impl State {
+    /// Whether a job is going to rename or delete a file. Allocates.
+    pub fn is_uncommitted(&self, file: WrittenFile) -> bool {
+        is_in_staging_directory(self.path_of(file).as_str())
+    }
+
     /// Whether a file has the name of a success marker.
     pub fn is_marker(&self, file: WrittenFile) -> bool {
         self.namespace.name(file.inode) == SUCCESS_MARKER
@@ -23,6 +34,7 @@ impl State {
     /// The files that must be persisted before a marker that got its path at `named_ms`. Allocates.
     pub fn files_before(&self, marker: &NamespacePath, named_ms: u64) -> impl Iterator<Item = WrittenFile> + use<'_> {
         let (own, mount) = (self.namespace.find(marker), self.mount_of(marker).map(|mount| mount.id));
+        let directory_bytes = marker.parent_str().map_or(0, str::len);
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {
             // An entry is older than its file if that has replaced another, and younger if it is `must-cache`.
@@ -31,6 +43,7 @@ impl State {
                 && Some(file.mount) == mount
                 && closed_ms.is_some_and(|ms| ms <= named_ms)
                 && !self.is_upload_file(*file)
+                && !is_in_staging_directory(&self.path_of(*file).as_str()[directory_bytes..])
         })
     }
 

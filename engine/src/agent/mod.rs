@@ -299,6 +299,7 @@ impl Node {
         }
         // A task that did not reach every shard is sent again with the next reply.
         let _ = reply.tasks.iter().try_for_each(|task| self.run_task(task).then_some(()));
+        self.cache.send(reply.renamed.iter().map(|it| Event::Renamed(it.file, FilePath::new(it.mount, &it.path))));
         Ok(())
     }
 

@@ -428,6 +428,11 @@ impl Entries {
         self.confirm_version(id);
     }
 
+    /// As [`Entries::confirm_at`], for all copies with a key.
+    pub(super) fn move_to(&mut self, key: FileKey, file: &FilePath) {
+        self.ids_of(key).into_iter().for_each(|id| self.confirm_at(id, file));
+    }
+
     /// Replaces the rules. Visits all copies.
     pub(super) fn set_rules(&mut self, rules: Vec<CacheRule>) {
         if self.rules.are(&rules) {

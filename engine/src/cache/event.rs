@@ -222,6 +222,8 @@ pub(crate) enum Event {
     Rules(Vec<CacheRule>),
     /// Files at or below this path were deleted, renamed or unmounted.
     PathFreed(FilePath),
+    /// The blocks with this key are those of the current version at this path.
+    Renamed(FileKey, FilePath),
     Listed(Box<PinListing>),
     /// Time has passed, on a monotonic clock.
     Tick {

@@ -222,6 +222,7 @@ impl Cache {
             Event::DeviceFailed(device) => self.fail_device(device),
             Event::Rules(rules) => self.entries.set_rules(rules),
             Event::PathFreed(path) => self.free_path(&path),
+            Event::Renamed(key, path) => self.entries.move_to(key, &path),
             Event::Listed(listing) => self.apply_listing(&listing),
             Event::Tick { now_ms } => {
                 self.now_ms = now_ms;

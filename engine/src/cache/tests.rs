@@ -241,6 +241,18 @@ fn blocks_without_a_name_go_first_and_not_to_disk() {
 }
 
 #[test]
+fn renamed_blocks_stay_until_their_new_path_is_freed() {
+    let (mut rig, path) = (Rig::new(3 * 64 + 32, &[]), |path| FilePath::new(MountId(1), path));
+    for (key, name) in [(1, "d/kept"), (2, "d/deleted"), (3, "other")] {
+        rig.load(key, name);
+    }
+    let renamed = |key, to| Event::Renamed(FileKey([key; 16]), path(to));
+    rig.send([Event::PathFreed(path("d")), renamed(1, "a"), renamed(2, "b"), Event::PathFreed(path("b"))]);
+    rig.scan(10..11);
+    assert_eq!([1, 2].map(|key| rig.locations(key)), [vec![MEMORY], vec![]]);
+}
+
+#[test]
 fn a_listing_leaves_the_pin_to_the_blocks_that_exist_and_are_owned() {
     let mut rig = Rig::new(1024, &[]);
     rig.send([rule("hot", true, None)]);

@@ -9,7 +9,7 @@ use crate::tier::mem::Memory;
 use citius_wire::BlockId;
 
 impl Shard {
-    /// Empties the sparsest pages of the slab, if that is worth a visit of all blocks. Returns whether it moved any.
+    /// Empties the sparsest pages of the slab, if that is worth a visit of all blocks. Returns whether it freed any.
     pub(super) fn compact_slab(&self) -> bool {
         let Some(compaction) = self.slab.plan_compaction() else { return false };
         let relocate = |(block, cached): (BlockId, &CachedBlock)| {
@@ -18,13 +18,12 @@ impl Shard {
             Some((block, CachedBlock { memory, entry: cached.entry.clone() }))
         };
         let moved: Vec<_> = self.blocks.borrow().iter().filter_map(relocate).collect();
-        let has_moved = !moved.is_empty();
         for (block, cached) in moved {
             let old = self.blocks.borrow_mut().replace_memory(block, cached);
             if old.is_some_and(|old| old.memory.record().borrow().is_some()) {
                 self.keep(block);
             }
         }
-        has_moved
+        compaction.finish()
     }
 }

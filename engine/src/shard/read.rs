@@ -134,7 +134,8 @@ impl Shard {
     /// As [`Shard::read_cold`]; `NoSpace`.
     pub(crate) async fn read_ahead(self: &Rc<Self>, file: &Rc<AttachedFile>, ahead: ReadAhead) -> Result<(), Failure> {
         let mut wanted = file.read_range(ahead.offset, 1, |_| None)?;
-        let end = wanted.range.start + ahead.length.clamp(1, wanted.block_length);
+        // The range begins with the sector of the offset, but the length counts from the offset itself.
+        let end = (ahead.offset - wanted.block_start) as u32 + ahead.length.clamp(1, wanted.block_length);
         wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
         self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await
     }

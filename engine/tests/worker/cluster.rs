@@ -284,8 +284,13 @@ fn serve_master(mut stream: TcpStream, state: &Mutex<MasterState>) {
                     state.has_heartbeat = true;
                     state.tasks.retain(|task| task.number > beat.task_done);
                     let view = (beat.view_version < state.view.version).then(|| Box::new(state.view.clone()));
-                    let reply =
-                        HeartbeatReply { view, tasks: state.tasks.clone(), has_backlog: false, now_ms: now_ms() };
+                    let reply = HeartbeatReply {
+                        view,
+                        tasks: state.tasks.clone(),
+                        renamed: Vec::new(),
+                        has_backlog: false,
+                        now_ms: now_ms(),
+                    };
                     encoder.reply::<Heartbeat>(&mut out, id, &Ok(reply));
                 }
                 Kind::Batch => {

@@ -118,6 +118,20 @@ pub struct HeartbeatReply {
     pub has_backlog: bool,
     /// The master's clock, as in [`Registered`].
     pub now_ms: u64,
+    /// To be applied after the tasks. They are sent once: if they are lost, their blocks are only evicted early.
+    #[rkyv(with = crate::Added<12>)]
+    pub renamed: Vec<RenamedFile>,
+}
+
+/// Cached blocks that serve another path now.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct RenamedFile {
+    /// Their key.
+    pub file: FileKey,
+    /// The mount.
+    pub mount: MountId,
+    /// The new path in its under-store.
+    pub path: String,
 }
 
 impl Request for Heartbeat {

@@ -18,7 +18,7 @@
 //! | `secret` | strings that are hidden in logs and erased from memory |
 //! | `ring` | live workers, and the owner of each block by weighted rendezvous hashing |
 //! | `data` | messages between a client and a shard |
-//! | `meta` | messages between a client and a master |
+//! | `meta`, `listing` | messages between a client and a master |
 //! | `leases` | metadata leases, under which clients cache |
 //! | `locks` | advisory locks on files |
 //! | `objects` | properties, conditions, multipart uploads and access keys |
@@ -57,6 +57,7 @@ mod interfaces;
 mod jobs;
 mod leases;
 mod lineage;
+mod listing;
 mod locks;
 mod masters;
 mod meta;
@@ -83,7 +84,8 @@ pub use cache::{
 pub use capability::{Access, CAPABILITY_BYTES_MAX, MAC_BYTES, MacKey, Origin, Right, WriteType};
 pub use checkup::{CheckedAbility, CheckedStep, MountCheckup, StepResult};
 pub use cluster::{
-    ClusterView, Counters, DIRTY_FILES_MAX, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, Task, Work,
+    ClusterView, Counters, DIRTY_FILES_MAX, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, RenamedFile,
+    Task, Work,
 };
 pub use codec::{Encode, Encoder, FrameBuffer, Head, Message, Request};
 pub use data::{
@@ -115,14 +117,15 @@ pub use lineage::{
     LINEAGE_FILES_MAX, LINEAGE_PATHS_MAX, LINEAGE_SPEC_BYTES_MAX, LineageInfo, LineageOperation, LineageSpec,
     LineageState, OutputFile, RUN_DIRECTORY_PREFIX, RUN_LOG_BYTES_MAX, RunInfo, RunPhase, RunReport,
 };
+pub use listing::{LIST_PAGE_ENTRIES_MAX, List, ListPage};
 pub use locks::{FileLocks, LOCK_LEASE, LOCKS_MAX, Lock, LockChange, LockedFile};
 pub use masters::{
     ADDRESS_BYTES_MAX, KnownMasters, LEADER_PROBE_INTERVAL, LeaderHint, MASTERS_MAX, MasterHealth, MasterInfo,
     MastersOperation, MastersOutcome, ProbeTarget, StateDigest, is_address,
 };
 pub use meta::{
-    Batch, BatchReply, Created, EntryKind, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, MountInfo, OPERATIONS_MAX,
-    Opened, Operation, Outcome, Persistence, WRITERS_LISTED_MAX, WriterInfo,
+    Batch, BatchReply, Created, EntryKind, FileInfo, MountInfo, OPERATIONS_MAX, OpenVersion, Opened, Operation,
+    Outcome, Persistence, WRITERS_LISTED_MAX, WriterInfo,
 };
 pub use objects::{
     AccessKey, Expected, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX, Part, Properties,

@@ -32,8 +32,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The most operations in one batch.
 pub const OPERATIONS_MAX: usize = 4096;
-/// The most entries in one page of a listing.
-pub const LIST_PAGE_ENTRIES_MAX: usize = 1000;
 /// The most files in [`Outcome::Writers`].
 pub const WRITERS_LISTED_MAX: usize = 256;
 
@@ -323,6 +321,36 @@ pub enum Operation {
     Object(Box<ObjectOperation>),
     /// Adds to the counters of an interface. Returns [`Outcome::Done`].
     ReportTraffic(Box<InterfaceTraffic>),
+    /// Opens the content of an open file where it is now. Returns [`Outcome::Opened`], or fails with `NotFound` unless a rename has
+    /// moved it lately.
+    OpenMoved(Box<OpenVersion>),
+    /// Opens this path if that needs no request to its under-store. Returns [`Outcome::Opened`], or else [`Outcome::Done`].
+    OpenIfCached(String),
+    /// Drops the cached metadata that a message of an under-store names. Returns [`Outcome::Done`].
+    ReportEvents {
+        /// The path of the mount.
+        path: String,
+        /// The message, in the JSON of its store.
+        message: String,
+    },
+    /// Like [`Operation::Backlog`], without the files that jobs and multipart uploads have only staged.
+    CommittedBacklog {
+        /// Only files at and below this path count.
+        path: String,
+        /// Only files that entered the backlog until this time count.
+        until_ms: u64,
+    },
+}
+
+/// A file as its reader has opened it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct OpenVersion {
+    /// Its path at that time.
+    pub path: String,
+    /// [`FileInfo::version`].
+    pub version: FileKey,
+    /// [`Opened::place`].
+    pub place: Place,
 }
 
 impl Operation {
@@ -346,6 +374,9 @@ impl Operation {
                 | Self::ExtendedAttributes { .. }
                 | Self::Locks(_)
                 | Self::Locate(_)
+                | Self::OpenMoved(_)
+                | Self::OpenIfCached(_)
+                | Self::ReportEvents { .. }
                 | Self::ReportTraffic(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
@@ -359,6 +390,7 @@ impl Operation {
                 | Self::Cluster
                 | Self::Ring { .. }
                 | Self::Backlog { .. }
+                | Self::CommittedBacklog { .. }
                 | Self::Writers { .. }
                 | Self::WallClock { .. }
                 | Self::WaitReason { .. }
@@ -422,6 +454,9 @@ impl fmt::Debug for Operation {
             Self::Identify(path) => ("Identify", path),
             Self::Object(operation) => return f.debug_tuple("Object").field(&operation.changed_path()).finish(),
             Self::ReportTraffic(traffic) => ("ReportTraffic", &traffic.interface),
+            Self::OpenMoved(file) => ("OpenMoved", &file.path),
+            Self::OpenIfCached(path) => ("OpenIfCached", path),
+            Self::ReportEvents { path, .. } => ("ReportEvents", path),
             Self::Locate(id) => ("Locate", id),
             Self::Locks(file) => ("Locks", &file.path),
             Self::SetLocks(change) => ("SetLocks", &change.file.path),
@@ -456,6 +491,7 @@ impl fmt::Debug for Operation {
             Self::Job(operation) => ("Job", operation),
             Self::Persist { path } => ("Persist", path),
             Self::Backlog { path, .. } => ("Backlog", path),
+            Self::CommittedBacklog { path, .. } => ("CommittedBacklog", path),
             Self::Writers { path } => ("Writers", path),
             Self::WallClock { worker, .. } => ("WallClock", worker),
             Self::WaitReason { path } => ("WaitReason", path),
@@ -704,34 +740,6 @@ impl MountInfo {
         let [one, other] = [self, other].map(|it| it.uri.split_once("://").and_then(|it| it.1.split('/').next()));
         one == other && one.is_some_and(|name| !name.is_empty())
     }
-}
-
-/// Lists a directory. The reply is a stream of [`ListPage`]s.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub struct List {
-    /// The directory.
-    pub path: String,
-    /// Lists only names after this one; empty for all.
-    pub after: String,
-    /// The most entries to return; 0 for all.
-    pub limit: u64,
-    /// Whether the master may answer from its cache, within the sync interval of the mount.
-    #[rkyv(with = Added<6>)]
-    pub may_be_cached: bool,
-}
-
-/// One page of a listing, in name order. [`crate::Flags::MORE`] on its frame means that another page follows.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct ListPage {
-    /// The entries, at most [`LIST_PAGE_ENTRIES_MAX`].
-    pub entries: Vec<FileInfo>,
-    /// Number of names so far in this listing that the under-store has but Citius cannot represent.
-    pub unnameable: u64,
-}
-
-impl Request for List {
-    const KIND: Kind = Kind::List;
-    type Reply = ListPage;
 }
 
 #[cfg(test)]

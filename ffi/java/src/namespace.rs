@@ -63,6 +63,11 @@ pub fn mkdirs<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i6
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
+pub fn wait_for_commit<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>) {
+    call(env, &class, |env| Ok(handles::get::<Client>(client)?.wait_for_commit(&path.try_to_string(env)?)?))
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
 pub fn delete<'local>(
     env: EnvUnowned<'local>,
     class: JClass<'local>,

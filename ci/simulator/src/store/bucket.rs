@@ -61,7 +61,12 @@ impl Bucket {
             Condition::Replaces(token) if self.get(key, version_text(token)).is_err() => return Err(conflict(key)),
             _ => {}
         }
-        let object = Object { len: content.len() as u64, version: self.next_id(), mtime_ms: true_wall_ms() as i64 };
+        let object = Object {
+            len: content.len() as u64,
+            version: self.next_id(),
+            mtime_ms: true_wall_ms() as i64,
+            properties: None,
+        };
         self.objects.insert(key.to_owned(), Stored { content, object: object.clone(), file_id, written_us: now_us() });
         Ok(object)
     }

@@ -36,6 +36,7 @@ const RULES: Rules = Rules {
     directory_marker: DirectoryMarker::WithSlash,
     copies_parts: false,
     expires_uploads: false,
+    is_consistent: true,
 };
 
 pub(super) fn open(_: &MountSpec) -> Result<Arc<dyn UnderStore>> {

@@ -1,5 +1,7 @@
 //! Creating, deleting and renaming files and directories.
 
+use citius_understore::Seen;
+
 use super::*;
 
 pub(super) async fn mkdir_and_empty_directories(fixture: &Fixture) -> PointResult {
@@ -86,7 +88,8 @@ pub(super) async fn rename_file(fixture: &Fixture) -> PointResult {
         let content = body(len, seed as u64);
         fixture.put(&from, &content).await?;
         let stat = fixture.store.rename(&from, &to, &Condition::MustNotExist).await?;
-        ensure!(stat == fixture.store.stat(&to).await?, "rename returned another stat: {stat:?}");
+        let now = fixture.store.stat(&to).await?;
+        ensure!((&stat.token, stat.len) == (&now.token, now.len), "rename returned another stat: {stat:?}");
         ensure!(fixture.get(&to).await? == content, "the renamed file has other content");
         ensure_err!(fixture.store.stat(&from).await, Error::NotFound { .. });
     }
@@ -142,7 +145,48 @@ pub(super) async fn rename_directory(fixture: &Fixture) -> PointResult {
     ensure!(fixture.get(&fixture.path("n/e/g")).await? == body(100, 1), "n/e/g has other content");
     ensure!(fixture.get(&fixture.path("n/e/large")).await? == body(LARGE_BYTES, 3), "n/e/large has other content");
     ensure!(fixture.get(&fixture.path("dx/f")).await? == body(100, 2), "a directory with a similar name was renamed");
-    rename_requests_match_capability(fixture).await
+    rename_requests_match_capability(fixture).await?;
+    flat_listings_agree(fixture).await?;
+    seen_paths_are_changed(fixture).await
+}
+
+async fn flat_listings_agree(fixture: &Fixture) -> PointResult {
+    let store = &fixture.store;
+    store.mkdir(&fixture.path("n/e-2")).await?;
+    fixture.put(&fixture.path("n/e.tmp"), &body(0, 0)).await?;
+    for path in
+        ["d", "n", "n/e", "n/e.tmp", "n/em", "n/empty", "n/f", "n/e/large", "moved/1", "mo"].map(|it| fixture.path(it))
+    {
+        let [listed, asked] = [store.stat_by_listing(&path).await, store.stat(&path).await]
+            .map(|it| it.ok().map(|it| (it.kind, it.token)));
+        ensure!(listed == asked, "{path}: a listing shows {listed:?}, and a stat {asked:?}");
+    }
+    let Some(pages) = store.list_trees_from(&fixture.path("n")) else { return Ok(()) };
+    let directories = pages.try_concat().await?;
+    ensure!(directories.iter().any(|(dir, _)| *dir == fixture.path("taken")), "a sibling is missing: {directories:?}");
+    for (dir, entries) in directories {
+        let expected: Vec<_> = fixture.pages(&dir).await?.into_iter().flat_map(|page| page.entries).collect();
+        ensure!(entries == expected, "{dir} is listed as {entries:?} with its siblings, and as {expected:?} alone");
+    }
+    Ok(())
+}
+
+async fn seen_paths_are_changed(fixture: &Fixture) -> PointResult {
+    let (store, [n, m, f, g]) = (&fixture.store, ["n", "m", "m/f", "m/e/g"].map(|name| fixture.path(name)));
+    for file in store.rename_seen(&n, &m, &Seen::default(), &Condition::MustNotExist).await? {
+        let now = store.stat(&fixture.path(&format!("m{}", file.suffix))).await?;
+        ensure!(now.token == file.copy.token, "{file:?} has become {now:?}");
+    }
+    ensure_err!(store.rename_seen(&f, &n, &Seen::default(), &Condition::MustNotExist).await, Error::NotFound { .. });
+    // As if another program had written the target since.
+    let seen = Seen { source: Some(store.stat(&f).await?.token), target: None };
+    ensure_err!(store.rename_seen(&f, &g, &seen, &Condition::MustNotExist).await, Error::AlreadyExists { .. });
+    ensure!(fixture.get(&g).await? == body(100, 1), "a rejected rename changed its target");
+    store.rename_seen(&f, &g, &seen, &Condition::Any).await?;
+    ensure!(fixture.get(&g).await? == body(100, 0), "the target has the wrong content");
+    store.delete_seen(&g, &Seen { source: Some(store.stat(&g).await?.token), target: None }, Depth::Empty).await?;
+    ensure_err!(store.stat(&g).await, Error::NotFound { .. });
+    Ok(())
 }
 
 /// An atomic rename needs as many requests for a directory of many files as for one of few. A store in memory needs

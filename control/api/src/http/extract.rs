@@ -2,6 +2,7 @@
 
 use super::content::DownloadParams;
 use super::error::ApiError;
+use super::mounts::WebhookParams;
 use super::{Api, PREFIX, Reply};
 use crate::ticket::{self, Purpose};
 use axum::Json;
@@ -44,11 +45,17 @@ impl Caller {
                 .map(|ticket| (ticket.role, ticket.expires_ms))
         };
         let (role, expires_ms) = match bearer(request) {
+            // Google may send a token of its own as well.
+            _ if route(request) == "/mounts/events"
+                && let Ok(Query(WebhookParams { path, ticket: Some(ticket) })) = Query::try_from_uri(&request.uri) =>
+            {
+                (Role::Client, verify(Purpose::Webhook(&path), &ticket)?.1)
+            }
             Some(text) => match Token::from_hex(text) {
                 Some(token) => (api.config.token.role_of(&token)?, u64::MAX),
                 None => verify(Purpose::Session, text)?,
             },
-            None if request.method.is_safe() && is_content(request) => {
+            None if request.method.is_safe() && route(request) == "/content" => {
                 let Query(DownloadParams { path, ticket }) = Query::try_from_uri(&request.uri).ok()?;
                 verify(Purpose::Download(&path), &ticket?)?
             }
@@ -93,9 +100,9 @@ fn bearer(request: &Parts) -> Option<&str> {
 }
 
 /// The server sees the path with its prefix, and handlers without.
-fn is_content(request: &Parts) -> bool {
+fn route(request: &Parts) -> &str {
     let path = request.uri.path();
-    path.strip_prefix(PREFIX).unwrap_or(path) == "/content"
+    path.strip_prefix(PREFIX).unwrap_or(path)
 }
 
 impl FromRequestParts<Arc<Api>> for Caller {

@@ -1,4 +1,4 @@
-//! Routes that list, add, change, check and remove mounts.
+//! Routes that list, add, change, check and remove mounts, and take their change events.
 
 use super::extract::{Body, Caller, Params, Target};
 use super::{Reply, Routes};
@@ -7,12 +7,16 @@ use axum::Json;
 use axum::http::StatusCode;
 use citius_client::{MountOptions, Secret};
 use serde::Deserialize;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(mounts, add_mount, change_mount, remove_mount)).routes(routes!(check_mount))
+    Routes::new()
+        .routes(routes!(mounts, add_mount, change_mount, remove_mount))
+        .routes(routes!(check_mount))
+        .routes(routes!(report_events))
 }
 
 /// An under-store to mount.
@@ -94,4 +98,29 @@ async fn check_mount(caller: Caller, Body(check): Body<MountCheck>) -> Reply<Jso
 
 fn secrets(options: BTreeMap<String, String>) -> Vec<(String, Secret)> {
     options.into_iter().map(|(name, value)| (name, value.into())).collect()
+}
+
+/// The mount that events are for.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct WebhookParams {
+    /// The mount point.
+    pub(super) path: String,
+    /// Replaces the token: see `citius mount webhook`.
+    pub(super) ticket: Option<String>,
+}
+
+/// Takes change events in the format of S3, Google Pub/Sub or Azure Event Grid, and answers when no client has their paths cached.
+#[utoipa::path(post, path = "/mounts/events", tag = "mounts", params(WebhookParams), request_body = Value,
+    responses((status = OK, body = Object)))]
+async fn report_events(
+    caller: Caller,
+    Params(params): Params<WebhookParams>,
+    Body(message): Body<Value>,
+) -> Reply<Json<Value>> {
+    // Event Grid sends events only to a webhook that has echoed this code.
+    let reply = message[0]["data"]["validationCode"]
+        .as_str()
+        .map_or_else(|| json!({}), |code| json!({ "validationResponse": code }));
+    caller.query(move |client| client.report_events(&params.path, &message.to_string()).map(|()| reply)).await
 }

@@ -1,4 +1,4 @@
-//! `citius mount add`, `set`, `ls` and `rm`.
+//! `citius mount add`, `set`, `ls`, `webhook` and `rm`.
 
 use crate::args::{GlobalArgs, MountCommand};
 use crate::error::CliError;
@@ -23,6 +23,13 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
         }
         MountCommand::Ls => print_list(global, &citius_api::mounts(client)?, as_table)?,
         MountCommand::Check(_) => unreachable!("it needs no connection and ran before"),
+        MountCommand::Webhook { path } => {
+            // Fails unless the path takes events.
+            client.report_events(path, "[]")?;
+            super::ui::print_url(client, global, |cluster, token, host| {
+                citius_api::webhook_url(cluster, token, host, path)
+            })?;
+        }
         MountCommand::Rm { path } => {
             let settings = settings_below(client, NamespacePath::parse(path).map_err(Error::from)?.as_str())?;
             client.mount_remove(path)?;

@@ -101,7 +101,7 @@ fn paths_of(command: &mut Command) -> &mut [String] {
         | Command::Lineage(LineageCommand::Rm { records: paths } | LineageCommand::Recompute { records: paths, .. }) => {
             paths
         }
-        Command::Mount(MountCommand::Rm { path })
+        Command::Mount(MountCommand::Rm { path } | MountCommand::Webhook { path })
         | Command::Quota(QuotaCommand::Set { path, .. } | QuotaCommand::Rm { path })
         | Command::Ttl(TtlCommand::Set { path, .. })
         | Command::Lineage(LineageCommand::Show { record: path })

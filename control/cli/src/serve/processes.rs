@@ -418,6 +418,7 @@ async fn drain_backlog(master: &Master, stop: &mut StopSignals) -> bool {
     }
     let drained = async {
         while master.backlog_files() > 0 {
+            master.hasten_backlog();
             tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
         }
     };

@@ -81,6 +81,13 @@ impl Prefix {
         gate
     }
 
+    /// Sets a document of the whole bucket.
+    pub(crate) fn configure(&self, name: &str, xml: &'static str) {
+        let (SharedServer { server, runtime }, query) = (&*self.shared, format!("?{name}="));
+        let answer = runtime.block_on(server.s3().send("PUT".parse().unwrap(), &query, &[], xml.into())).unwrap();
+        assert!(answer.status().is_success(), "{answer:?}");
+    }
+
     /// Keys of a user without write permission.
     pub(crate) fn guest(&self) -> (&str, &str) {
         self.shared.server.read_only_keys()

@@ -28,8 +28,11 @@ struct Requests {
 impl Distant {
     /// The directory `d` has `files` files of `length` bytes.
     fn new(name: &str, (files, length): (usize, usize), flags: &[&str]) -> Self {
-        let (prefix, local, listener) =
-            (Prefix::new(name), Process::local(&[]), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (prefix, local, listener) = (
+            Prefix::new(name),
+            Process::start(&["local", "--listen=127.0.0.1:0", "--memory=512MiB", "--shards=2"]),
+            TcpListener::bind("127.0.0.1:0").unwrap(),
+        );
         prefix.put_all((0..files).map(|number| (format!("d/{number:03}"), noise(length, number as u64))));
         let (endpoint, store) =
             (format!("http://{}", listener.local_addr().unwrap()), prefix.endpoint().replace("http://", ""));
@@ -63,6 +66,19 @@ impl Distant {
         requests
     }
 
+    /// All requests that an action causes.
+    fn count(&self, action: impl FnOnce()) -> usize {
+        self.requests();
+        action();
+        self.lines.try_iter().inspect(|line| println!("{line}")).filter(|line| !line.contains("uploads")).count()
+    }
+
+    /// As in every new bucket at Amazon.
+    fn disable_acls(&self) {
+        let rule = "<OwnershipControls><Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule></OwnershipControls>";
+        self.prefix.configure("ownershipControls", rule);
+    }
+
     fn total(&self, name: &str) -> u64 {
         self.local.json(&["cluster"])["totals"][name].as_u64().unwrap()
     }
@@ -87,7 +103,11 @@ fn relay(from: &TcpStream, to: &TcpStream, on_first_line: impl Fn(&str) + Send +
 }
 
 fn read(client: &Client, number: usize) {
-    let file = client.open(&format!("/data/d/{number:03}")).unwrap();
+    read_at(client, &format!("/data/d/{number:03}"), number);
+}
+
+fn read_at(client: &Client, path: &str, number: usize) {
+    let file = client.open(path).unwrap();
     let mut content = vec![0; file.len() as usize];
     file.read_exact_at(&mut content, 0).unwrap();
     assert!(content == noise(content.len(), number as u64));
@@ -198,4 +218,165 @@ fn files_of_300_kb_share_their_pages() {
     (0..24).for_each(|number| read(&client, number % 12));
     bucket.wait_for_total("read_bytes", |bytes| bytes == 24 * 300_000);
     assert!(bucket.local.json(&["cluster"])["tiers"][0]["used_bytes"].as_u64().unwrap() <= 8 << 20);
+}
+
+#[test]
+fn a_cold_walk_lists_many_directories_with_each_request() {
+    let bucket = Distant::new("far-cold-walk", (0, 0), &[HOUR]);
+    let names = |number| ["a/f", "a-b/f", "a.tmp", "b", "c"].map(|name| format!("d/{number:03}/{name}"));
+    bucket.prefix.put_all((0..250).flat_map(names).map(|name| (name, vec![1])));
+    let client = bucket.local.client();
+    let list = |path: &str| client.list(path).unwrap().map(|it| it.unwrap().path).collect::<Vec<_>>();
+    let walk = |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            assert_eq!(list(&format!("/data/d/{number:03}")), ["a", "a-b", "a.tmp", "b", "c"]);
+            assert_eq!(["a", "a-b"].map(|name| list(&format!("/data/d/{number:03}/{name}"))), [["f"], ["f"]]);
+        }
+    };
+    let first = bucket.count(|| walk(0..10));
+    // The first page has ended within this directory.
+    write(&client, "201/0", WriteType::CacheThrough).unwrap();
+    let rest = bucket.count(|| [10..201, 202..250].into_iter().for_each(walk));
+    assert!(first + rest <= 30, "{first} and {rest} requests for 750 directories");
+    assert_eq!(list("/data/d/201")[0], "0");
+}
+
+#[test]
+fn renames_and_deletes_keep_their_budgets_and_the_cache() {
+    const FILES: usize = 60;
+    let bucket = Distant::new("far-rename", (FILES, 5000), &[HOUR, "--option=prefetch=false"]);
+    bucket.disable_acls();
+    let client = bucket.local.client();
+    (0..FILES).for_each(|number| read(&client, number));
+    let rename = |from: &str, to: &str| {
+        bucket.count(|| client.rename(&format!("/data/{from}"), &format!("/data/{to}"), true).unwrap())
+    };
+    // The first of each kind probes the store, and one in a minute asks for the setting of ACLs.
+    assert_eq!([rename("d/000", "d/x"), rename("d/x", "d/y"), rename("d/y", "d/000")].iter().min(), Some(&4));
+    let requests = rename("d", "e");
+    assert!(requests <= 2 * FILES + 12, "{requests}");
+    assert_eq!(
+        bucket.count(|| (0..10).for_each(|number| read_at(&client, &format!("/data/e/{number:03}"), number))),
+        0
+    );
+    let delete = |number| bucket.count(|| client.delete(&format!("/data/e/{number:03}"), false).unwrap());
+    assert_eq!((0..4).map(delete).min(), Some(2));
+}
+
+#[test]
+fn open_readers_follow_renames_and_never_get_another_file() {
+    const LENGTH: usize = 20 << 20;
+    let mut bucket = Distant::new("far-readers", (2, LENGTH), &[]);
+    let (client, content) =
+        (bucket.local.client_with(Config { local: Local::Never, ..Config::default() }), noise(LENGTH, 0));
+    let check = |file: &citius_client::File, mib: usize| {
+        let mut bytes = [0; 100];
+        file.read_exact_at(&mut bytes, (mib << 20) as u64).map(|()| assert_eq!(bytes, content[mib << 20..][..100]))
+    };
+    let file = client.open("/data/d/000").unwrap();
+    check(&file, 19).unwrap();
+    for (from, to) in [("/data/d/000", "/data/d/moved"), ("/data/d/001", "/data/d/000"), ("/data/d", "/data/e")] {
+        client.rename(from, to, false).unwrap();
+    }
+    check(&file, 15).unwrap();
+    read_at(&client, "/data/e/000", 1);
+    client.rename("/data/e/000", "/data/e/moved", true).unwrap();
+    assert_eq!(check(&file, 5).unwrap_err().status(), Status::VersionChanged);
+    bucket.local.run(&["pin", "/data/e"]);
+    read_at(&client, "/data/e/moved", 1);
+    bucket.local.kill();
+    bucket.local.restart();
+    read_at(&bucket.local.client(), "/data/e/moved", 1);
+}
+
+#[test]
+fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
+    let bucket = Distant::new("far-commit", (1, 10), &[HOUR]);
+    let client = bucket.local.client();
+    client.mkdir("/data/d/_temporary/0", true).unwrap();
+    bucket.requests();
+    (0..9).for_each(|part| write(&client, &format!("_temporary/0/{part}"), WriteType::AsyncThrough).unwrap());
+    // Files go oldest first, and a marker does not wait for another job.
+    write(&client, "_SUCCESS", WriteType::AsyncThrough).unwrap();
+    client.persist("/data/d/_SUCCESS").unwrap();
+    assert_eq!(bucket.prefix.entries("d/_temporary/0"), []);
+    (0..8).for_each(|part| {
+        client.rename(&format!("/data/d/_temporary/0/{part}"), &format!("/data/d/{part}"), false).unwrap()
+    });
+    client.wait_for_commit("/data/d").unwrap();
+    assert!(bucket.prefix.has("d/7") && !bucket.prefix.has("d/_temporary/0/8"));
+    client.persist("/data/d").unwrap();
+    assert!(bucket.prefix.has("d/_temporary/0/8"));
+    poll("the blocks have their new keys", || {
+        match client.cluster().unwrap().workers[0].counters.memory_pinned_bytes {
+            0 => Ok(()),
+            bytes => Err(bytes.to_string()),
+        }
+    });
+    (0..8).for_each(|part| assert_eq!(client.read_file(&format!("/data/d/{part}")).unwrap(), b"ours"));
+    assert_eq!(bucket.requests().gets, 0);
+}
+
+/// A POSIX mount lists names in the order of their hashes.
+#[test]
+fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {
+    let bucket = Distant::new("far-shuffled-walk", (0, 0), &[HOUR]);
+    bucket.prefix.put_all((0..200).map(|number| (format!("d/{number:03}/f{number}"), vec![1])));
+    let client = bucket.local.client();
+    let list = |path: &str| client.list(path).unwrap().map(|it| it.unwrap().path).collect::<Vec<_>>();
+    let requests = bucket.count(|| {
+        assert_eq!(list("/data/d").len(), 200);
+        (0..200).rev().for_each(|number| assert_eq!(list(&format!("/data/d/{number:03}")), [format!("f{number}")]));
+    });
+    assert!(requests <= 30, "{requests}");
+}
+
+/// Regression: the last grain was left out, so that one in eight of pyarrow's column chunks still waited for the store.
+#[test]
+fn a_range_that_begins_within_a_sector_is_read_ahead_to_its_end() {
+    let bucket = Distant::new("far-unaligned", (1, 9 << 20), &[HOUR]);
+    let file = bucket.local.client().open("/data/d/000").unwrap();
+    file.read_ahead(4000..(1 << 20) + 100);
+    bucket.wait_for_total("fetched_bytes", |bytes| bytes > 0);
+    assert_eq!(bucket.count(|| file.read_exact_at(&mut [0; 100], 1 << 20).unwrap()), 0);
+}
+
+/// A task that is repeated writes the same bytes to the same path, which gives the same version.
+#[test]
+fn a_reader_finds_its_file_after_a_twin_has_left_the_same_path() {
+    let bucket = Distant::new("far-twin", (1, 5000), &[HOUR]);
+    let client = bucket.local.client();
+    let file = client.open("/data/d/000").unwrap();
+    client.rename("/data/d/000", "/data/d/first", false).unwrap();
+    bucket.prefix.put_all([("d/000".to_owned(), noise(5000, 0))]);
+    client.rename("/data/d/000", "/data/d/second", false).unwrap();
+    client.delete("/data/d/second", false).unwrap();
+    let mut content = vec![0; 5000];
+    file.read_exact_at(&mut content, 0).unwrap();
+    assert!(content == noise(5000, 0));
+}
+
+#[test]
+fn a_renamed_file_that_is_pinned_is_cached_once() {
+    let bucket = Distant::new("far-pinned", (1, 10 << 20), &[HOUR]);
+    bucket.local.run(&["load", "/data/d"]);
+    bucket.local.run(&["mv", "/data/d", "/data/e"]);
+    bucket.local.run(&["pin", "/data/e"]);
+    bucket.wait_for_total("fetched_bytes", |bytes| bytes == 20 << 20);
+    poll("the old blocks are dropped", || {
+        match bucket.local.json(&["cluster"])["tiers"][0]["used_bytes"].as_u64().unwrap() >> 20 {
+            10 => Ok(()),
+            mib => Err(format!("{mib} MiB")),
+        }
+    });
+}
+
+#[test]
+fn an_ephemeral_cluster_does_not_wait_for_the_commit_of_a_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut local = Process::local(&[&format!("--mount=/data={}", folder.path().display()), "--ephemeral"]);
+    local.client().mkdir("/data/d/_temporary", true).unwrap();
+    write(&local.client(), "_temporary/f", WriteType::AsyncThrough).unwrap();
+    assert_eq!(local.terminate(), Some(0));
+    assert_eq!(std::fs::read(folder.path().join("d/_temporary/f")).unwrap(), b"ours");
 }

@@ -7,10 +7,12 @@
 //! as done.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use citius_wire::{
-    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, Ring, Task, Work, WorkerId,
+    CacheUsage, Counters, DeviceUsage, Heartbeat, Incarnation, MountId, MountTraffic, RenamedFile, Ring, Task, Work,
+    WorkerId,
 };
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
@@ -20,6 +22,8 @@ pub(crate) const TASKS_MAX: usize = 65_536;
 /// Largest number of tasks in the reply to one heartbeat.
 pub(crate) const TASKS_PER_REPLY_MAX: usize = 4_096;
 
+/// Largest number of renamed files in the reply to one heartbeat.
+const RENAMED_PER_REPLY_MAX: usize = 1_024;
 /// Largest task number that a worker may report as done. It leaves enough numbers that counting on never overflows.
 pub(crate) const TASK_NUMBER_MAX: u64 = u64::MAX / 2;
 
@@ -44,6 +48,7 @@ struct WorkerEntry {
     queued: HashSet<Work>,
     /// The number of the first task in the queue; `None` until the worker has reported how many it has done.
     next_number: Option<u64>,
+    renamed: VecDeque<Arc<RenamedFile>>,
 }
 
 /// The last contact with a worker.
@@ -68,6 +73,7 @@ impl WorkerEntry {
             queue: VecDeque::new(),
             queued: HashSet::new(),
             next_number: None,
+            renamed: VecDeque::new(),
         }
     }
 
@@ -139,6 +145,20 @@ impl WorkerRegistry {
                 entry.push(work.clone());
             }
         }
+    }
+
+    /// Queues the news of a rename for every worker.
+    pub(crate) fn announce(&self, renamed: RenamedFile) {
+        let renamed = Arc::new(renamed);
+        for entry in self.workers.lock().values_mut().filter(|entry| entry.renamed.len() < TASKS_MAX) {
+            entry.renamed.push_back(Arc::clone(&renamed));
+        }
+    }
+
+    pub(crate) fn take_renamed(&self, worker: WorkerId) -> Vec<RenamedFile> {
+        let mut workers = self.workers.lock();
+        let queued = std::iter::from_fn(|| workers.get_mut(&worker)?.renamed.pop_front());
+        queued.take(RENAMED_PER_REPLY_MAX).map(Arc::unwrap_or_clone).collect()
     }
 
     /// The last contact with an incarnation of a worker; `None` if there was none.

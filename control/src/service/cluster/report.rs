@@ -10,6 +10,7 @@ use citius_wire::{
 use super::registry::LastSeen;
 use crate::metadata_cache::CacheFigures;
 use crate::service::mounts::table::Mounted;
+use crate::service::write::backlog::BacklogScope;
 use crate::service::{RELEASE, Service};
 
 /// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
@@ -71,7 +72,7 @@ impl Service {
         let mounts = self.mount_infos();
         // Sign-in links are dated by this time, and checked by the wall clock.
         let now_ms = super::clocks::wall_ms();
-        let backlog = BacklogInfo { now_ms, ..self.backlog_info(&NamespacePath::root(), u64::MAX) };
+        let backlog = BacklogInfo { now_ms, ..self.backlog_info(&NamespacePath::root(), u64::MAX, BacklogScope::All) };
         let interfaces = self.cluster.interfaces.lock().totals(self.now_ms());
         ClusterInfo {
             interfaces,
@@ -135,7 +136,7 @@ impl Service {
                 ));
             }
         }
-        warnings.extend(self.conflict_warning());
+        warnings.extend(self.conflict_warning().into_iter().chain(self.event_queue_warnings()));
         if let Some(failure) = &backlog.failure {
             warnings
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));

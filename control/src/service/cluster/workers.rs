@@ -49,7 +49,13 @@ impl Service {
         }
         if heartbeat.leaving {
             self.remove_worker(publisher).await?;
-            return Ok(HeartbeatReply { view: None, tasks: Vec::new(), has_backlog: false, now_ms: self.now_ms() });
+            return Ok(HeartbeatReply {
+                view: None,
+                tasks: Vec::new(),
+                renamed: Vec::new(),
+                has_backlog: false,
+                now_ms: self.now_ms(),
+            });
         }
         // The files of another cluster are not this one's to drop. A worker may have been moved with --cluster.
         let mut work: Vec<Work> = self.state(|state| {
@@ -61,7 +67,8 @@ impl Service {
         let is_behind = self.state(|state| state.view_version() != heartbeat.view_version);
         let view = is_behind.then(|| Box::new(self.cluster_view()));
         let has_backlog = self.state(|state| state.backlog().files() > 0 || !state.is_in_ring(heartbeat.worker));
-        Ok(HeartbeatReply { view, tasks, has_backlog, now_ms: self.now_ms() })
+        let renamed = self.cluster.registry.take_renamed(heartbeat.worker);
+        Ok(HeartbeatReply { view, tasks, renamed, has_backlog, now_ms: self.now_ms() })
     }
 
     /// Removes a worker from the ring.

@@ -5,8 +5,11 @@
 //! | `table`, `changes` | the open under-stores; adding, changing and removing mounts |
 //! | `access` | which workers can use each under-store; whether they have the same folders as this master |
 //! | `checkup` | diagnosis of an under-store |
+//! | `events`, `event_formats` | the messages in which object stores tell of their changes |
 
 pub(super) mod access;
 pub(super) mod changes;
 pub(super) mod checkup;
+mod event_formats;
+mod events;
 pub(super) mod table;

@@ -15,6 +15,7 @@ use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
+use super::events::EventStatus;
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Mount, MountSpec};
 
@@ -67,6 +68,7 @@ pub(crate) struct Mounted {
     pub(crate) was_used: AtomicBool,
     /// Whether the workers have another folder than this master. The store then counts as not open.
     is_disputed: AtomicBool,
+    pub(crate) events: Mutex<EventStatus>,
 }
 
 /// All mounts, by id.
@@ -188,6 +190,7 @@ impl Mounted {
             store: OnceLock::new(),
             open_error: Mutex::new(None),
             was_used: AtomicBool::new(false),
+            events: Mutex::default(),
             is_disputed: AtomicBool::new(previous.is_some_and(Self::is_disputed)),
         })
     }

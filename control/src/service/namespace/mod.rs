@@ -7,6 +7,7 @@
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `store_listing` | those pages, through the metadata cache |
+//! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
 //! | `leases` | lets clients cache metadata, and recalls it before a change |
 //! | `attributes` | owner, mode and times |
@@ -21,6 +22,7 @@
 //! | `settings` | refuses changes that would replace or drop a pin, a quota or a TTL |
 //! | `ttls` | ends the TTLs of paths that have vanished |
 //! | `intents` | mkdir, delete and rename: logged as intents, then carried out in the under-store |
+//! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `pending_intents` | intents that wait for their under-store, and why |
 
 pub(super) mod attributes;
@@ -38,12 +40,14 @@ pub(super) mod overlap;
 pub(super) mod pending_intents;
 pub(super) mod pipelined_stats;
 pub(super) mod reading;
+mod renamed;
 pub(super) mod resolve;
 mod revalidation;
 pub(super) mod settings;
 mod store_listing;
 pub(super) mod ttls;
 pub(super) mod waits;
+mod walks;
 
 use crate::metadata_cache::MetadataCache;
 use crate::state::State;
@@ -52,6 +56,8 @@ use crate::state::State;
 pub(crate) struct Namespace {
     pub(super) cache: MetadataCache,
     revalidations: revalidation::Revalidations,
+    walks: walks::SharedWalks,
+    renamed: renamed::RenamedFiles,
     leases: leases::Leases,
     pub(super) locks: locks::PathLocks,
     pub(super) lock_waits: waits::LockWaits,
@@ -64,6 +70,8 @@ impl Namespace {
         Self {
             cache: MetadataCache::new(cache_entries_max),
             revalidations: revalidation::Revalidations::new(cache_entries_max),
+            walks: walks::SharedWalks::default(),
+            renamed: renamed::RenamedFiles::default(),
             leases: leases::Leases::new(state),
             locks: locks::PathLocks::default(),
             lock_waits: waits::LockWaits::default(),

@@ -8,13 +8,15 @@ use std::sync::Arc;
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
     Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation,
-    Origin, Outcome, Persistence, Place, Right, Ring, Status, WriteType,
+    Origin, Outcome, Persistence, Right, Ring, Status, WriteType,
 };
 
 use super::attributes::add_attributes;
+use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::service::Service;
+use crate::service::write::backlog::BacklogScope;
 use crate::service::write::backlog::unpersisted_origin;
 use crate::state::{Caller, Resolution, State};
 
@@ -43,6 +45,7 @@ impl Service {
             let result = match operation {
                 ArchivedOperation::Stat { path } => self.try_stat(path.as_str(), now_ms),
                 ArchivedOperation::Open { path, stale } if stale.is_none() => self.try_open(path.as_str(), now_ms),
+                ArchivedOperation::OpenIfCached(path) => Some(self.open_if_cached(path, now_ms)),
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
                 ArchivedOperation::Lease { path, is_listing } => Some(self.grant_lease(client, path, *is_listing)),
                 _ => None,
@@ -123,6 +126,10 @@ impl Service {
         answer().transpose()
     }
 
+    fn open_if_cached(&self, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
+        self.try_open(path, now_ms).unwrap_or(Ok(Outcome::Done))
+    }
+
     /// Answers a read-only operation. It may wait for an under-store.
     pub(crate) async fn read(self: &Arc<Self>, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
         let now_ms = self.now_ms();
@@ -148,19 +155,18 @@ impl Service {
                 }
                 Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, now_ms)?)))
             }
+            Operation::OpenIfCached(path) => self.open_if_cached(path, now_ms),
+            Operation::OpenMoved(open) => Ok(Outcome::Opened(Box::new(Box::pin(self.open_moved(open)).await?))),
+            Operation::ReportEvents { path, message } => Box::pin(self.receive_events(path, message)).await,
             Operation::Ring { epoch } => self.ring(*epoch),
             Operation::MountCheck { path, may_write } => {
                 let path = NamespacePath::parse(path)?;
                 Ok(Outcome::Checkup(Box::new(self.check_mount(&path, *may_write).await?)))
             }
             Operation::CacheRules => Ok(Outcome::CacheRules(self.cache_rule_infos())),
-            Operation::Backlog { path, until_ms } => {
-                let path = NamespacePath::parse(path)?;
-                let info = self.backlog_info(&path, *until_ms);
-                if info.files == 0 {
-                    self.check_no_conflict(&path)?;
-                }
-                Ok(Outcome::Backlog(Box::new(info)))
+            Operation::Backlog { path, until_ms } => self.awaited_backlog(path, *until_ms, BacklogScope::All),
+            Operation::CommittedBacklog { path, until_ms } => {
+                self.awaited_backlog(path, *until_ms, BacklogScope::Committed)
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
             Operation::LinkTarget { path } => Box::pin(self.link_target(&NamespacePath::parse(path)?)).await,
@@ -200,18 +206,23 @@ impl Service {
     }
 
     /// Issues a capability to read a resolved file.
-    fn grant_read(&self, resolved: &ResolvedPath, path: &NamespacePath, now_ms: u64) -> Result<Opened, Failure> {
+    pub(super) fn grant_read(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        now_ms: u64,
+    ) -> Result<Opened, Failure> {
         let info = self.resolved_info(resolved, path)?;
         let mount = resolved.mounted.id;
         let store_path = resolved.store_path(path);
         if let PathEntry::MemoryFile(file) = &resolved.entry {
             self.open_output(file, path)?;
         }
-        let (origin, place, epoch) = match &resolved.entry {
+        let (origin, Blocks { key, place }, epoch) = match &resolved.entry {
             PathEntry::StoredFile(file) => {
                 self.note_reader(&resolved.mounted, path, now_ms);
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
-                (origin, Place::of_path(mount, store_path), self.state(|state| state.ring().epoch))
+                (origin, self.blocks_of(mount, store_path, file.version), self.state(|state| state.ring().epoch))
             }
             PathEntry::MemoryFile(file) if file.is_lost => {
                 let message = format!(
@@ -220,7 +231,11 @@ impl Service {
                 );
                 return Err(Failure::new(Status::DataLost, message));
             }
-            PathEntry::MemoryFile(file) => (unpersisted_origin(file.write_type, file.epoch), file.place, file.epoch),
+            PathEntry::MemoryFile(file) => (
+                unpersisted_origin(file.write_type, file.epoch),
+                Blocks { key: file.key, place: file.place },
+                file.epoch,
+            ),
             PathEntry::Missing | PathEntry::Directory { .. } => {
                 let message = format!("{path} is a directory, not a file: list it with `citius ls {path}`");
                 return Err(Failure::new(Status::IsADirectory, message));
@@ -228,7 +243,7 @@ impl Service {
         };
         let expires_ms = now_ms + self.config.capability_ms;
         let right = Right {
-            file: info.version,
+            file: key,
             place,
             mount,
             path: store_path.to_owned(),

@@ -142,6 +142,13 @@ pub(super) fn listed_as_missing(
     false
 }
 
+/// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one request if that is right.
+#[derive(Clone, Copy)]
+pub(crate) enum Likely {
+    File,
+    DirectoryOrNothing,
+}
+
 /// Stats a path in the under-store. A missing path is an answer, not an error.
 pub(crate) async fn stat_store(
     store: Arc<dyn UnderStore>,
@@ -149,6 +156,7 @@ pub(crate) async fn stat_store(
     store_path: StorePath,
     path: NamespacePath,
     previous: Option<Found>,
+    likely: Likely,
 ) -> Result<Found, Failure> {
     if let Some(local) = store.local()
         && let Some(found) =
@@ -156,7 +164,10 @@ pub(crate) async fn stat_store(
     {
         return Ok(found);
     }
-    let answer = store.stat(&store_path).await;
+    let answer = match (&previous, likely) {
+        (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File) => store.stat(&store_path).await,
+        _ => store.stat_by_listing(&store_path).await,
+    };
     convert_stat(answer, mount, store_path.as_str(), &path, previous.as_ref())
 }
 
@@ -268,18 +279,23 @@ impl Service {
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
-        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous);
+        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, Likely::File);
         let found = self.namespace.cache.get(id, store_path, interval, now_ms, answer).await?;
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
 
     /// Resolves a path without the metadata cache. Changes need this; the caller holds the lock on the path.
     pub(crate) async fn resolve_uncached(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+        self.resolve_likely(path, Likely::File).await
+    }
+
+    /// The same, with a guess.
+    pub(super) async fn resolve_likely(&self, path: &NamespacePath, likely: Likely) -> Result<ResolvedPath, Failure> {
         let (id, answer) = self.state(|state| query_state(state, path))?;
         let mounted = self.mounts.find(id)?;
         let entry = match answer {
             StateAnswer::Entry(entry) => entry,
-            StateAnswer::AskStore => self.stat_uncached(&mounted, path).await?.into(),
+            StateAnswer::AskStore => self.stat_likely(&mounted, path, likely).await?.into(),
         };
         Ok(ResolvedPath { mounted, entry })
     }
@@ -321,7 +337,7 @@ impl Service {
                 drop(Box::pin(self.recall_for_path(path)).await);
                 found
             }
-            None => self.stat_uncached(&mounted, path).await?,
+            None => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?,
         };
         Ok((ResolvedPath { mounted, entry: found.into() }, directory))
     }
@@ -379,7 +395,9 @@ impl Service {
                 (StateAnswer::Entry(entry), _) => entry,
                 (StateAnswer::AskStore, Some(_)) => PathEntry::Directory { modified_ms: 0, is_mount: false },
                 // The directory could not be opened: a stat finds out why.
-                (StateAnswer::AskStore, None) => self.stat_uncached(&mounted, path).await?.into(),
+                (StateAnswer::AskStore, None) => {
+                    self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?.into()
+                }
             };
             match entry {
                 PathEntry::Directory { .. } => Ok(opened.map(|opened| (id, opened))),
@@ -398,12 +416,21 @@ impl Service {
 
     /// Stats a path in the under-store, and keeps the answer in the metadata cache.
     pub(crate) async fn stat_uncached(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Found, Failure> {
+        self.stat_likely(mounted, path, Likely::File).await
+    }
+
+    async fn stat_likely(
+        &self,
+        mounted: &Arc<Mounted>,
+        path: &NamespacePath,
+        likely: Likely,
+    ) -> Result<Found, Failure> {
         let store = mounted.store()?;
         let store_path = relative_to_mount(mounted, path);
         let asked = self.namespace.cache.fetch_stamp(mounted.id, store_path, self.now_ms());
         let previous = self.namespace.cache.last(mounted.id, store_path);
         let parsed = parse_store_path(mounted, path)?;
-        let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone()).await?;
+        let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
         self.namespace.cache.keep(asked, mounted.id, store_path, found.clone());
         // A client that is refused because of another program's file will look for that file next, perhaps in a listing.
         if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {

@@ -56,7 +56,7 @@ struct Round {
     share: Option<OwnedSemaphorePermit>,
 }
 
-fn is_worth_listing(mounted: &Mounted) -> bool {
+pub(super) fn is_worth_listing(mounted: &Mounted) -> bool {
     mounted.interval.as_ms() >= SYNC_INTERVAL_MS_MIN && mounted.is_remote()
 }
 
@@ -101,6 +101,10 @@ impl Service {
         }
         let _turn = pages.acquire().await;
         let page = listing.next(self).await.ok()?;
+        if self.now_ms() >= now_ms.saturating_add(round.period_ms) {
+            // The next round would be due at once, and so on for ever.
+            return None;
+        }
         round.entries += page.entries.len();
         round.next_ms = round.next_ms.min(page.at_ms.saturating_add(round.period_ms));
         round.listing.take_if(|_| page.entries.is_empty());

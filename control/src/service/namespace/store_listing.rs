@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use citius_understore::{Entry, Page, Pages};
+use citius_understore::{Page, Pages};
 use citius_wire::{Failure, NamespacePath, Status};
 use futures::StreamExt;
 
 use super::resolve::{parse_store_path, relative_to_mount};
-use crate::metadata_cache::{Found, ListedPage, ListingStamp, SyncInterval, Trust};
+use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Trust, found_entries};
 use crate::service::mounts::table::Mounted;
 use crate::service::{Service, failure};
 
@@ -46,7 +46,7 @@ impl StoreListing {
 
     /// The next page. It has no entries only at the end.
     pub(super) async fn next(&mut self, service: &Service) -> Result<ListedPage, Failure> {
-        let page = match self.cached_page(service) {
+        let page = match self.cached_page(service).await {
             Some(page) => page,
             None => self.fetch_page(service).await?,
         };
@@ -56,12 +56,18 @@ impl StoreListing {
         Ok(page)
     }
 
-    fn cached_page(&self, service: &Service) -> Option<ListedPage> {
+    async fn cached_page(&mut self, service: &Service) -> Option<ListedPage> {
         if self.request.is_some() || self.age_max == SyncInterval::Zero {
             return None;
         }
         let directory = (self.mounted.id, relative_to_mount(&self.mounted, &self.path));
-        let page = service.namespace.cache.page(directory, &self.after, self.age_max, service.now_ms())?;
+        let look_up = || service.namespace.cache.page(directory, &self.after, self.age_max, service.now_ms());
+        let page = match self.trust {
+            Trust::Replaces if self.after.is_empty() => {
+                service.first_cached_page(&self.mounted, &self.path, look_up).await?
+            }
+            _ => look_up()?,
+        };
         if self.trust == Trust::Replaces && (self.after.is_empty() || !page.entries.is_empty()) {
             self.mounted.traffic()?.count_saved(1);
         }
@@ -92,11 +98,7 @@ impl StoreListing {
             let Page { entries, refused } = page?;
             (listed, self.unnameable) = (entries, self.unnameable + refused.len() as u64);
         }
-        let convert = |Entry { name, stat }| {
-            let found = Found::of_stat(*id, format!("{directory}/{name}").trim_start_matches('/'), &stat, None);
-            (name, found)
-        };
-        let page = ListedPage { entries: listed.into_iter().map(convert).collect(), at_ms: *at_ms };
+        let page = ListedPage { entries: found_entries(*id, directory, listed), at_ms: *at_ms };
         let after = (self.unnameable == 0).then_some(&*self.after);
         if stamp.as_ref().is_some_and(|stamp| cache.keep_page(stamp, after, &page.entries, (self.trust, *interval))) {
             // Its client may hand the names to others, which must not open older versions.

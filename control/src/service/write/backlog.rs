@@ -15,8 +15,9 @@ use citius_wire::{
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::persist_plan::{Failures, PersistPlan};
+use super::persist_plan::{Failures, PersistPlan, UNCOMMITTED_PAUSE_MS};
 use super::writing::{Published, WRITE_MS_MAX};
+use crate::metadata_cache::Found;
 use crate::service::namespace::batch_cache::BatchCache;
 use crate::service::namespace::locks::{LockGuard, LockRequest, LockScope};
 use crate::service::namespace::reading::CAPABILITY_USER;
@@ -25,7 +26,15 @@ use crate::service::{Service, failure};
 use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
 
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
-const BACKLOG_FILES_MAX: usize = 100_000;
+pub(super) const BACKLOG_FILES_MAX: usize = 100_000;
+
+/// Which files of the backlog count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BacklogScope {
+    All,
+    /// Not the staged output of jobs, nor the parts of multipart uploads.
+    Committed,
+}
 
 /// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
 #[derive(Default)]
@@ -77,6 +86,12 @@ impl Service {
         Ok(Outcome::Done)
     }
 
+    /// See [`PersistPlan::hasten`].
+    pub(crate) fn hasten(&self, path: &NamespacePath, until_ms: u64) {
+        let mut plan = self.writes.persisting.plan.lock();
+        self.state(|state| plan.hasten(state, path, until_ms));
+    }
+
     /// Lets the next attempt at a file begin without a pause.
     pub(crate) fn retry_now(&self, file: FileKey) {
         self.writes.persisting.plan.lock().failures.remove(&file);
@@ -93,9 +108,10 @@ impl Service {
         }
         // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
         if let Some(token) = token
-            && let Some(Published { mount, store_path, found }) = self.published_file(id, token)?
+            && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
         {
-            self.record_change(mount, &store_path, Some(found));
+            self.note_published_file(file, &store_path, found.version);
+            self.record_change(file.mount, &store_path, Some(Found::File(found)));
         }
         let reply = self.propose(None, step).await;
         if self.is_attempt(id) {
@@ -170,8 +186,10 @@ impl Service {
     async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
         let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
         let mounted = self.resolve_uncached(&path).await?.mounted;
-        let Some(parent) = parse_store_path(&mounted, &path)?.parent() else { return Ok(()) };
-        self.make_directories(&**mounted.store()?, &parent)
+        let Some(parent) = parse_store_path(&mounted, &path)?.parent().filter(|parent| !parent.is_root()) else {
+            return Ok(());
+        };
+        self.make_missing_directory(&**mounted.store()?, &parent)
             .await
             .map_err(|error| failure::of_store("writing", &error, &path))
     }
@@ -218,8 +236,22 @@ impl Service {
         })
     }
 
+    /// Answers a client that waits for uploads.
+    pub(crate) fn awaited_backlog(&self, path: &str, until_ms: u64, scope: BacklogScope) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        if scope == BacklogScope::All {
+            // Its `Persist` may have gone to an earlier leader.
+            self.hasten(&path, until_ms);
+        }
+        let info = self.backlog_info(&path, until_ms, scope);
+        if info.files == 0 {
+            self.check_no_conflict(&path)?;
+        }
+        Ok(Outcome::Backlog(Box::new(info)))
+    }
+
     /// The files at and below `path` that entered the backlog until `until_ms`.
-    pub(crate) fn backlog_info(&self, path: &NamespacePath, until_ms: u64) -> BacklogInfo {
+    pub(crate) fn backlog_info(&self, path: &NamespacePath, until_ms: u64, scope: BacklogScope) -> BacklogInfo {
         let now_ms = self.now_ms();
         let mut info = BacklogInfo { bytes_max: self.config.backlog_bytes_max, now_ms, ..BacklogInfo::default() };
         let plan = self.writes.persisting.plan.lock();
@@ -227,10 +259,16 @@ impl Service {
             let mut failing = Vec::new();
             for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
                 let file = state.file(key).expect("the backlog holds files");
-                if path.is_root() || state.path_of(file).is_under(path) {
+                let is_in_scope =
+                    || scope == BacklogScope::All || !(state.is_uncommitted(file) || state.is_upload_file(file));
+                if (path.is_root() || state.path_of(file).is_under(path)) && is_in_scope() {
                     info.files += 1;
                     info.bytes = info.bytes.saturating_add(file.length);
-                    info.oldest_age_ms = info.oldest_age_ms.max(now_ms.saturating_sub(entry.since_ms));
+                    let age_ms = now_ms.saturating_sub(entry.since_ms);
+                    if age_ms > info.oldest_age_ms {
+                        let held_ms = if state.is_uncommitted(file) { UNCOMMITTED_PAUSE_MS } else { 0 };
+                        info.oldest_age_ms = info.oldest_age_ms.max(age_ms.saturating_sub(held_ms));
+                    }
                     let failed = |cause: WrittenFile| {
                         Some((file, cause, plan.failures.get(&cause.key).filter(|_| !state.is_recoverable(cause))?))
                     };
@@ -249,12 +287,16 @@ impl Service {
     }
 
     /// The key that a written file got when it was last recomputed or persisted.
-    pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+    pub(crate) fn latest_key(&self, file: FileKey) -> Option<FileKey> {
         let next = |key: &FileKey| match self.state(|state| state.write_outcome(*key))? {
             WriteOutcome::Persisted(next) | WriteOutcome::Recomputed(next) => Some(next),
             WriteOutcome::Aborted(_) => None,
         };
-        match std::iter::successors(next(&file), next).last() {
+        std::iter::successors(next(&file), next).last()
+    }
+
+    pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+        match self.latest_key(file) {
             Some(file) => Ok(Outcome::Persisted { file }),
             _ => Err(Failure::new(Status::NotFound, format!("file {file} was not persisted recently"))),
         }

@@ -30,7 +30,9 @@ impl Service {
     pub(crate) fn check_marker_order(&self, caller: Caller, change: &Change) -> Result<(), Failure> {
         let Some(marker) = self.marker_published_by(change) else { return Ok(()) };
         let asked_ms = *self.writes.waiting_markers.0.lock().get_or_insert(caller, || self.now_ms());
+        let mut plan = self.writes.persisting.plan.lock();
         self.state(|state| {
+            plan.hasten_files(state, state.files_before(&marker, asked_ms));
             let is_lost = |file| state.is_lost(file) && !state.is_recoverable(file);
             let Some(file) = state.files_before(&marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
                 return Ok(());

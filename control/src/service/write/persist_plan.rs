@@ -8,6 +8,7 @@
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId};
 use hashbrown::{HashMap, HashSet};
 
+use super::backlog::BACKLOG_FILES_MAX;
 use crate::state::{State, WrittenFile};
 
 /// Slots of one mount on one worker.
@@ -27,6 +28,8 @@ const OVERDUE_MS: u64 = 120_000;
 const HOLD_MS_MAX: u64 = 15_000;
 /// The parts of most multipart uploads are deleted within this time, so the under-store gets their bytes only once.
 const PART_PAUSE_MS: u64 = 60_000;
+/// Most jobs rename their output within this time, which an object store would have to do by copying.
+pub(super) const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
 
 /// Workers, by mount.
 pub(crate) type Excluded = HashMap<MountId, Vec<WorkerId>>;
@@ -52,7 +55,7 @@ pub(crate) struct PersistPlan {
     pauses: HashMap<NamespacePath, Pause>,
     /// By the paths whose pending versions have been replaced lately.
     streaks: HashMap<NamespacePath, Streak>,
-    /// The parts of uploads that a user waits for.
+    /// The files that need not wait for their [`first_pause_ms`], because a user waits for them.
     hastened: HashSet<FileKey>,
 }
 
@@ -78,9 +81,21 @@ impl PersistPlan {
     pub(crate) fn end_pauses(&mut self, state: &State, top: &NamespacePath) {
         for file in state.files_below(top) {
             self.failures.remove(&file.key);
-            self.hastened.extend(state.is_upload_file(file).then_some(file.key));
         }
+        self.hasten_files(state, state.files_below(top));
         self.pauses.retain(|path, _| !path.is_under(top));
+    }
+
+    /// Lets the files at and below a path begin that were closed until then.
+    pub(crate) fn hasten(&mut self, state: &State, top: &NamespacePath, until_ms: u64) {
+        let is_awaited =
+            |file: &WrittenFile| state.backlog().get(file.key).is_some_and(|entry| entry.since_ms <= until_ms);
+        self.hasten_files(state, state.files_below(top).filter(is_awaited));
+    }
+
+    pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
+        let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
+        self.hastened.extend(files.filter(|file| first_pause_ms(state, *file).is_some()).map(|file| file.key));
     }
 
     /// Notes a new writer of a path, and returns whether it must wait for the upload of the `pending` version.
@@ -130,11 +145,15 @@ impl PersistPlan {
         for file in running.filter_map(|(key, _)| state.file(key)) {
             *used.entry(file.mount).or_default() += slots(file);
         }
-        let is_young_part = |file: &WrittenFile| {
-            state.is_upload_file(*file)
-                && !is_draining
-                && backlog.size_of(file.mount).1 < backlog_bytes_max / 2
-                && backlog.get(file.key).is_some_and(|entry| now_ms < entry.since_ms + PART_PAUSE_MS)
+        let is_held_back = |file: &WrittenFile| {
+            let (files, bytes) = backlog.size_of(file.mount);
+            !is_draining
+                && bytes < backlog_bytes_max / 2
+                && files < BACKLOG_FILES_MAX / 2
+                && backlog
+                    .get(file.key)
+                    .zip(first_pause_ms(state, *file))
+                    .is_some_and(|(entry, ms)| now_ms < entry.since_ms + ms)
                 && !self.hastened.contains(&file.key)
         };
         let is_ready = |file: &WrittenFile| {
@@ -144,7 +163,7 @@ impl PersistPlan {
             let is_able = |it: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(it));
             turns.find(is_able) == Some(worker)
                 && !self.is_paused(state, *file)
-                && !is_young_part(file)
+                && !is_held_back(file)
                 && state.can_persist(*file)
                 && state.files_awaited_by(*file).next().is_none()
         };
@@ -175,6 +194,14 @@ impl PersistPlan {
         }
         chosen
     }
+}
+
+/// How long a file waits that is likely to be gone from its path soon.
+fn first_pause_ms(state: &State, file: WrittenFile) -> Option<u64> {
+    if state.is_upload_file(file) {
+        return Some(PART_PAUSE_MS);
+    }
+    state.is_uncommitted(file).then_some(UNCOMMITTED_PAUSE_MS)
 }
 
 fn slots(file: WrittenFile) -> u64 {

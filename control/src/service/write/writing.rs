@@ -23,9 +23,9 @@ pub(crate) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// A file that was published in its under-store.
 pub(crate) struct Published {
-    pub(crate) mount: MountId,
+    pub(crate) file: WrittenFile,
     pub(crate) store_path: String,
-    pub(crate) found: Found,
+    pub(crate) found: FoundFile,
 }
 
 /// The options of a `create`.
@@ -137,8 +137,14 @@ impl Service {
         self.state(|state| state.check_ancestors(path))?;
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
         let _recalled = Box::pin(self.recall_for_path(&parent)).await;
-        let created = self.make_directories(&**resolved.mounted.store()?, &store_path).await;
-        self.record_change(resolved.mounted.id, store_path.as_str(), None);
+        let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path).await;
+        // The directories of an object store have no time, so a stat would tell nothing new.
+        let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
+        self.record_change(
+            resolved.mounted.id,
+            store_path.as_str(),
+            is_known.then_some(Found::Directory { modified_ms: 0 }),
+        );
         created.map_err(|error| failure::of_store("making", &error, &parent))?;
         batch_cache.invalidate(&parent);
         Ok(())
@@ -181,13 +187,13 @@ impl Service {
             let path = state.path_of(file);
             let mount = state.mount(file.mount)?;
             let store_path = path.relative_to(&mount.path)?.to_owned();
-            Some((mount.id, store_path, file.length))
+            Some((file, store_path))
         });
-        let Some((mount, store_path, length)) = answer else { return Ok(None) };
+        let Some((file, store_path)) = answer else { return Ok(None) };
         let token = VersionToken::new(token).map_err(|error| failure::of_mount(&error))?;
-        let version = FileKey::of_version(mount, &store_path, token.as_bytes());
-        let found = Found::File(FoundFile { length, modified_ms: self.time_of_day_ms(), token, version });
-        Ok(Some(Published { mount, store_path, found }))
+        let version = FileKey::of_version(file.mount, &store_path, token.as_bytes());
+        let found = FoundFile { length: file.length, modified_ms: self.time_of_day_ms(), token, version };
+        Ok(Some(Published { file, store_path, found }))
     }
 
     /// Logs a publication that succeeded although its worker did not report it.

@@ -1,63 +1,85 @@
 //! The allocator for slots in slab segments. Pure bookkeeping: it never touches memory.
 //!
 //! ```text
-//! segment  |p0|p1|p2|p3|p4|p5|...                 SEGMENT_PAGES pages of address space
-//! runs      [  4 KiB  ][ 2.5 MiB       ]           each of one size class, on whole pages
-//! slots     ssssss....  s      s                   slot i at i * class bytes; may cross pages within its run
+//! segment  | page 0   | page 1   | page 2   | page 3   | ...      SEGMENT_PAGES pages of address space
+//! slots     aaabb..cccccccccdd...   (idle)    ....eee...          whole sectors; a slot may cross pages
 //! ```
+//! An object takes the smallest hole that fits, and idle pages only if none does. Size classes were rejected: each keeps a page
+//! partly empty, and it takes more than a hundred of them to waste less than a tenth of a slot.
 //!
-//! Invariants:
-//! - Runs do not overlap.
-//! - The count of a page is the number of live slots that touch it.
-//! - A run with a free slot is in the open list of its class exactly once.
-//! - A run without live slots does not exist.
+//! Invariant: each sector of a page that is not idle is in one slot or one hole, and holes do not touch each other.
 
-use super::size_class::{CLASSES, OBJECT_BYTES_MAX, RUN_SLOTS_MAX, SizeClass};
-use citius_wire::units::PAGE_BYTES;
+use citius_wire::units::{SECTOR_BYTES, SECTORS_PER_PAGE};
 use core::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 
+/// Objects of this size and larger get a memfd of their own.
+pub const OBJECT_BYTES_MAX: usize = 8 << 20;
 /// Pages of address space in a segment.
 pub(super) const SEGMENT_PAGES: u32 = 512;
+const PAGE_SECTORS: u32 = SECTORS_PER_PAGE as u32;
 
-const WORDS: usize = RUN_SLOTS_MAX / u64::BITS as usize;
-
-/// The location of an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The location of an object, or of a hole. Ordered by size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ObjectSlot {
+    sectors: u32,
     pub(super) segment: u32,
-    run_page: u32,
-    index: u16,
-    class: SizeClass,
+    start: u32,
+}
+
+fn sectors_for(length: usize) -> u32 {
+    assert!(length < OBJECT_BYTES_MAX, "an object of {length} bytes belongs in a block");
+    length.div_ceil(SECTOR_BYTES).max(1) as u32
 }
 
 impl ObjectSlot {
-    pub(super) fn run(self) -> RunId {
-        RunId { segment: self.segment, page: self.run_page }
+    fn new(segment: u32, sectors: Range<u32>) -> Self {
+        Self { sectors: sectors.len() as u32, segment, start: sectors.start }
+    }
+
+    fn end(self) -> u32 {
+        self.start + self.sectors
     }
 
     /// Identifies the slot within its segment, together with the length of its object.
     pub(super) fn number(self) -> u32 {
-        self.run_page * RUN_SLOTS_MAX as u32 + u32::from(self.index)
+        self.start
     }
 
     /// The inverse of [`ObjectSlot::number`]; `None` if there is no such slot.
-    pub(super) fn from_number(segment: u32, number: u32, length: usize) -> Option<Self> {
-        let class = (length < OBJECT_BYTES_MAX).then(|| SizeClass::of(length))?;
-        let (run_page, index) = (number / RUN_SLOTS_MAX as u32, (number % RUN_SLOTS_MAX as u32) as u16);
-        let exists = run_page + class.run_pages() <= SEGMENT_PAGES && index < class.run_slots();
-        exists.then_some(Self { segment, run_page, index, class })
+    pub(super) fn from_number(segment: u32, start: u32, length: usize) -> Option<Self> {
+        let sectors = (length < OBJECT_BYTES_MAX).then(|| sectors_for(length))?;
+        (start <= SEGMENT_PAGES * PAGE_SECTORS - sectors).then_some(Self { sectors, segment, start })
     }
 
     /// Byte range of the slot within its segment.
     pub(super) fn bytes(self) -> Range<usize> {
-        let start = self.run_page as usize * PAGE_BYTES + usize::from(self.index) * self.class.bytes();
-        start..start + self.class.bytes()
+        self.start as usize * SECTOR_BYTES..self.end() as usize * SECTOR_BYTES
     }
 
     /// Pages that the slot touches, within its segment.
     pub(super) fn pages(self) -> Range<u32> {
-        let bytes = self.bytes();
-        (bytes.start / PAGE_BYTES) as u32..bytes.end.div_ceil(PAGE_BYTES) as u32
+        self.start / PAGE_SECTORS..self.end().div_ceil(PAGE_SECTORS)
+    }
+
+    pub(super) fn page_ids(self) -> impl Iterator<Item = PageId> {
+        self.pages().map(move |index| PageId { segment: self.segment, index })
+    }
+
+    fn part_in(self, page: PageId) -> Self {
+        Self::new(self.segment, self.start.max(page.whole().start)..self.end().min(page.whole().end()))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PageId {
+    segment: u32,
+    index: u32,
+}
+
+impl PageId {
+    fn whole(self) -> ObjectSlot {
+        ObjectSlot { sectors: PAGE_SECTORS, segment: self.segment, start: self.index * PAGE_SECTORS }
     }
 }
 
@@ -70,144 +92,170 @@ pub(super) struct FreedSlot {
     pub(super) is_segment_empty: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Arena {
     segments: Vec<Option<Segment>>,
-    open: [Vec<RunId>; CLASSES],
-}
-
-impl Default for Arena {
-    fn default() -> Self {
-        Self { segments: Vec::new(), open: [const { Vec::new() }; CLASSES] }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RunId {
-    segment: u32,
-    page: u32,
+    holes: Holes,
 }
 
 struct Segment {
-    /// Indexed by the first page of the run.
-    runs: Vec<Option<Box<Run>>>,
-    /// Pages of address space that belong to a run.
-    taken: Vec<bool>,
-    /// Number of live slots that touch each page.
-    live: Vec<u16>,
+    /// The sectors of each page that are in slots; 0 if it is idle.
+    used: Vec<u32>,
+    idle_pages: u32,
     objects: u32,
 }
 
-struct Run {
-    class: SizeClass,
-    used: [u64; WORDS],
-    live: u16,
-    /// Position in the list of open runs, while the run has a free slot.
-    open_at: Option<u32>,
+#[derive(Default)]
+struct Holes {
+    /// By segment and start.
+    by_address: BTreeMap<(u32, u32), ObjectSlot>,
+    by_size: BTreeSet<ObjectSlot>,
+    sectors: u64,
 }
 
-impl Arena {
-    /// Allocates a slot for an object of a size class. Returns `None` if a segment must be added first.
-    pub(super) fn allocate(&mut self, class: SizeClass) -> Option<ObjectSlot> {
-        let id = match self.open[class.index()].last() {
-            Some(id) => *id,
-            None => self.open_run(class)?,
-        };
-        let index = first_free(&self.run_mut(id).used);
-        let slot = ObjectSlot { segment: id.segment, run_page: id.page, index, class };
-        assert!(self.claim(slot), "a run is listed under its own class");
-        Some(slot)
+impl Holes {
+    fn at(&self, segment: u32, sector: u32) -> Option<ObjectSlot> {
+        let (_, hole) = self.by_address.range((segment, 0)..=(segment, sector)).next_back()?;
+        (sector < hole.end()).then_some(*hole)
     }
 
-    /// Allocates a given slot. Returns false if it is in use, or if its run would overlap another.
-    pub(super) fn claim(&mut self, slot: ObjectSlot) -> bool {
-        let id = RunId { segment: slot.segment, page: slot.run_page };
-        if !self.segment_mut(id).taken[run_range(id.page, slot.class)].contains(&true) {
-            self.add_run(id, slot.class);
-        }
-        let segment = self.segment_mut(id);
-        let (word, bit) = (usize::from(slot.index) / 64, 1 << (slot.index % 64));
-        let run = segment.runs[id.page as usize].as_mut();
-        let Some(run) = run.filter(|run| run.class == slot.class && run.used[word] & bit == 0) else { return false };
-        run.used[word] |= bit;
-        run.live += 1;
-        for page in slot.pages() {
-            segment.live[page as usize] += 1;
-        }
-        segment.objects += 1;
-        if let Some(at) = run.open_at.take_if(|_| run.live == slot.class.run_slots()) {
-            self.unlist(slot.class, at);
+    /// Sectors that are in no hole, together with the holes on both sides.
+    fn widen(&self, slot: ObjectSlot) -> ObjectSlot {
+        let before = slot.start.checked_sub(1).and_then(|sector| self.at(slot.segment, sector));
+        ObjectSlot::new(
+            slot.segment,
+            before.unwrap_or(slot).start..self.at(slot.segment, slot.end()).unwrap_or(slot).end(),
+        )
+    }
+
+    fn add(&mut self, slot: ObjectSlot) {
+        let hole = self.widen(slot);
+        self.remove_at(slot.segment, hole.start);
+        self.remove_at(slot.segment, slot.end());
+        self.insert(hole);
+    }
+
+    /// Takes sectors out of their hole. Returns false if they are not in one.
+    fn cut_out(&mut self, slot: ObjectSlot) -> bool {
+        let Some(hole) = self.at(slot.segment, slot.start).filter(|hole| slot.end() <= hole.end()) else {
+            return false;
+        };
+        self.remove_at(hole.segment, hole.start);
+        for rest in [hole.start..slot.start, slot.end()..hole.end()].into_iter().filter(|rest| !rest.is_empty()) {
+            self.insert(ObjectSlot::new(hole.segment, rest));
         }
         true
     }
 
-    pub(super) fn free(&mut self, slot: ObjectSlot) -> FreedSlot {
-        let segment = self.segments[slot.segment as usize].as_mut().expect("an object is in a segment");
-        let run = segment.runs[slot.run_page as usize].as_mut().expect("an object is in a run");
-        let bit = 1 << (slot.index % 64);
-        let word = &mut run.used[usize::from(slot.index) / 64];
-        assert!(*word & bit != 0, "{slot:?} is removed twice");
-        *word &= !bit;
-        run.live -= 1;
-        segment.objects -= 1;
-        let (is_run_empty, was_open) = (run.live == 0, run.open_at);
-        let mut idle_pages = Vec::new();
-        for page in slot.pages() {
-            segment.live[page as usize] -= 1;
-            if segment.live[page as usize] == 0 {
-                idle_pages.push(page);
-            }
-        }
-        let is_segment_empty = segment.objects == 0;
-        let id = RunId { segment: slot.segment, page: slot.run_page };
-        match (is_run_empty, was_open) {
-            (true, at) => {
-                if let Some(at) = at {
-                    self.unlist(slot.class, at);
-                }
-                let segment = self.segments[id.segment as usize].as_mut().expect("checked above");
-                segment.runs[id.page as usize] = None;
-                segment.taken[run_range(id.page, slot.class)].fill(false);
-            }
-            (false, None) => self.list(id, slot.class),
-            (false, Some(_)) => {}
-        }
-        FreedSlot { idle_pages, is_segment_empty }
+    fn insert(&mut self, hole: ObjectSlot) {
+        self.by_address.insert((hole.segment, hole.start), hole);
+        self.by_size.insert(hole);
+        self.sectors += u64::from(hole.sectors);
     }
 
-    /// The runs of one page whose objects fit into the free slots of fuller runs. Until a slot is freed, allocations take the
-    /// fullest runs first.
-    pub(super) fn sparse_runs(&mut self) -> Vec<RunId> {
-        let mut sparse = Vec::new();
-        for index in 0..CLASSES {
-            let Some(&first) = self.open[index].first() else { continue };
-            let class = self.run_mut(first).class;
-            if class.run_pages() > 1 {
-                continue;
-            }
-            let mut runs = std::mem::take(&mut self.open[index]);
-            runs.sort_by_cached_key(|id| self.run_mut(*id).live);
-            let live: usize = runs.iter().map(|id| usize::from(self.run_mut(*id).live)).sum();
-            sparse.extend(&runs[..runs.len() - live.div_ceil(class.run_slots().into())]);
-            runs.into_iter().for_each(|id| self.list(id, class));
+    fn remove_at(&mut self, segment: u32, start: u32) {
+        if let Some(hole) = self.by_address.remove(&(segment, start)) {
+            self.by_size.remove(&hole);
+            self.sectors -= u64::from(hole.sectors);
         }
-        sparse
+    }
+}
+
+impl Arena {
+    /// Allocates a slot for an object. Returns `None` if a segment must be added first.
+    pub(super) fn allocate(&mut self, length: usize) -> Option<ObjectSlot> {
+        self.allocate_in_hole(length).or_else(|| self.find_idle(sectors_for(length)).filter(|slot| self.claim(*slot)))
+    }
+
+    /// Allocates a slot that needs no further page.
+    pub(super) fn allocate_in_hole(&mut self, length: usize) -> Option<ObjectSlot> {
+        let sectors = sectors_for(length);
+        let slot = ObjectSlot { sectors, ..*self.holes.by_size.range(ObjectSlot::new(0, 0..sectors)..).next()? };
+        self.claim(slot).then_some(slot)
+    }
+
+    /// The first idle pages that have room, together with the holes beside them.
+    fn find_idle(&self, sectors: u32) -> Option<ObjectSlot> {
+        self.numbered_segments().filter(|(_, it)| it.idle_pages > 0).find_map(|(segment, Segment { used, .. })| {
+            let mut end = 0;
+            used.chunk_by(|a, b| (*a == 0) == (*b == 0)).find_map(|pages| {
+                let run = ObjectSlot { sectors: pages.len() as u32 * PAGE_SECTORS, segment, start: end };
+                end = run.end();
+                let room = (pages[0] == 0).then(|| self.holes.widen(run))?;
+                (room.sectors >= sectors).then_some(ObjectSlot { sectors, ..room })
+            })
+        })
+    }
+
+    /// Allocates a given slot. Returns false if it overlaps another.
+    pub(super) fn claim(&mut self, slot: ObjectSlot) -> bool {
+        let segment = self.segments[slot.segment as usize].as_mut().expect("a slot is in a segment");
+        for page in slot.page_ids().filter(|page| segment.used[page.index as usize] == 0) {
+            self.holes.add(page.whole());
+            segment.idle_pages -= 1;
+        }
+        if !self.holes.cut_out(slot) {
+            self.retire_unused_pages(slot);
+            return false;
+        }
+        slot.page_ids().for_each(|page| segment.used[page.index as usize] += slot.part_in(page).sectors);
+        segment.objects += 1;
+        true
+    }
+
+    pub(super) fn free(&mut self, slot: ObjectSlot) -> FreedSlot {
+        assert!(self.holes.at(slot.segment, slot.start).is_none(), "{slot:?} is freed twice");
+        let segment = self.segments[slot.segment as usize].as_mut().expect("a slot is in a segment");
+        slot.page_ids().for_each(|page| segment.used[page.index as usize] -= slot.part_in(page).sectors);
+        segment.objects -= 1;
+        self.holes.add(slot);
+        FreedSlot { is_segment_empty: segment.objects == 0, idle_pages: self.retire_unused_pages(slot) }
+    }
+
+    fn retire_unused_pages(&mut self, slot: ObjectSlot) -> Vec<u32> {
+        let segment = self.segments[slot.segment as usize].as_mut().expect("a slot is in a segment");
+        let unused: Vec<_> =
+            slot.page_ids().filter(|page| self.holes.cut_out(page.whole())).map(|page| page.index).collect();
+        segment.idle_pages += unused.len() as u32;
+        unused
+    }
+
+    /// The pages that are not idle.
+    pub(super) fn page_count(&self) -> usize {
+        self.segments.iter().flatten().map(|segment| (SEGMENT_PAGES - segment.idle_pages) as usize).sum()
+    }
+
+    /// The size of all holes together, in whole pages.
+    pub(super) fn wasted_pages(&self) -> usize {
+        self.holes.sectors as usize / SECTORS_PER_PAGE
+    }
+
+    pub(super) fn sparsest_pages(&self, count: usize) -> BTreeSet<PageId> {
+        let mut pages = Vec::new();
+        for (segment, Segment { used, .. }) in self.numbered_segments() {
+            pages.extend(
+                (0..).zip(used).filter(|(_, used)| **used > 0).map(|(index, used)| (used, PageId { segment, index })),
+            );
+        }
+        pages.sort_unstable();
+        pages.into_iter().take(count).map(|(_, page)| page).collect()
+    }
+
+    /// Allocates all that is free in a page.
+    pub(super) fn claim_holes(&mut self, page: PageId) -> Vec<ObjectSlot> {
+        let holes = self.holes.by_address.range((page.segment, 0)..(page.segment, page.whole().end())).rev();
+        let mut slots: Vec<_> = holes.map(|(_, hole)| hole.part_in(page)).take_while(|part| part.sectors > 0).collect();
+        slots.retain(|slot| self.claim(*slot));
+        slots
     }
 
     /// Adds a segment and returns its number.
     pub(super) fn add_segment(&mut self) -> u32 {
-        let pages = SEGMENT_PAGES as usize;
-        let runs = std::iter::repeat_with(|| None).take(pages).collect();
-        let segment = Some(Segment { runs, taken: vec![false; pages], live: vec![0; pages], objects: 0 });
-        match self.segments.iter().position(Option::is_none) {
-            Some(at) => {
-                self.segments[at] = segment;
-                at as u32
-            }
-            None => {
-                self.segments.push(segment);
-                self.segments.len() as u32 - 1
-            }
-        }
+        let at = self.segments.iter().position(Option::is_none).unwrap_or(self.segments.len());
+        self.segments.resize_with(self.segments.len().max(at + 1), || None);
+        self.segments[at] =
+            Some(Segment { used: vec![0; SEGMENT_PAGES as usize], idle_pages: SEGMENT_PAGES, objects: 0 });
+        at as u32
     }
 
     pub(super) fn remove_segment(&mut self, segment: u32) {
@@ -223,143 +271,93 @@ impl Arena {
         self.segments.iter().flatten().map(|segment| segment.objects as usize).sum()
     }
 
-    fn open_run(&mut self, class: SizeClass) -> Option<RunId> {
-        let pages = class.run_pages() as usize;
-        let id = self.segments.iter().enumerate().find_map(|(index, segment)| {
-            let taken = &segment.as_ref()?.taken;
-            let page = taken.windows(pages).position(|window| !window.contains(&true))?;
-            Some(RunId { segment: index as u32, page: page as u32 })
-        })?;
-        self.add_run(id, class);
-        Some(id)
+    fn numbered_segments(&self) -> impl Iterator<Item = (u32, &Segment)> {
+        (0..).zip(&self.segments).filter_map(|(number, segment)| Some((number, segment.as_ref()?)))
     }
-
-    fn add_run(&mut self, id: RunId, class: SizeClass) {
-        let segment = self.segment_mut(id);
-        segment.taken[run_range(id.page, class)].fill(true);
-        segment.runs[id.page as usize] = Some(Box::new(Run { class, used: [0; WORDS], live: 0, open_at: None }));
-        self.list(id, class);
-    }
-
-    fn list(&mut self, id: RunId, class: SizeClass) {
-        let open = &mut self.open[class.index()];
-        open.push(id);
-        let at = open.len() as u32 - 1;
-        self.run_mut(id).open_at = Some(at);
-    }
-
-    fn unlist(&mut self, class: SizeClass, at: u32) {
-        let open = &mut self.open[class.index()];
-        open.swap_remove(at as usize);
-        if let Some(moved) = open.get(at as usize).copied() {
-            self.run_mut(moved).open_at = Some(at);
-        }
-    }
-
-    fn segment_mut(&mut self, id: RunId) -> &mut Segment {
-        self.segments[id.segment as usize].as_mut().expect("a run is in a segment")
-    }
-
-    fn run_mut(&mut self, id: RunId) -> &mut Run {
-        self.segment_mut(id).runs[id.page as usize].as_mut().expect("a listed run exists")
-    }
-
-    #[cfg(test)]
-    fn validate(&self) {
-        for (index, segment) in self.segments.iter().enumerate().filter_map(|(i, s)| Some((i, s.as_ref()?))) {
-            let mut live = vec![0u16; SEGMENT_PAGES as usize];
-            let mut taken = vec![false; SEGMENT_PAGES as usize];
-            let mut objects = 0;
-            for (page, run) in segment.runs.iter().enumerate().filter_map(|(p, r)| Some((p, r.as_ref()?))) {
-                let id = RunId { segment: index as u32, page: page as u32 };
-                assert!(run.live > 0, "a run with no live slot does not exist");
-                assert_eq!(run.open_at.is_some(), run.live < run.class.run_slots());
-                if let Some(at) = run.open_at {
-                    assert_eq!(self.open[run.class.index()][at as usize], id);
-                }
-                for taken in &mut taken[run_range(page as u32, run.class)] {
-                    assert!(!std::mem::replace(taken, true), "runs do not overlap");
-                }
-                let used = (0..run.class.run_slots())
-                    .filter(|slot| run.used[usize::from(*slot) / 64] & (1 << (slot % 64)) != 0);
-                for slot in used {
-                    let slot = ObjectSlot { segment: id.segment, run_page: id.page, index: slot, class: run.class };
-                    objects += 1;
-                    slot.pages().for_each(|page| live[page as usize] += 1);
-                }
-            }
-            assert_eq!((live, taken, objects), (segment.live.clone(), segment.taken.clone(), segment.objects));
-        }
-    }
-}
-
-fn run_range(page: u32, class: SizeClass) -> Range<usize> {
-    page as usize..(page + class.run_pages()) as usize
-}
-
-fn first_free(used: &[u64; WORDS]) -> u16 {
-    let word = used.iter().position(|word| *word != u64::MAX).expect("an open run has a free slot");
-    (word * 64) as u16 + used[word].trailing_ones() as u16
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use citius_wire::units::PAGE_BYTES;
     use proptest::prelude::*;
 
+    fn allocate(arena: &mut Arena, length: usize) -> ObjectSlot {
+        arena.allocate(length).unwrap_or_else(|| {
+            arena.add_segment();
+            arena.allocate(length).unwrap()
+        })
+    }
+
+    /// Compares with the simplest model: a list of slots.
+    fn validate(arena: &Arena, live: &[ObjectSlot]) {
+        let mut all: Vec<_> = live.iter().chain(&arena.holes.by_size).collect();
+        all.sort_by_key(|slot| (slot.segment, slot.start));
+        assert!(all.is_sorted_by(|a, b| (a.segment, a.end()) <= (b.segment, b.start)), "overlap");
+        assert!(arena.holes.by_size.iter().all(|hole| arena.holes.widen(*hole) == *hole), "holes touch");
+        let pages: BTreeSet<_> = live.iter().flat_map(|slot| slot.page_ids()).collect();
+        assert_eq!(all.iter().map(|slot| slot.bytes().len()).sum::<usize>(), pages.len() * PAGE_BYTES);
+        assert_eq!((arena.page_count(), arena.object_count()), (pages.len(), live.len()));
+    }
+
     #[test]
-    fn small_objects_share_pages() {
-        let mut arena = Arena::default();
-        arena.add_segment();
-        let slots: Vec<_> = (0..100_000).map(|_| arena.allocate(SizeClass::of(4096)).unwrap()).collect();
-        let pages: std::collections::BTreeSet<u32> = slots.iter().flat_map(|slot| slot.pages()).collect();
-        assert_eq!(pages.len(), 100_000usize.div_ceil(512), "100,000 files of 4 KiB take 196 pages");
-        arena.validate();
+    fn objects_of_one_size_leave_no_gaps() {
+        for length in [4096, 16 << 10, 41_000, 300_000, 1_100_000, 2_200_000, OBJECT_BYTES_MAX - 1] {
+            let (mut arena, count) = (Arena::default(), (100 << 20) / length);
+            let bytes: usize = (0..count).map(|_| allocate(&mut arena, length).bytes().len()).sum();
+            assert_eq!(
+                (bytes / count, arena.page_count()),
+                (length.next_multiple_of(SECTOR_BYTES), bytes.div_ceil(PAGE_BYTES))
+            );
+        }
+    }
+
+    #[test]
+    fn objects_of_all_sizes_that_replace_each_other_waste_less_than_a_tenth() {
+        let (mut arena, mut live, mut state) = (Arena::default(), Vec::new(), 1_usize);
+        let mut random = |below: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) % below
+        };
+        for _ in 0..20_000 {
+            live.push(allocate(&mut arena, (16 << 10) + random(PAGE_BYTES)));
+            while arena.page_count() > 1000 {
+                arena.free(live.swap_remove(random(live.len())));
+            }
+        }
+        assert!(arena.wasted_pages() < 90, "{}", arena.wasted_pages());
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Compares with the simplest model: a list of slots that never overlap.
         #[test]
-        fn slots_never_overlap(steps in prop::collection::vec((any::<bool>(), 0..OBJECT_BYTES_MAX, any::<prop::sample::Index>()), 1..300)) {
-            let mut arena = Arena::default();
-            let mut live: Vec<ObjectSlot> = Vec::new();
-            for (is_add, bytes, which) in steps {
-                if is_add || live.is_empty() {
-                    let class = SizeClass::of(bytes);
-                    let slot = arena.allocate(class).unwrap_or_else(|| {
-                        arena.add_segment();
-                        arena.allocate(class).unwrap()
-                    });
-                    let range = slot.bytes();
-                    prop_assert!(range.len() >= bytes && range.end <= SEGMENT_PAGES as usize * PAGE_BYTES);
-                    for other in &live {
-                        let apart = other.bytes().end <= range.start || range.end <= other.bytes().start;
-                        prop_assert!(other.segment != slot.segment || apart, "{:?} over {:?}", slot, other);
-                    }
-                    live.push(slot);
+        fn slots_never_overlap(steps in prop::collection::vec((0..6, 0..OBJECT_BYTES_MAX, any::<prop::sample::Index>()), 1..300)) {
+            let (mut arena, mut live) = (Arena::default(), Vec::new());
+            for (kind, bytes, which) in steps {
+                if kind < 3 || live.is_empty() {
+                    live.push(allocate(&mut arena, bytes >> (4 * kind)));
+                } else if kind == 3 {
+                    arena.sparsest_pages(1).into_iter().for_each(|page| live.extend(arena.claim_holes(page)));
                 } else {
                     let slot = live.swap_remove(which.index(live.len()));
-                    let removed = arena.free(slot);
                     let mates: Vec<_> = live.iter().filter(|other| other.segment == slot.segment).collect();
                     let idle: Vec<u32> = slot.pages().filter(|page| !mates.iter().any(|mate| mate.pages().contains(page))).collect();
-                    prop_assert_eq!(removed, FreedSlot { idle_pages: idle, is_segment_empty: mates.is_empty() });
+                    prop_assert_eq!(arena.free(slot), FreedSlot { idle_pages: idle, is_segment_empty: mates.is_empty() });
                 }
-                arena.validate();
-                prop_assert_eq!(arena.object_count(), live.len());
+                validate(&arena, &live);
             }
             // The next worker gets the same slots from their numbers.
             let mut adopted = Arena::default();
             while adopted.segment_count() < arena.segment_count() {
                 adopted.add_segment();
             }
-            for slot in live {
-                prop_assert_eq!(ObjectSlot::from_number(slot.segment, slot.number(), slot.class.bytes() - 1), Some(slot));
-                prop_assert!(adopted.claim(slot) && !adopted.claim(slot));
-                prop_assert!(!adopted.claim(ObjectSlot { class: SizeClass::of(0), index: 500, ..slot }) || slot.class.index() == 0, "another class");
+            for &slot in &live {
+                let from_number = |length| ObjectSlot::from_number(slot.segment, slot.number(), length);
+                prop_assert_eq!(from_number(slot.bytes().len() - 1), Some(slot));
+                prop_assert!(adopted.claim(slot) && !from_number(OBJECT_BYTES_MAX - 1).is_some_and(|it| adopted.claim(it)));
             }
-            adopted.validate();
+            validate(&adopted, &live);
         }
     }
 }

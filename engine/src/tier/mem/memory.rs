@@ -1,10 +1,10 @@
 //! The memory of a block, of any kind.
 
+use super::arena::OBJECT_BYTES_MAX;
 use super::block::BlockMem;
 use super::error::MemError;
 use super::joined::FilePart;
 use super::pool::PagePool;
-use super::size_class::OBJECT_BYTES_MAX;
 use super::slab::{Slab, SlabObject};
 use crate::uring::{Span, SpanMut};
 use citius_wire::units::PAGE_BYTES;

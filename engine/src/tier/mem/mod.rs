@@ -41,11 +41,11 @@ mod pages;
 mod pool;
 mod range_lock;
 mod reservation;
-mod size_class;
 mod slab;
 #[cfg(test)]
 mod tests;
 
+pub use arena::OBJECT_BYTES_MAX;
 pub use backing::{Backing, BackingChoice};
 pub use block::BlockMem;
 pub(crate) use changes::Changes;
@@ -58,5 +58,4 @@ pub use loan::{LOANS_MAX, Loan, LoanedRange, Loans};
 pub use local_write::LocalWrite;
 pub use memory::Memory;
 pub use pool::{Grant, PagePool, PoolUsage};
-pub use size_class::OBJECT_BYTES_MAX;
 pub use slab::{Compaction, Slab, SlabObject, SlabUsage};

@@ -4,18 +4,17 @@
 //! freed with the last. Segments are never exported to clients. An object that a client wants to map first moves to a
 //! memfd of its own; this is the only copy that a map may cost.
 
-use super::arena::{Arena, ObjectSlot, RunId, SEGMENT_PAGES};
+use super::arena::{Arena, ObjectSlot, PageId, SEGMENT_PAGES};
 use super::block::BlockMem;
 use super::error::MemError;
 use super::extent::Extent;
 use super::pool::PagePool;
 use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
-use super::size_class::SizeClass;
 use crate::uring::{Span, SpanMut};
 use crate::warm_restart::Record;
+use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
-use futures::FutureExt;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
@@ -38,6 +37,8 @@ struct SlabCore {
     arena: RefCell<Arena>,
     /// Indexed by the segment number of the arena.
     extents: RefCell<Vec<Option<Rc<Extent>>>>,
+    /// Bytes that must be freed before the next compaction, because the last one was in vain.
+    compaction_pause_bytes: Cell<usize>,
 }
 
 /// Contents of a slab.
@@ -54,7 +55,14 @@ pub struct SlabUsage {
 impl Slab {
     /// An empty slab that takes its pages from `pool`.
     pub fn new(pool: PagePool) -> Self {
-        Self { core: Rc::new(SlabCore { pool, arena: RefCell::default(), extents: RefCell::default() }) }
+        Self {
+            core: Rc::new(SlabCore {
+                pool,
+                arena: RefCell::default(),
+                extents: RefCell::default(),
+                compaction_pause_bytes: Cell::default(),
+            }),
+        }
     }
 
     /// Allocates memory for an object of `length` bytes. It may contain old bytes of another object.
@@ -65,7 +73,7 @@ impl Slab {
     /// # Panics
     /// If `length` is not below [`OBJECT_BYTES_MAX`](super::OBJECT_BYTES_MAX).
     pub async fn object(&self, length: usize) -> Result<Rc<SlabObject>, MemError> {
-        let slot = self.core.allocate_slot(SizeClass::of(length))?;
+        let slot = self.core.allocate_slot(length)?;
         let object = self.object_in(slot, length);
         // The allocation holds the object, so its slot cannot be reused while its pages are being allocated.
         object.extent.ensure_present(slot.pages(), Rc::clone(&object) as _).await?;
@@ -97,9 +105,15 @@ impl Slab {
 
     /// Chooses pages to empty. `None` if too few can be freed that way.
     pub fn plan_compaction(&self) -> Option<Compaction> {
-        let runs = self.core.arena.borrow_mut().sparse_runs();
-        let is_worthwhile = runs.len() > self.usage().pages as usize / COMPACTION_PART;
-        is_worthwhile.then(|| Compaction { runs: runs.into_iter().take(COMPACTION_PAGES_MAX).collect() })
+        let mut arena = self.core.arena.borrow_mut();
+        let (page_count, wasted) = (arena.page_count(), arena.wasted_pages());
+        if wasted <= page_count / COMPACTION_PART || self.core.compaction_pause_bytes.get() > 0 {
+            return None;
+        }
+        let pages = arena.sparsest_pages(wasted.min(COMPACTION_PAGES_MAX));
+        let fillers =
+            pages.iter().flat_map(|page| arena.claim_holes(*page)).map(|slot| self.object_in(slot, 0)).collect();
+        Some(Compaction { slab: self.clone(), pages, fillers, page_count })
     }
 
     /// The current contents.
@@ -111,31 +125,48 @@ impl Slab {
     }
 }
 
-/// Pages of a slab that are to be emptied. Valid until an object is dropped.
+/// Pages of a slab that are to be emptied.
 pub struct Compaction {
-    runs: BTreeSet<RunId>,
+    slab: Slab,
+    pages: BTreeSet<PageId>,
+    /// Keep the copies out of these pages.
+    fillers: Vec<Rc<SlabObject>>,
+    /// Of the whole slab, at the beginning.
+    page_count: usize,
 }
 
 impl Compaction {
-    /// Copies an object out of these pages. `None` if it is elsewhere, or if anybody else refers to it.
+    /// Copies an object out of these pages. `None` if it is elsewhere, if anybody else refers to it, or if it fits no hole.
     pub fn relocate(&self, object: &Rc<SlabObject>) -> Option<Rc<SlabObject>> {
-        if !self.runs.contains(&object.slot.run()) || Rc::strong_count(object) > 1 {
+        if !object.slot.page_ids().any(|page| self.pages.contains(&page)) || Rc::strong_count(object) > 1 {
             return None;
         }
-        let (slab, all) = (Slab { core: Rc::clone(&object.core) }, 0..object.length);
-        let copy =
-            slab.object(object.length).now_or_never()?.ok().filter(|copy| !self.runs.contains(&copy.slot.run()))?;
+        let slot = object.core.arena.borrow_mut().allocate_in_hole(object.length)?;
+        let (copy, all) = (self.slab.object_in(slot, object.length), 0..object.length);
+        if !copy.extent.parts().pages.all_present(slot.pages()) {
+            return None;
+        }
         let from = object.span(all.clone());
         // SAFETY: a writer of the object would have a reference to it.
         copy.span_mut(all).ok()?.bytes_mut().copy_from_slice(unsafe { from.bytes() });
         Some(copy)
     }
+
+    /// Call this when the relocated objects are dropped. Returns whether that has freed a page.
+    pub fn finish(self) -> bool {
+        drop(self.fillers);
+        let has_freed = self.slab.core.arena.borrow().page_count() < self.page_count;
+        if !has_freed {
+            self.slab.core.compaction_pause_bytes.set(self.page_count / (2 * COMPACTION_PART) * PAGE_BYTES);
+        }
+        has_freed
+    }
 }
 
 impl SlabCore {
-    fn allocate_slot(&self, class: SizeClass) -> Result<ObjectSlot, MemError> {
+    fn allocate_slot(&self, length: usize) -> Result<ObjectSlot, MemError> {
         let mut arena = self.arena.borrow_mut();
-        if let Some(slot) = arena.allocate(class) {
+        if let Some(slot) = arena.allocate(length) {
             return Ok(slot);
         }
         if arena.segment_count() >= SEGMENTS_MAX {
@@ -144,7 +175,7 @@ impl SlabCore {
         }
         let extent = self.pool.core().extent(SEGMENT_PAGES)?;
         self.add_segment(&mut arena, extent);
-        Ok(arena.allocate(class).expect("an empty segment has room for any run"))
+        Ok(arena.allocate(length).expect("an empty segment has room for any object"))
     }
 
     fn add_segment(&self, arena: &mut Arena, extent: Rc<Extent>) -> u32 {
@@ -238,6 +269,7 @@ impl RangeLocked for SlabObject {
 impl Drop for SlabObject {
     fn drop(&mut self) {
         let freed = self.core.arena.borrow_mut().free(self.slot);
+        self.core.compaction_pause_bytes.update(|bytes| bytes.saturating_sub(self.length));
         for page in freed.idle_pages {
             // The page is absent if its allocation failed, and changing if it is still being freed after an earlier
             // object.

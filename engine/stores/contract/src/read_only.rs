@@ -5,8 +5,9 @@ use std::{ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 
 use crate::{
-    Capabilities, Condition, Depth, Error, FileId, LocalReads, LocalVersion, OrphanedWrite, Pages, ReadSink, Result,
-    Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, UnderStore, VersionToken,
+    Capabilities, Condition, Depth, Error, EventQueue, FileId, LocalReads, LocalVersion, OrphanedWrite, Pages,
+    ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore,
+    VersionToken,
 };
 
 /// Forwards reads to a store and refuses changes.
@@ -45,6 +46,14 @@ impl UnderStore for ReadOnly {
 
     async fn stat(&self, path: &StorePath) -> Result<Stat> {
         self.inner.stat(path).await
+    }
+
+    async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
+        self.inner.stat_by_listing(path).await
+    }
+
+    fn list_trees_from(&self, first: &StorePath) -> Option<TreePages> {
+        self.inner.list_trees_from(first)
     }
 
     fn list(&self, dir: &StorePath, after: &str) -> Pages {
@@ -115,6 +124,14 @@ impl UnderStore for ReadOnly {
 
     async fn sweep(&self, _dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport> {
         Ok(SweepReport::default())
+    }
+
+    fn key_prefix(&self) -> Option<&str> {
+        self.inner.key_prefix()
+    }
+
+    fn event_queue(&self) -> Option<&dyn EventQueue> {
+        self.inner.event_queue()
     }
 
     fn folder(&self) -> Option<crate::Folder> {

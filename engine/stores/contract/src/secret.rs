@@ -27,6 +27,7 @@ const SHOWN: &[&str] = &[
     "aws_conditional_put",
     "conditional_put",
     "aws_role_arn",
+    "events_queue",
     "aws_request_payer",
     "request_payer",
     "azure_storage_account_name",

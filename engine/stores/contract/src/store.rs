@@ -125,6 +125,9 @@ pub struct Page {
 /// The pages of a listing.
 pub type Pages = BoxStream<'static, Result<Page>>;
 
+/// For each request of [`UnderStore::list_trees_from`], the directories that it has completed, with all their entries.
+pub type TreePages = BoxStream<'static, Result<Vec<(StorePath, Vec<Entry>)>>>;
+
 /// Receives the bytes of a read.
 ///
 /// `receive` is called with consecutive offsets, from the start of the range to its end, on the thread that received
@@ -232,6 +235,40 @@ pub enum Depth {
     Recursive,
 }
 
+/// The versions that the caller of a change has just found at its paths, so that a distant store need not be asked again.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Seen {
+    /// The file to delete or rename; `None` for a directory.
+    pub source: Option<VersionToken>,
+    /// The file at the target of a rename; `None` if nothing is there.
+    pub target: Option<VersionToken>,
+}
+
+impl Seen {
+    /// A source of the other kind counts as missing: another program has put it there, and nobody has seen it.
+    fn check_kind(&self, source: &StorePath, stat: &Stat) -> Result<()> {
+        if stat.is_file() == self.source.is_some() { Ok(()) } else { Err(Error::NotFound { path: source.to_string() }) }
+    }
+}
+
+/// Two versions that certainly have the same content, because a rename has copied one to the other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MovedFile {
+    /// The rest of its path behind the source or the target: empty, or with a slash in front.
+    pub suffix: String,
+    /// Its version before the rename.
+    pub source: VersionToken,
+    /// Its metadata now. The time may be a second off.
+    pub copy: Stat,
+}
+
+/// A queue into which a store puts messages about its changes.
+#[async_trait]
+pub trait EventQueue: Send + Sync {
+    /// Waits some seconds for messages, and returns their bodies. The next call removes them from the queue.
+    async fn receive(&self) -> Result<Vec<String>>;
+}
+
 /// An open under-store. All methods can be called concurrently, inside a tokio runtime.
 #[async_trait]
 pub trait UnderStore: Send + Sync + fmt::Debug {
@@ -256,8 +293,21 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Returns the metadata of a path.
     async fn stat(&self, path: &StorePath) -> Result<Stat>;
 
+    /// The same for a path that is probably missing or a directory. An object store then needs one listing, where [`Self::stat`]
+    /// first asks for an object.
+    async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
+        self.stat(path).await
+    }
+
     /// Lists the names in a directory that come after `after` in byte order. An empty `after` lists all.
     fn list(&self, dir: &StorePath, after: &str) -> Pages;
+
+    /// Lists many directories with each request: `first`, its later siblings, and all below them. Any of them may be left out.
+    /// `None` if the store lists only one at a time.
+    fn list_trees_from(&self, first: &StorePath) -> Option<TreePages> {
+        let _ = first;
+        None
+    }
 
     /// Reads `range` of the version `token` into `sink`: all of it, or an error.
     async fn read(
@@ -282,6 +332,11 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// Creates a directory. Its parent must exist.
     async fn mkdir(&self, path: &StorePath) -> Result<()>;
+
+    /// Like [`Self::mkdir`], for a path that the caller has just found missing.
+    async fn mkdir_missing(&self, path: &StorePath) -> Result<()> {
+        self.mkdir(path).await
+    }
 
     /// Opens exactly this version for reading by io_uring. Returns `None` if the file is in no local file system: then use
     /// [`UnderStore::read`].
@@ -313,6 +368,31 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Renames a file or directory and returns the metadata of the target. The target of a directory must not exist. For
     /// stores that copy, [`Self::finish_rename`] continues after a failure.
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat>;
+
+    /// Deletes the file or directory that the caller has just seen.
+    ///
+    /// # Errors
+    /// `NotFound` or `NotADirectory` if it is of the other kind by now. A store that compares versions may report a `Conflict`.
+    async fn delete_seen(&self, path: &StorePath, seen: &Seen, depth: Depth) -> Result<()> {
+        seen.check_kind(path, &self.stat(path).await?)?;
+        if seen.source.is_some() { self.delete_file(path).await } else { self.delete_dir(path, depth).await }
+    }
+
+    /// Like [`Self::rename`], for two paths that the caller has just seen, and has checked against `condition`. Returns files that
+    /// were copied; of a large directory only a part.
+    ///
+    /// # Errors
+    /// `NotFound` if the source is of the other kind by now.
+    async fn rename_seen(
+        &self,
+        from: &StorePath,
+        to: &StorePath,
+        seen: &Seen,
+        condition: &Condition,
+    ) -> Result<Vec<MovedFile>> {
+        seen.check_kind(from, &self.stat(from).await?)?;
+        self.rename(from, to, condition).await.map(|_| Vec::new())
+    }
 
     /// Continues a rename that an earlier call began at `began_ms` (since 1970, by the clock of the store), if the store renames by copying
     /// ([`Capabilities::native_rename`]). Copies that exist are kept. What has changed in a source directory since then
@@ -355,6 +435,16 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// Finds temporary files and uploads that writes left behind, and deletes those for which `dead` returns true.
     async fn sweep(&self, dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport>;
+
+    /// The mounted prefix, without slashes at its ends, if this is an object store. Its change events name whole keys.
+    fn key_prefix(&self) -> Option<&str> {
+        None
+    }
+
+    /// The queue with the store's change events, if the mount names one.
+    fn event_queue(&self) -> Option<&dyn EventQueue> {
+        None
+    }
 
     /// The folder, if the store is one. Its path may lead to another one on each machine.
     fn folder(&self) -> Option<crate::Folder> {

@@ -69,6 +69,12 @@ impl TrafficConnector {
     pub fn last(&self) -> Option<(HttpClient, Traffic)> {
         self.last.lock().clone()
     }
+
+    /// A connector with the same settings and trust, whose requests do not count as the mount's.
+    #[must_use]
+    pub fn with_own_counters(&self) -> Self {
+        Self { trusted: self.trusted.clone(), ..Self::new(Traffic::new(self.traffic.settings().clone())) }
+    }
 }
 
 impl HttpConnector for TrafficConnector {

@@ -206,6 +206,7 @@ fn master_samples(s: &mut Samples) {
     s.answer::<Heartbeat>(
         "heartbeat",
         Ok(HeartbeatReply {
+            renamed: Vec::new(),
             has_backlog: true,
             view: Some(Box::new(view())),
             tasks: vec![
@@ -219,7 +220,7 @@ fn master_samples(s: &mut Samples) {
     );
     s.answer::<Heartbeat>(
         "heartbeat.nothing",
-        Ok(HeartbeatReply { view: None, tasks: vec![], has_backlog: false, now_ms: NOW_MS }),
+        Ok(HeartbeatReply { view: None, tasks: vec![], renamed: Vec::new(), has_backlog: false, now_ms: NOW_MS }),
         &[],
     );
 }
@@ -737,6 +738,19 @@ fn posix(s: &mut Samples) {
     s.ask("stable-ids", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![Ok(Outcome::Identified(StableId(3))), Ok(Outcome::Located(Some("/b".into())))];
     s.answer::<Batch>("stable-ids", Ok(BatchReply { results }), &[]);
+    let operations = vec![
+        Operation::OpenMoved(Box::new(OpenVersion { path: "/a".into(), version: FileKey([2; 16]), place: Place(3) })),
+        Operation::OpenIfCached("/a".into()),
+        Operation::ReportEvents { path: "/a".into(), message: "{}".into() },
+        Operation::CommittedBacklog { path: "/a".into(), until_ms: NOW_MS },
+    ];
+    s.ask("batch.distant", &Batch { first: Serial(1), operations }, &[]);
+    let renamed = vec![RenamedFile { file: FileKey([2; 16]), mount: MountId(1), path: "b".into() }];
+    s.answer::<Heartbeat>(
+        "heartbeat.renamed",
+        Ok(HeartbeatReply { view: None, tasks: vec![], renamed, has_backlog: false, now_ms: NOW_MS }),
+        &[],
+    );
 }
 
 fn objects(s: &mut Samples) {

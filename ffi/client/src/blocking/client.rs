@@ -55,9 +55,11 @@ impl Client {
         async fn mount_set(path: &str, options: Vec<(String, Secret)>, unset: Vec<String>) -> MountInfo;
         async fn mount_remove(path: &str) -> ();
         async fn mount_check(path: &str, may_write: bool) -> MountCheckup;
+        async fn report_events(path: &str, message: &str) -> ();
         async fn mounts() -> Vec<MountInfo>;
 
         async fn load_missing(path: &str) -> ();
+        async fn wait_for_commit(path: &str) -> ();
         async fn start_persist(path: &str) -> BacklogInfo;
         async fn persist(path: &str) -> ();
         async fn persist_with_progress(path: &str, on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>) -> ();

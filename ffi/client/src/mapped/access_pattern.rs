@@ -19,10 +19,14 @@ const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 
 /// Reads from which on a small file is worth a page of its own.
 const SMALL_FILE_READS_MIN: u32 = 256;
+/// Workers give larger files pages of their own anyway.
+const SHARED_BYTES_MAX: u64 = 8 << 20;
 
-/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to one of its own.
+/// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of its own.
 pub(super) fn wastes_memory(file_bytes: u64, reads: u32) -> bool {
-    file_bytes + file_bytes / 10 < PAGE_BYTES as u64 && reads < SMALL_FILE_READS_MIN
+    file_bytes < SHARED_BYTES_MAX
+        && file_bytes + file_bytes / 10 < file_bytes.next_multiple_of(PAGE_BYTES as u64)
+        && reads < SMALL_FILE_READS_MIN
 }
 
 /// Detects sequential reads. Two threads that read through the same handle can hide each other's sequence, which only

@@ -15,6 +15,12 @@ use std::time::{Duration, Instant};
 
 /// How long a client asks for no lease on a directory after a refusal.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many opens in a directory have found their answers expired, each further one renews [`RENEWALS_MAX`] others.
+const EXPIRED_OPENS_MIN: u32 = 8;
+/// A large directory needs more of them, because all its answers are searched.
+const ANSWERS_PER_EXPIRED_OPEN: usize = 256;
+/// With their leases, as many as a master answers without a change of thread.
+const RENEWALS_MAX: usize = 32;
 
 /// A read of metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +90,9 @@ struct Directory {
     /// With the end of their validity, by [`key`].
     answers: HashMap<String, (Answer, Instant)>,
     refused_until: Option<Instant>,
+    expired_opens: u32,
+    /// Names of files that are still to be renewed.
+    expired: Vec<String>,
 }
 
 /// The directory whose lease covers a query, and its key there. No entry is named `.` or has an empty name.
@@ -130,6 +139,28 @@ impl MetadataCache {
             }
         }
         Lookup::Miss(Ticket { generation: self.generation, asked_at: now })
+    }
+
+    /// After an open has missed: other files of its directory that are worth opening again, because their reader seems to be back.
+    pub(super) fn take_expired_siblings(&mut self, path: &NamespacePath, ticket: Ticket) -> Option<Vec<NamespacePath>> {
+        let (parent, name) = key(Query::Open, path);
+        let Directory { answers, expired_opens, expired, .. } = self.directories.get_mut(parent)?;
+        let is_expired =
+            |name: &str| matches!(answers.get(name), Some((Answer::Opened(_), until)) if *until <= ticket.asked_at);
+        if !is_expired(name) {
+            return None;
+        }
+        *expired_opens += u32::from(expired.is_empty());
+        if *expired_opens >= EXPIRED_OPENS_MIN.max((answers.len() / ANSWERS_PER_EXPIRED_OPEN) as u32) {
+            (*expired_opens, *expired) = (0, answers.keys().filter(|name| is_expired(name)).cloned().collect());
+        }
+        let (parent, names) = (path.parent()?, core::iter::from_fn(|| expired.pop()));
+        let paths: Vec<_> = names
+            .filter(|it| it != name && is_expired(it))
+            .take(RENEWALS_MAX)
+            .flat_map(|it| parent.join(&it))
+            .collect();
+        (!paths.is_empty()).then_some(paths)
     }
 
     /// Records the master's reply after a miss: an answer with its lease, or `None` if the lease was refused.
@@ -271,7 +302,7 @@ impl MetadataCache {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use citius_wire::Status;
+    use citius_wire::{EntryKind, Epoch, FileKey, MountId, Persistence, Place, Properties, ReadType, Status};
 
     const GRANT: LeaseGrant = LeaseGrant { session: SessionId(1), valid_ms: 30_000 };
 
@@ -320,6 +351,57 @@ mod tests {
             let recalls = Recalls { count: poll.acknowledged + recalled.len() as u64, directories };
             self.cache.on_recalls(poll, self.now..self.now, Some(recalls));
         }
+    }
+
+    fn opened(path: &NamespacePath) -> Answer {
+        let info = FileInfo {
+            path: path.to_string(),
+            kind: EntryKind::File,
+            length: 1,
+            modified_ms: 0,
+            version: FileKey([1; 16]),
+            persistence: Persistence::Persisted,
+            block_bytes: 1 << 20,
+            mount: MountId(1),
+            is_mount: false,
+            attributes: None,
+        };
+        let opened = Opened {
+            info,
+            place: Place(0),
+            epoch: Epoch(1),
+            capability: Vec::new(),
+            expires_ms: u64::MAX,
+            read_type: ReadType::Cache,
+            properties: Properties::default(),
+            may_prefetch: false,
+        };
+        Answer::Opened(opened.into())
+    }
+
+    #[test]
+    fn a_reader_that_returns_renews_its_expired_opens_in_batches() {
+        let mut rig = Rig::new();
+        rig.cache.size_max = 1000;
+        let mut read = |pause: u64, files: u32| {
+            rig.now += Duration::from_secs(pause);
+            let (mut misses, mut renewed) = (0, 0);
+            for path in (0..files).map(|number| NamespacePath::parse(&format!("/d/{number}")).unwrap()) {
+                rig.cache.on_recalls(
+                    RecallPoll { session: GRANT.session, acknowledged: 0, is_renewal: true, can_wait: false },
+                    rig.now..rig.now,
+                    Some(Recalls { count: 0, directories: Some(Vec::new()) }),
+                );
+                let Lookup::Miss(ticket) = rig.cache.look_up(Query::Open, &path, rig.now) else { continue };
+                let siblings = rig.cache.take_expired_siblings(&path, ticket).unwrap_or_default();
+                (misses, renewed) = (misses + 1, renewed + siblings.len());
+                for path in siblings.iter().chain([&path]) {
+                    rig.cache.record(Query::Open, path, ticket, Some((GRANT, opened(path))));
+                }
+            }
+            (misses, renewed)
+        };
+        assert_eq!([read(0, 337), read(60, 337), read(60, 5)], [(337, 0), (17, 320), (5, 0)]);
     }
 
     #[test]

@@ -9,8 +9,7 @@ use crate::error::Error;
 use crate::stats::add;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, Usage};
 use citius_wire::{
-    Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, RECALL_POLL_INTERVAL, RecallPoll, SESSION_TERM,
-    Serial, Status,
+    Batch, Failure, LeaseGrant, NamespacePath, Operation, Outcome, RECALL_POLL_INTERVAL, SESSION_TERM, Serial, Status,
 };
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -73,6 +72,10 @@ impl ClientInner {
         operation: Operation,
         ticket: Ticket,
     ) -> Result<Outcome, Error> {
+        let expired = self.metadata.lock().take_expired_siblings(path, ticket);
+        if let Some(paths) = expired {
+            self.renew_opens(&paths, ticket).await;
+        }
         let lease = Operation::Lease { path: path.to_string(), is_listing: false };
         let batch = Batch { first: self.reserve_serials(0), operations: vec![lease, operation] };
         let mut grant = None;
@@ -88,6 +91,27 @@ impl ClientInner {
         };
         self.metadata.lock().record(query, path, ticket, grant.zip(Some(answer)));
         result
+    }
+
+    /// Opens files again for the cache, as far as the master need not ask their store. Failures are left to their readers.
+    async fn renew_opens(&self, paths: &[NamespacePath], ticket: Ticket) -> Option<()> {
+        let pair = |path: &NamespacePath| {
+            [Operation::Lease { path: path.to_string(), is_listing: false }, Operation::OpenIfCached(path.to_string())]
+        };
+        let mut results =
+            send_once(&self.masters, paths.iter().flat_map(pair).collect(), self.deadline().at_most(SESSION_TERM))
+                .await?
+                .into_iter();
+        let mut cache = self.metadata.lock();
+        for path in paths {
+            match (results.next()?, results.next()?) {
+                (Ok(Outcome::Lease(Some(grant))), Ok(Outcome::Opened(opened))) => {
+                    cache.record(Query::Open, path, ticket, Some((grant, Answer::Opened(opened.into()))));
+                }
+                _ => cache.forget_open(path),
+            }
+        }
+        Some(())
     }
 
     /// Asks for the lease of a listing that has missed the cache.
@@ -112,7 +136,9 @@ async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, r
     loop {
         let sent_at = runtime.lease_time();
         let Some(poll) = cache.lock().next_poll(sent_at) else { return };
-        let recalls = match send_poll(&masters, poll, Deadline::on(runtime, SESSION_TERM)).await {
+        let results =
+            send_once(&masters, vec![Operation::PollRecalls(poll)], Deadline::on(runtime, SESSION_TERM)).await;
+        let recalls = match results.and_then(|mut results| results.pop()) {
             Some(Ok(Outcome::Recalls(recalls))) => Some(recalls),
             Some(Err(failure)) if failure.status == Status::NotFound => None,
             _ => {
@@ -126,8 +152,13 @@ async fn poll_recalls(cache: Arc<Mutex<MetadataCache>>, masters: Arc<Masters>, r
     }
 }
 
-async fn send_poll(masters: &Masters, poll: RecallPoll, deadline: Deadline) -> Option<Result<Outcome, Failure>> {
-    let batch = Batch { first: Serial(0), operations: vec![Operation::PollRecalls(poll)] };
+/// Sends reads without a retry.
+async fn send_once(
+    masters: &Masters,
+    operations: Vec<Operation>,
+    deadline: Deadline,
+) -> Option<Vec<Result<Outcome, Failure>>> {
+    let batch = Batch { first: Serial(0), operations };
     let mut leader = masters.checkout(Usage::Small, deadline).await.ok()?;
-    deadline.limit(masters.call(&mut leader, &batch)).await.ok()?.results.pop()
+    deadline.limit(masters.call(&mut leader, &batch)).await.ok().map(|reply| reply.results)
 }

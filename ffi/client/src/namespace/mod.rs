@@ -241,6 +241,20 @@ impl AsyncClient {
         results
     }
 
+    /// Passes on a message with change events of the object store at a mount, in its own JSON. Returns when no client has the old
+    /// metadata of these objects any more.
+    ///
+    /// # Errors
+    /// `NotFound` if the path is no mount; `InvalidArgument` for another kind of store or of message.
+    pub async fn report_events(&self, path: &str, message: &str) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(
+            Operation::ReportEvents { path: path.to_string(), message: message.to_owned() },
+            &path,
+        )
+        .await
+    }
+
     async fn execute(&self, operation: Operation, path: &NamespacePath) -> Result<Outcome, Error> {
         self.0.execute(operation, self.0.deadline()).await.map_err(|error| error.with_path(path))
     }

@@ -1,4 +1,4 @@
-//! Finds the sequences in which a file is read, and keeps twice as much ahead of each as it has read. Pure.
+//! Finds the sequences in which a file is read, and fetches the further ahead of each, the more it has read. Pure.
 //!
 //! A shard sees only the reads of its own blocks, and the requests of a POSIX mount overtake each other, so workers miss them.
 

@@ -201,7 +201,7 @@ impl Attempt<'_> {
         if requests.iter().any(|tracked| tracked.request.needs_handle()) {
             // A worker answers this at once, unless it hangs.
             let at_once = deadline.at_most(self.client.config.connect_timeout);
-            handle = at_once.limit(channel.attach(self.version.key(), Access::Read, capability)).await?;
+            handle = at_once.limit(channel.attach(self.version.handle_key(), Access::Read, capability)).await?;
         }
         let (first_id, mut sent, mut oldest_in_flight) = (channel.request_id_next(), 0, 0);
         for answered in 0..requests.len() {
@@ -233,7 +233,7 @@ impl Attempt<'_> {
                 Err(Fault::Corrupt { .. }) if tracked.request.prepare_refetch() => add(&self.client.stats.refetches, 1),
                 Err(fault) if fault.is_answer() => {
                     if fault.status() == Status::CapabilityExpired {
-                        channel.forget(self.version.key());
+                        channel.forget(self.version.handle_key());
                     }
                     add(&self.client.stats.wrong_epochs, (fault.status() == Status::WrongEpoch).into());
                     self.outcome.lock().record(fault, channel.peer(), false);

@@ -26,9 +26,7 @@ use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
 use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::SECTOR_BYTES;
-use citius_wire::{
-    FileInfo, FileKey, LoadReason, NamespacePath, Persistence, ReadMode, ReadType, ResidentBlock, Status, WorkerId,
-};
+use citius_wire::{FileInfo, FileKey, LoadReason, NamespacePath, ReadMode, ReadType, ResidentBlock, Status, WorkerId};
 use core::fmt;
 use core::ops::Range;
 use core::sync::atomic::Ordering;
@@ -401,7 +399,7 @@ impl FileState {
             }
             let deadline = retry.deadline();
             match error.status() {
-                _ if self.follow_persisted(version, &error, deadline).await => Ok(()),
+                _ if self.follow(version, &error, retry).await => Ok(()),
                 Status::VersionChanged => self.reopen(version, error, retry).await,
                 Status::DataLost => self.replace_lost_version(version, error, deadline).await,
                 // The ring of an unpersisted file ends with that file, which may only have been replaced.
@@ -448,18 +446,27 @@ impl FileState {
         version.replacement.get().is_some()
     }
 
-    /// Continues with the persisted or recomputed version of a file, if that is why reading `version` failed. The bytes are
+    /// Continues with the persisted, recomputed or renamed version of a file, if that is why reading `version` failed. The bytes are
     /// the same, so a pinned version is replaced too.
-    async fn follow_persisted(&self, version: &Version, error: &Error, deadline: Deadline) -> bool {
-        let is_missing = matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound);
-        if !is_missing || version.info.persistence == Persistence::Persisted {
+    async fn follow(&self, version: &Version, error: &Error, retry: &mut Retry<'_>) -> bool {
+        if !matches!(error.status(), Status::DataLost | Status::VersionChanged | Status::NotFound) {
             return false;
         }
-        version.replacement.get().is_some()
-            || version
-                .open_persisted(&self.client, deadline)
-                .await
-                .is_some_and(|next| self.replace(version, next, true))
+        if version.replacement.get().is_some() {
+            return true;
+        }
+        if let Some(next) = version.open_persisted(&self.client, retry.deadline()).await {
+            return self.replace(version, next, true);
+        }
+        match version.open_moved(&self.client, retry.deadline()).await {
+            // The read may have shared the fetch of a reader that still had the old path. The store must confirm that.
+            Some(next) if (next.handle_key(), &next.path) == (version.handle_key(), &version.path) => {
+                self.client.stale_versions.insert(&version.path, version.key());
+                let stored = Version::open(&self.client, &version.path, retry.deadline()).await;
+                stored.is_ok_and(|stored| stored.key() == version.key()) && retry.wait(error.clone()).await.is_ok()
+            }
+            next => next.is_some_and(|next| self.replace(version, next, true)),
+        }
     }
 
     /// Opens the path again and makes the result the current version, unless `version` is pinned.

@@ -9,8 +9,8 @@ use crate::stats::add;
 use citius_rpc::Deadline;
 use citius_wire::units::{block_count, block_length, is_block_bytes};
 use citius_wire::{
-    EntryKind, Epoch, FileInfo, FileKey, NamespacePath, Opened, Operation, Outcome, Persistence, Place, Properties,
-    ReadType, Status, WorkerId,
+    EntryKind, Epoch, FileInfo, FileKey, NamespacePath, OpenVersion, Opened, Operation, Outcome, Persistence, Place,
+    Properties, ReadType, Status, WorkerId,
 };
 use core::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
@@ -101,6 +101,11 @@ impl Version {
         self.info.version
     }
 
+    /// Names its capability on a connection. A renamed file changes its place when the master forgets the rename.
+    pub(crate) fn handle_key(&self) -> FileKey {
+        FileKey((u128::from_le_bytes(self.key().0) ^ u128::from(self.place.0)).to_le_bytes())
+    }
+
     pub(crate) fn place(&self) -> Place {
         self.place
     }
@@ -158,12 +163,24 @@ impl Version {
     /// Opens the path again, and returns the result if it is this file after it was persisted, recomputed or copied to
     /// other workers.
     pub(crate) async fn open_persisted(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
+        if self.info.persistence == Persistence::Persisted {
+            return None;
+        }
         // First, because this waits for a recomputation. The recomputed file may then be persisted at any moment.
         let next = Self::open(client, &self.path, deadline).await.ok()?;
         if next.key() == self.key() {
             return (self.info.persistence == Persistence::MemoryOnly && !next.is_in_memory_only()).then_some(next);
         }
         is_same_content(client, self.key(), next.key(), deadline).await.then_some(next)
+    }
+
+    /// Opens this file where a rename has put it.
+    pub(crate) async fn open_moved(&self, client: &ClientInner, deadline: Deadline) -> Option<Self> {
+        let open = OpenVersion { path: self.path.to_string(), version: self.key(), place: self.place };
+        let Ok(Outcome::Opened(opened)) = client.execute(Operation::OpenMoved(Box::new(open)), deadline).await else {
+            return None;
+        };
+        Self::from_opened(client, &NamespacePath::parse(&opened.info.path).ok()?, *opened).ok()
     }
 
     /// Opens the path again to replace `used`, unless another reader has done so.
@@ -175,7 +192,7 @@ impl Version {
             return Ok(());
         }
         let opened = open_at_master(client, &self.path, deadline).await?;
-        if opened.info.version != self.key() {
+        if (opened.info.version, opened.place) != (self.key(), self.place) {
             return Err(version_changed(&self.path));
         }
         add(&client.stats.reopens, 1);

@@ -3,7 +3,7 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::namespace::parse_path;
-use citius_wire::{BacklogInfo, ExitCode, NamespacePath, Operation, Outcome};
+use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome};
 use std::time::Duration;
 
 /// How often the master is asked for the files that are left.
@@ -19,7 +19,7 @@ impl AsyncClient {
         let path = parse_path(path)?;
         let persist = Operation::Persist { path: path.to_string() };
         self.0.execute(persist, self.0.deadline()).await.map_err(|error| error.with_path(&path))?;
-        self.backlog(&path, u64::MAX).await
+        self.backlog(Operation::Backlog { path: path.to_string(), until_ms: u64::MAX }).await
     }
 
     /// As [`AsyncClient::start_persist`], and waits until these files and the pending `async-through` files there are in
@@ -42,15 +42,34 @@ impl AsyncClient {
     pub async fn persist_with_progress(
         &self,
         path: &str,
+        on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let query = |until_ms| Operation::Backlog { path: path.to_owned(), until_ms };
+        self.wait_for_backlog(self.start_persist(path).await?, query, on_progress).await
+    }
+
+    /// Waits until the output that jobs have committed to a directory is in its under-store. Unlike [`AsyncClient::persist`], it leaves
+    /// alone `must-cache` files, and what other jobs still have in their staging directories.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::persist`].
+    pub async fn wait_for_commit(&self, path: &str) -> Result<(), Error> {
+        let query = |until_ms| Operation::CommittedBacklog { path: path.to_owned(), until_ms };
+        self.wait_for_backlog(self.backlog(query(u64::MAX)).await?, query, |_| Ok(())).await
+    }
+
+    async fn wait_for_backlog(
+        &self,
+        mut left: BacklogInfo,
+        query: impl Fn(u64) -> Operation,
         mut on_progress: impl FnMut(&BacklogInfo) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut left = self.start_persist(path).await?;
         on_progress(&left)?;
-        let (path, until_ms) = (parse_path(path)?, left.now_ms);
+        let until_ms = left.now_ms;
         let mut deadline = self.0.deadline();
         while left.files > 0 {
             self.0.config.runtime.sleep(POLL_INTERVAL).await;
-            let latest = self.backlog(&path, until_ms).await?;
+            let latest = self.backlog(query(until_ms)).await?;
             let before = core::mem::replace(&mut left, latest);
             on_progress(&left)?;
             match left.failure.take().filter(|_| left.files >= before.files) {
@@ -70,8 +89,8 @@ impl AsyncClient {
         Ok(())
     }
 
-    async fn backlog(&self, path: &NamespacePath, until_ms: u64) -> Result<BacklogInfo, Error> {
-        match self.0.execute(Operation::Backlog { path: path.to_string(), until_ms }, self.0.deadline()).await? {
+    async fn backlog(&self, query: Operation) -> Result<BacklogInfo, Error> {
+        match self.0.execute(query, self.0.deadline()).await? {
             Outcome::Backlog(backlog) => Ok(*backlog),
             _ => Err(self.0.protocol_error("its reply does not hold a backlog")),
         }

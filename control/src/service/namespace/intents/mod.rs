@@ -23,9 +23,11 @@ use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Error as StoreError, Fence, Lease, StorePath, UnderStore};
 use citius_wire::{Failure, NamespacePath, Status};
 
-use self::store_change::{ChangedScope, StoreChange, mkdir_all};
+use self::store_change::{ChangedScope, StoreChange, mkdir_all_missing};
 use super::join::join_bounded;
 use super::locks::{LockGuard, LockRequest, LockScope};
+use super::renamed::RenameStart;
+use crate::metadata_cache::FoundFile;
 use crate::service::mounts::table::Mounted;
 use crate::service::{FaultPoint, Service, failure};
 use crate::state::{Action, Change, Command, Intent, IntentId};
@@ -152,13 +154,13 @@ impl Service {
         })
     }
 
-    /// Creates a directory and its missing parents without an intent: a crash leaves at most empty directories.
-    pub(crate) async fn make_directories(
+    /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty directories.
+    pub(crate) async fn make_missing_directory(
         &self,
         store: &dyn UnderStore,
         path: &StorePath,
     ) -> citius_understore::Result<()> {
-        let made = self.fence().run(mkdir_all(store, path)).await;
+        let made = self.fence().run(mkdir_all_missing(store, path)).await;
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }
 
@@ -190,9 +192,11 @@ impl Service {
         // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing };
+        let (mut copied, began) =
+            (Vec::new(), RenameStart { at_ms: self.now_ms(), events: mounted.events.lock().count });
         let attempt = async {
             match progress {
-                Progress::New => return change.act().await,
+                Progress::New => return change.act(&mut copied).await,
                 Progress::Interrupted => {}
                 Progress::Inherited => self.expect_inherited_requests(fence, &*store),
             }
@@ -206,7 +210,13 @@ impl Service {
         let Some(outcome) = fence.run(attempt).await else {
             return self.retry_later(&intent, &Failure::new(Status::NotLeader, "this master no longer leads"), 0);
         };
-        self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
+        let known = self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
+        if let (Action::Rename { .. }, Ok(ChangedScope::Name | ChangedScope::Tree), false) =
+            (&intent.action, &outcome, intent.moves_overlay_file)
+        {
+            self.note_renamed_files(&mounted, &intent, &known);
+            self.note_copied_files(&mounted, &intent, &copied, began);
+        }
         if matches!(outcome, Ok(ChangedScope::Tree)) {
             self.follow_hidden_versions(&mounted, &intent).await;
         }
@@ -246,15 +256,19 @@ impl Service {
         Attempt::Retry(unknown_result(failure))
     }
 
-    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`.
-    fn invalidate_cache(&self, intent: &Intent, is_tree: bool) {
+    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. Returns the files that it had there.
+    fn invalidate_cache(&self, intent: &Intent, is_tree: bool) -> Vec<(String, FoundFile)> {
+        let source = self.namespace.cache.last(intent.mount, &intent.store_path);
+        let mut files =
+            Vec::from_iter(source.and_then(|found| Some((intent.store_path.clone(), found.file()?.clone()))));
         let second = matches!(intent.action, Action::Rename { .. }).then_some(&intent.store_path_to);
         for path in std::iter::once(&intent.store_path).chain(second) {
             if is_tree {
-                self.namespace.cache.changed_under(intent.mount, path);
+                files.extend(self.namespace.cache.changed_under(intent.mount, path));
             }
             self.record_change(intent.mount, path, None);
         }
+        files
     }
 }
 

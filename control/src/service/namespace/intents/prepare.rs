@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use citius_understore::Error as StoreError;
 use citius_wire::{Failure, MountId, NamespacePath, Status};
-use futures::StreamExt;
+use futures::{StreamExt, future::join};
 
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
-use crate::service::namespace::resolve::{PathEntry, ResolvedPath, not_found, parse_store_path};
+use crate::service::namespace::resolve::{Likely, PathEntry, ResolvedPath, not_found, parse_store_path};
 use crate::service::write::conditions::check_replaceable;
 use crate::service::{Service, failure};
 use crate::state::{Action, Change, PriorVersions};
@@ -65,15 +65,19 @@ impl Service {
         overwrite: bool,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
-        let source = self.resolve_uncached(from).await?;
+        let (source, target) =
+            Box::pin(join(self.resolve_uncached(from), self.resolve_likely(to, Likely::DirectoryOrNothing))).await;
+        let source = source?;
         let is_directory = match source.entry {
             PathEntry::Missing => return Err(not_found(from)),
             PathEntry::Directory { .. } => true,
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => false,
         };
-        let target = self.resolve_uncached(to).await?;
+        let target = target?;
         if target.mounted.id == source.mounted.id && from != to {
             match target.entry {
+                // The source proves the directories above it.
+                PathEntry::Missing if to.parent().is_some_and(|parent| *from != parent && from.is_under(&parent)) => {}
                 PathEntry::Missing => self.check_parent(to, None, batch_cache).await?,
                 PathEntry::Directory { .. } => {
                     return Err(Failure::new(

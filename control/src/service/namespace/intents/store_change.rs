@@ -1,7 +1,8 @@
 //! The requests of an intent to its under-store, and how to find out what they have done after an interruption.
 
 use citius_understore::{
-    Condition, Depth, Error as StoreError, Kind, Settled, StagedRecord, Stat, StorePath, UnderStore,
+    Condition, Depth, Error as StoreError, Kind, MovedFile, Seen, Settled, StagedRecord, Stat, StorePath, UnderStore,
+    VersionToken,
 };
 
 use crate::state::{Action, Intent};
@@ -43,46 +44,40 @@ pub(super) struct StoreChange<'a> {
 }
 
 impl StoreChange<'_> {
-    /// Carries out the intent for the first time.
-    pub(super) async fn act(self) -> StoreResult {
+    /// Carries out the intent for the first time, and puts the files that it has copied into `copied`.
+    pub(super) async fn act(self, copied: &mut Vec<MovedFile>) -> StoreResult {
         let Self { store, intent, at, to, may_be_missing } = self;
+        let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
+        let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
+        let scope = if seen.source.is_some() { ChangedScope::Name } else { ChangedScope::Tree };
         match &intent.action {
             Action::Put { record, .. } => settle_put(store, record).await,
             Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
-            Action::Mkdir { parents: false, .. } => store.mkdir(at).await.map(|()| ChangedScope::Name),
+            Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
             Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
                 delete_hidden(store, at, intent.versions.source.as_deref()).await
             }
-            Action::Delete { recursive, .. } => match self.delete(*recursive).await {
-                // The path existed only in the state, or another program deleted it first. Nothing is left below it either.
-                Err(error) if is_missing(&error) => Ok(ChangedScope::Name),
-                deleted => deleted,
-            },
-            Action::Rename { overwrite, .. } => match self.source_kind().await {
+            Action::Delete { recursive, .. } => {
+                match store.delete_seen(at, &seen, if *recursive { Depth::Recursive } else { Depth::Empty }).await {
+                    // The path existed only in the state, or another program deleted it first. Nothing is left below it either.
+                    Err(error) if is_missing(&error) => Ok(ChangedScope::Name),
+                    deleted => deleted.map(|()| scope),
+                }
+            }
+            Action::Rename { overwrite, .. } => {
                 // A directory replaces nothing, so what is at its target by now is another program's.
-                Ok(kind) => rename(store, at, to, *overwrite && kind == Kind::File).await,
-                Err(error) if may_be_missing && is_missing(&error) => Ok(ChangedScope::Tree),
-                Err(error) => Err(error),
-            },
+                let condition =
+                    if *overwrite && seen.source.is_some() { Condition::Any } else { Condition::MustNotExist };
+                match store.rename_seen(at, to, &seen, &condition).await {
+                    Err(error)
+                        if may_be_missing
+                            && is_missing(&error)
+                            && find(store, at).await?.is_none_or(|it| it.is_file()) => {}
+                    renamed => *copied = renamed?,
+                }
+                Ok(scope)
+            }
         }
-    }
-
-    /// Whether the source is a file or a directory. It counts as missing if it is not what was resolved: a file of another
-    /// program may be in the place of a directory that only the state has, and nobody has seen it.
-    async fn source_kind(self) -> citius_understore::Result<Kind> {
-        let stat = self.store.stat(self.at).await?;
-        if stat.is_file() != self.intent.versions.source.is_some() {
-            return Err(StoreError::NotFound { path: self.at.to_string() });
-        }
-        Ok(stat.kind)
-    }
-
-    async fn delete(self, recursive: bool) -> StoreResult {
-        if self.source_kind().await? == Kind::File {
-            return self.store.delete_file(self.at).await.map(|()| ChangedScope::Name);
-        }
-        let depth = if recursive { Depth::Recursive } else { Depth::Empty };
-        self.store.delete_dir(self.at, depth).await.map(|()| ChangedScope::Tree)
     }
 
     /// Finds out what became of an intent that was interrupted, by a crash or because the store did not answer. Nothing is
@@ -164,33 +159,37 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
 
 /// Creates a directory and its missing parents. Idempotent; a failure leaves at most some empty directories.
 pub(super) async fn mkdir_all(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
-    let mut missing = Vec::new();
-    let mut next = Some(path.clone());
-    while let Some(path) = next.filter(|path| !path.is_root()) {
-        match store.stat(&path).await {
-            Ok(stat) if stat.kind == Kind::Dir => break,
-            Ok(_) => return Err(StoreError::NotADirectory { path: path.to_string() }),
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error),
-        }
-        next = path.parent();
-        missing.push(path);
+    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path).await }
+}
+
+/// The same for a directory that was just found missing.
+pub(super) async fn mkdir_all_missing(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
+    let mut missing = vec![path.clone()];
+    while let Some(parent) = missing.last().and_then(StorePath::parent)
+        && !is_directory(store, &parent).await?
+    {
+        missing.push(parent);
     }
     for path in missing.iter().rev() {
-        match store.mkdir(path).await {
-            Err(error) if is_existing_directory(store, path, &error).await? => {}
+        match store.mkdir_missing(path).await {
+            Err(StoreError::AlreadyExists { .. }) if is_directory(store, path).await? => {}
             other => other?,
         }
     }
     Ok(())
 }
 
-async fn is_existing_directory(
-    store: &dyn UnderStore,
-    path: &StorePath,
-    error: &StoreError,
-) -> citius_understore::Result<bool> {
-    Ok(matches!(error, StoreError::AlreadyExists { .. }) && store.stat(path).await?.kind == Kind::Dir)
+/// `false` if nothing is there, and an error for a file.
+async fn is_directory(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<bool> {
+    if path.is_root() {
+        return Ok(true);
+    }
+    match store.stat_by_listing(path).await {
+        Ok(stat) if stat.kind == Kind::Dir => Ok(true),
+        Ok(_) => Err(StoreError::NotADirectory { path: path.to_string() }),
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Deletes the version that a file in memory hides, which must not reappear. Anything else at the path is another program's.
@@ -203,12 +202,6 @@ async fn delete_hidden(store: &dyn UnderStore, path: &StorePath, hidden: Option<
         return Err(error);
     }
     Ok(ChangedScope::Name)
-}
-
-async fn rename(store: &dyn UnderStore, from: &StorePath, to: &StorePath, overwrite: bool) -> StoreResult {
-    let condition = if overwrite { Condition::Any } else { Condition::MustNotExist };
-    let moved = store.rename(from, to, &condition).await?;
-    Ok(if moved.is_file() { ChangedScope::Name } else { ChangedScope::Tree })
 }
 
 fn is_missing(error: &StoreError) -> bool {
@@ -261,8 +254,11 @@ mod tests {
         let (store, intent) = (Bucket::default().mount(""), intent(rename_action(), PriorVersions::default()));
         let (at, to) = paths(&intent);
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
-        assert!(matches!(change.act().await, Err(StoreError::NotFound { .. })));
-        assert_eq!(StoreChange { may_be_missing: true, ..change }.act().await.unwrap(), ChangedScope::Tree);
+        assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::NotFound { .. })));
+        assert_eq!(
+            StoreChange { may_be_missing: true, ..change }.act(&mut Vec::new()).await.unwrap(),
+            ChangedScope::Tree
+        );
     }
 
     /// `rm -r` and `mv` of a directory with pending files once took the file that another program had put at its path.
@@ -273,7 +269,7 @@ mod tests {
             bucket.put_object("from", "theirs");
             let (store, (at, to)) = (bucket.mount(""), paths(&intent));
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true }
-                .act()
+                .act(&mut Vec::new())
                 .await
                 .unwrap();
             assert_eq!(bucket.all_keys(), ["from"]);
@@ -288,7 +284,7 @@ mod tests {
         bucket.put_object("to/f", "theirs");
         let (store, (at, to)) = (bucket.mount(""), paths(&intent));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
-        assert!(matches!(change.act().await, Err(StoreError::AlreadyExists { .. })));
+        assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }
 

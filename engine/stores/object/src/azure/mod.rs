@@ -84,7 +84,7 @@ use self::{
 };
 use crate::object::{
     Content, Digest, DigestKind, DirectoryMarker, Head, Keys, ListQuery, ListStart, MD5_READ_BYTES_MAX, NewObject,
-    Object, Properties, Protocol, ReadRange, Rules, UploadFencing, Uploads, UploadsStart, version_text,
+    Object, Properties, Protocol, ReadRange, Rules, UploadFencing, Uploads, UploadsStart, replaced_copy, version_text,
 };
 use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result, report_progress};
@@ -121,6 +121,7 @@ const RULES: Rules = Rules {
     directory_marker: DirectoryMarker::WithoutSlash,
     copies_parts: false,
     expires_uploads: true,
+    is_consistent: true,
 };
 
 /// Headers for the checksum of content.
@@ -409,11 +410,11 @@ impl Protocol for Azure {
             vec![("x-ms-copy-source", source.as_str()), ("x-ms-source-if-match", object.version.as_str())];
         headers.extend(properties.headers().chain(condition_header(condition)));
         let mut was_pending = false;
-        loop {
+        let begun = loop {
             let request = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
             let answer = self.client.send(&request).await?;
             let answer = if was_pending { answer.of_several() } else { answer };
-            let Some(failure) = Failure::of(&answer) else { break };
+            let Some(failure) = Failure::of(&answer) else { break answer };
             match (failure.status.as_u16(), failure.code.as_str()) {
                 // A copy from a cancelled call is still in progress. It writes the same content, or content of another
                 // writer.
@@ -432,8 +433,12 @@ impl Protocol for Azure {
                 _ if is_condition_failure(&failure) => return Err(Error::VersionChanged { path: from.to_owned() }),
                 _ => return Err(self.client.to_error(from, &failure)),
             }
+        };
+        let ended = self.wait_for_copy(to, deadline).await?;
+        if ended.header("x-ms-copy-id") != begun.header("x-ms-copy-id") {
+            return Err(replaced_copy(to));
         }
-        parse_object(to, &self.wait_for_copy(to, deadline).await?)
+        parse_object(to, &ended)
     }
 
     async fn begin_upload(&self, _key: &str, &NewObject { file_id, .. }: &NewObject) -> Result<String> {
@@ -522,6 +527,7 @@ fn parse_object(key: &str, answer: &BufferedResponse) -> Result<Object> {
         len: len.ok_or_else(|| Error::store(key, "the store sent no length"))?,
         version: answer.header("etag").unwrap_or_default().to_owned(),
         mtime_ms: answer.header("last-modified").map_or(0, http_time_ms),
+        properties: None,
     })
 }
 

@@ -133,6 +133,7 @@ impl From<ListAnswer> for Keys {
                     len: blob.properties.content_length,
                     version: quoted(&blob.properties.etag),
                     mtime_ms: http_time_ms(&blob.properties.last_modified),
+                    properties: None,
                 };
                 let name = blob.name.read().map(|name| match is_directory && !name.ends_with('/') {
                     true => name + "/",

@@ -60,7 +60,7 @@ impl Inner {
     }
 }
 
-fn name_of(key: &Key) -> &str {
+pub(super) fn name_of(key: &Key) -> &str {
     match &key.name {
         Ok(name) | Err(name) => name,
     }
@@ -86,15 +86,7 @@ struct Listing {
 /// Keys of names behind `after` are also behind the key `after` itself, because they are the name, or the name and a
 /// slash. A listing that starts at that key therefore misses nothing. It may return names that are not wanted.
 pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
-    let state = match inner.dir_key(&dir) {
-        Ok(prefix) => {
-            let next = if after.is_empty() { ListStart::First } else { ListStart::After(format!("{prefix}{after}")) };
-            let (order, refused) = (NameOrder::default(), VecDeque::new());
-            Ok(Listing { inner, dir, prefix, after, order, refused, next: Some(next), has_entries: false })
-        }
-        Err(error) => Err(error),
-    };
-    stream::try_unfold(Some(state), |state| async move {
+    stream::try_unfold(Some(Listing::new(inner, dir, after)), |state| async move {
         let Some(state) = state else { return Ok(None) };
         let mut listing = state?;
         let page = listing.page().await?;
@@ -103,7 +95,27 @@ pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
     .boxed()
 }
 
+/// The entries of a directory whose keys and common prefixes are all known; `None` if one of them cannot be served.
+pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<Key>) -> Option<Vec<Entry>> {
+    let (mut listing, mut entries) =
+        (Listing { next: None, ..Listing::new(inner, dir, String::new()).ok()? }, Vec::new());
+    keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+    keys.into_iter().for_each(|key| listing.add(key));
+    listing.order.finish();
+    while let Some(page) = listing.page().await.ok()? {
+        entries.extend(page.refused.is_empty().then_some(page.entries)?);
+    }
+    Some(entries)
+}
+
 impl Listing {
+    fn new(inner: Arc<Inner>, dir: StorePath, after: String) -> Result<Self> {
+        let prefix = inner.dir_key(&dir)?;
+        let next = if after.is_empty() { ListStart::First } else { ListStart::After(format!("{prefix}{after}")) };
+        let (order, refused) = (NameOrder::default(), VecDeque::new());
+        Ok(Self { inner, dir, prefix, after, order, refused, next: Some(next), has_entries: false })
+    }
+
     /// The next full page, or the last entries.
     async fn page(&mut self) -> Result<Option<Page>> {
         while self.order.ready() < PAGE_ENTRIES_MAX && self.refused.len() < REFUSALS_BUFFERED_MAX {

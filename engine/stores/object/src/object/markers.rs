@@ -12,35 +12,46 @@
 //!
 //! All of them go when their directory is deleted or renamed.
 
-use std::hash::{BuildHasher, RandomState};
+use std::{
+    hash::{BuildHasher, RandomState},
+    time::Duration,
+};
 
-use futures::future::{join, try_join};
-use tokio::sync::Mutex;
+use futures::future::try_join;
+use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     Inner,
     protocol::{DirectoryMarker, ListStart, Object},
 };
-use citius_understore::{Error, Result, Stat, StorePath};
+use citius_understore::{Error, Result, StorePath};
 
 const FOLDER_SUFFIX: &str = "_$folder$";
 /// Directories that can get a marker at the same time.
 const MARKER_LOCKS: usize = 32;
+/// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.
+const MARKER_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Lets only one of many concurrent removals from a directory put its marker. Google allows one write of a key per second.
+/// Lets only one of many removals from a directory look for its marker, and put it. Google allows one write of a key per second.
 #[derive(Default)]
-pub(super) struct MarkerLocks {
+pub(super) struct KnownMarkers {
     locks: [Mutex<()>; MARKER_LOCKS],
+    /// For each lock, the last directory that had a marker, and when.
+    marked: parking_lot::Mutex<[Option<(StorePath, Instant)>; MARKER_LOCKS]>,
     hasher: RandomState,
+}
+
+impl KnownMarkers {
+    /// Call this before a directory is removed.
+    pub(super) fn forget(&self, top: &StorePath) {
+        self.marked.lock().iter_mut().for_each(|marked| drop(marked.take_if(|(dir, _)| top.contains(dir))));
+    }
 }
 
 /// Whether an object is a marker that listings leave out.
 pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
-
-/// Proof that [`Inner::stat_for_removal`] has found no marker for this directory.
-pub(super) struct UnmarkedDirectory(StorePath);
 
 impl Inner {
     /// Creates a directory marker. If its key ends in a slash, the length limit applies to the key with the slash.
@@ -51,26 +62,29 @@ impl Inner {
         self.protocol.put_marker(dir_key).await
     }
 
-    /// The metadata of a path that is about to be removed, and its directory if that needs [`Self::keep_directory`] first.
-    /// Costs one request more than a stat, at the same time.
-    pub(super) async fn stat_for_removal(&self, path: &StorePath) -> Result<(Stat, Option<UnmarkedDirectory>)> {
-        let Some(dir) = path.parent().filter(|dir| !dir.is_root()) else { return Ok((self.stat(path).await?, None)) };
-        let (stat, has_marker) = join(self.stat(path), self.has_marker(&dir)).await;
-        Ok((stat?, (!has_marker?).then_some(UnmarkedDirectory(dir))))
+    /// Keeps the directory of an entry that is about to be deleted, or to be renamed `to` another path.
+    pub(super) async fn keep_parent(&self, entry: &StorePath, to: Option<&StorePath>) -> Result<()> {
+        let may_vanish = |dir: &StorePath| !dir.is_root() && !to.is_some_and(|to| dir.contains(to));
+        let Some(dir) = entry.parent().filter(may_vanish) else { return Ok(()) };
+        let KnownMarkers { locks, marked, hasher } = &self.markers;
+        let slot = hasher.hash_one(dir.as_str()) as usize % MARKER_LOCKS;
+        let _guard = locks[slot].lock().await;
+        if marked.lock()[slot].as_ref().is_none_or(|(known, at)| *known != dir || at.elapsed() > MARKER_AGE_MAX) {
+            self.ensure_marker(&dir).await?;
+            marked.lock()[slot] = Some((dir, Instant::now()));
+        }
+        Ok(())
     }
 
-    /// Gives a directory its marker. Keys that may delete but not write do without.
-    pub(super) async fn keep_directory(&self, dir: Option<UnmarkedDirectory>) -> Result<()> {
-        let Some(UnmarkedDirectory(dir)) = dir else { return Ok(()) };
-        let MarkerLocks { locks, hasher } = &self.marker_locks;
-        let _guard = locks[hasher.hash_one(dir.as_str()) as usize % MARKER_LOCKS].lock().await;
-        if self.has_marker(&dir).await? {
+    /// Keys that may delete but not write do without.
+    async fn ensure_marker(&self, dir: &StorePath) -> Result<()> {
+        if self.has_marker(dir).await? {
             return Ok(());
         }
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
-            self.delete_if_empty(&self.key(&dir)?).await?;
+            self.delete_if_empty(&self.key(dir)?).await?;
         }
-        match self.put_marker(&self.dir_key(&dir)?, &dir).await {
+        match self.put_marker(&self.dir_key(dir)?, dir).await {
             // A file of the same name hides the directory anyway.
             Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. }) => Ok(()),
             put => put,

@@ -13,6 +13,7 @@
 //! | `protocol.rs` | [`Protocol`]: the requests that each store implements |
 //! | `digest.rs` | checksums of content that is sent and received |
 //! | `list.rs` | listings |
+//! | `flat_list.rs` | listings without a delimiter: of many directories at once, and in place of a stat |
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
 //! | `properties.rs` | what an object has besides its content |
 //! | `tree.rs` | renames and deletions |
@@ -21,6 +22,7 @@
 //! | `parts.rs` | part sizes |
 
 mod digest;
+mod flat_list;
 mod list;
 mod markers;
 mod parts;
@@ -30,13 +32,15 @@ mod rename_recovery;
 mod tree;
 mod write;
 
-use std::{fmt, ops::Range, sync::Arc};
+use std::{fmt, num::NonZeroUsize, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use lru::LruCache;
+use parking_lot::Mutex;
 
 pub(crate) use self::properties::{CONTENT_HEADERS, TagSet};
-use self::{digest::DigestCheck, markers::MarkerLocks, parts::PartSizes, rename_recovery::KnownCopies};
+use self::{digest::DigestCheck, markers::KnownMarkers, parts::PartSizes, rename_recovery::KnownCopies};
 pub use self::{
     digest::{Digest, Kind as DigestKind, MD5_READ_BYTES_MAX},
     properties::{NewObject, Properties},
@@ -47,9 +51,13 @@ pub use self::{
     write::retry_while_unavailable,
 };
 use citius_understore::{
-    Call, Capabilities, Condition, Depth, Error, Failure, FileId, Idempotency, Kind, Operation, OrphanedWrite, Pages,
-    ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, UnderStore, VersionToken,
+    Call, Capabilities, Condition, Depth, Error, EventQueue, Failure, FileId, Idempotency, Kind, MovedFile, Operation,
+    OrphanedWrite, Pages, ReadSink, Result, Seen, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
+    TreePages, UnderStore, VersionToken,
 };
+
+/// Objects whose last HEAD answer is kept for a rename that follows.
+const SEEN_OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 
 /// A bucket, or a prefix of one, as an under-store.
 #[derive(Debug)]
@@ -66,7 +74,9 @@ struct Inner {
     traffic: Traffic,
     protocol: Box<dyn Protocol>,
     copies: KnownCopies,
-    marker_locks: MarkerLocks,
+    markers: KnownMarkers,
+    /// By path.
+    seen_objects: Mutex<LruCache<String, Object>>,
 }
 
 /// Written by hand, because the derived output of the clients would contain key ids, proxies and more.
@@ -84,8 +94,9 @@ impl fmt::Debug for Inner {
 impl ObjectStore {
     /// Mounts a prefix of the bucket that `protocol` accesses. The prefix has no slash at either end.
     pub fn new(uri: String, prefix: String, traffic: Traffic, protocol: Box<dyn Protocol>) -> Self {
-        let (copies, marker_locks) = (KnownCopies::default(), MarkerLocks::default());
-        Self { inner: Arc::new(Inner { uri, prefix, traffic, protocol, copies, marker_locks }) }
+        let (copies, markers) = (KnownCopies::default(), KnownMarkers::default());
+        let seen_objects = Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX));
+        Self { inner: Arc::new(Inner { uri, prefix, traffic, protocol, copies, markers, seen_objects }) }
     }
 }
 
@@ -159,7 +170,18 @@ impl Inner {
     }
 
     async fn head(&self, path: &StorePath) -> Result<Head> {
-        self.protocol.head(&self.object_key(path)?).await
+        let head = self.protocol.head(&self.object_key(path)?).await?;
+        self.seen_objects.lock().put(path.as_str().to_owned(), head.object.clone());
+        Ok(head)
+    }
+
+    /// The object that a stat has just found at a path, mostly without a request.
+    async fn seen_object(&self, path: &StorePath, token: &VersionToken) -> Result<Object> {
+        let seen = self.seen_objects.lock().pop(path.as_str());
+        match seen.filter(|object| Some(&*object.version) == version_text(token)) {
+            Some(object) => Ok(object),
+            None => Ok(self.head(path).await?.object),
+        }
     }
 
     /// Reads a range of a version. `is_whole` means that the range is the whole object.
@@ -330,6 +352,14 @@ impl UnderStore for ObjectStore {
         self.inner.stat(path).await
     }
 
+    async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
+        self.inner.stat_by_listing(path).await
+    }
+
+    fn list_trees_from(&self, first: &StorePath) -> Option<TreePages> {
+        flat_list::trees_from(Arc::clone(&self.inner), first)
+    }
+
     fn list(&self, dir: &StorePath, after: &str) -> Pages {
         list::pages(Arc::clone(&self.inner), dir.clone(), after.to_owned())
     }
@@ -357,20 +387,22 @@ impl UnderStore for ObjectStore {
     async fn mkdir(&self, path: &StorePath) -> Result<()> {
         match self.inner.stat(path).await {
             Ok(_) => Err(Error::AlreadyExists { path: path.to_string() }),
-            Err(Error::NotFound { .. }) => self.inner.put_marker(&self.inner.dir_key(path)?, path).await,
+            Err(Error::NotFound { .. }) => self.mkdir_missing(path).await,
             Err(other) => Err(other),
         }
     }
 
+    async fn mkdir_missing(&self, path: &StorePath) -> Result<()> {
+        self.inner.put_marker(&self.inner.dir_key(path)?, path).await
+    }
+
     async fn delete_file(&self, path: &StorePath) -> Result<()> {
         // Object stores report success when they delete a missing key, so check first.
-        let (stat, parent) = self.inner.stat_for_removal(path).await?;
+        let stat = self.inner.stat(path).await?;
         if !stat.is_file() {
             return Err(Error::IsADirectory { path: path.to_string() });
         }
-        self.inner.keep_directory(parent).await?;
-        let version = version_text(&stat.token).expect("the token was made of a text");
-        self.inner.protocol.delete_seen(&self.inner.object_key(path)?, version).await
+        self.inner.delete_file(path, &stat.token).await
     }
 
     async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
@@ -378,32 +410,39 @@ impl UnderStore for ObjectStore {
             let reason = "it is the root of the mount, which cannot be created, moved or deleted".to_owned();
             return Err(Error::InvalidName { path: "/".into(), reason });
         }
-        let (stat, parent) = self.inner.stat_for_removal(path).await?;
-        if stat.is_file() {
+        if self.inner.stat_by_listing(path).await?.is_file() {
             return Err(Error::NotADirectory { path: path.to_string() });
         }
-        self.inner.delete_dir(path, depth, parent).await
+        self.inner.delete_dir(path, depth).await
+    }
+
+    async fn delete_seen(&self, path: &StorePath, seen: &Seen, depth: Depth) -> Result<()> {
+        match &seen.source {
+            Some(token) => self.inner.delete_file(path, token).await,
+            None => self.delete_dir(path, depth).await,
+        }
     }
 
     async fn rename(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
-        if from != to && from.contains(to) {
-            let reason = "a directory cannot be moved into itself".to_owned();
-            return Err(Error::InvalidName { path: to.to_string(), reason });
-        }
-        let (stat, parent) = match from.parent().is_some_and(|parent| parent.contains(to)) {
-            // The target keeps the directory.
-            true => (self.inner.stat(from).await?, None),
-            false => self.inner.stat_for_removal(from).await?,
-        };
         if from == to {
-            return Ok(stat);
+            return self.inner.stat(from).await;
         }
-        self.inner.keep_directory(parent).await?;
-        if stat.is_file() {
-            self.inner.rename_file(from, to, condition).await
-        } else {
-            self.inner.rename_dir(from, to, condition).await
+        check_outside(from, to)?;
+        if self.inner.stat(from).await?.is_file() {
+            return self.inner.rename_file(from, to, condition).await;
         }
+        self.inner.rename_dir(from, to, condition).await
+    }
+
+    async fn rename_seen(
+        &self,
+        from: &StorePath,
+        to: &StorePath,
+        seen: &Seen,
+        condition: &Condition,
+    ) -> Result<Vec<MovedFile>> {
+        check_outside(from, to)?;
+        self.inner.rename_seen(from, to, seen, condition).await
     }
 
     async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
@@ -431,6 +470,29 @@ impl UnderStore for ObjectStore {
     async fn sweep(&self, dead: &(dyn for<'a> Fn(&'a OrphanedWrite) -> bool + Send + Sync)) -> Result<SweepReport> {
         self.inner.sweep(dead).await
     }
+
+    fn key_prefix(&self) -> Option<&str> {
+        Some(&self.inner.prefix)
+    }
+
+    fn event_queue(&self) -> Option<&dyn EventQueue> {
+        self.inner.protocol.event_queue()
+    }
+}
+
+fn check_outside(from: &StorePath, to: &StorePath) -> Result<()> {
+    if from.contains(to) {
+        return Err(Error::InvalidName {
+            path: to.to_string(),
+            reason: "a directory cannot be moved into itself".to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// The error of [`Protocol::copy`] if the object at the target is not known to be its copy.
+pub(crate) fn replaced_copy(key: &str) -> Error {
+    Error::Conflict { path: key.to_owned(), reason: "it was replaced right after it was copied".into() }
 }
 
 /// Progress of a read.

@@ -15,7 +15,7 @@ use super::{
     digest::Digest,
     properties::{NewObject, Properties},
 };
-use citius_understore::{COPY, Call, Condition, ConditionalWrite, Error, FileId, Part, Result};
+use citius_understore::{COPY, Call, Condition, ConditionalWrite, Error, EventQueue, FileId, Part, Result};
 
 /// Length, version and time of an object.
 #[derive(Debug, Clone)]
@@ -26,6 +26,8 @@ pub struct Object {
     pub version: String,
     /// Time of the last change in milliseconds since 1970; zero if the store records none.
     pub mtime_ms: i64,
+    /// The properties that [`Protocol::copy`] would have to ask for, if the answer had them.
+    pub properties: Option<Properties>,
 }
 
 /// The answer to a HEAD request: an object, and the id of the Citius write that created it.
@@ -181,6 +183,8 @@ pub struct Rules {
     pub copies_parts: bool,
     /// Whether the store itself removes parts that never became an object, so that no garbage collection is needed.
     pub expires_uploads: bool,
+    /// Whether answers, listings included, show all changes that the store has acknowledged.
+    pub is_consistent: bool,
 }
 
 /// The requests of an object store. They are retried inside, so errors are final.
@@ -249,13 +253,21 @@ pub trait Protocol: Send + Sync {
         Ok(())
     }
 
+    /// Deletes keys like [`Protocol::delete`], at most [`Rules::delete_keys_max`] with one request. Returns `false` if the store
+    /// is not known to compare their versions; they must then be deleted one by one.
+    async fn try_delete_all(&self, objects: &[(String, String)]) -> Result<bool> {
+        let _ = objects;
+        Ok(false)
+    }
+
     /// Fails if the store could not hold a copy of the object at `to`, even though that key is not too long by itself.
     async fn check_copy(&self, from: &str, to: &str) -> Result<()> {
         let _ = (from, to);
         Ok(())
     }
 
-    /// Copies an object with its properties if it still has the given version, and checks the copy.
+    /// Copies an object with its properties if it still has the given version, and checks the copy. A consistent store
+    /// returns the version that this call has made, never a later one.
     ///
     /// # Errors
     /// `VersionChanged` if the source has another version. `AlreadyExists` or `Conflict` if the condition on the target does not
@@ -303,4 +315,9 @@ pub trait Protocol: Send + Sync {
 
     /// Lists a page of uploads in progress whose keys begin with `prefix`.
     async fn uploads(&self, prefix: &str, from: Option<&UploadsStart>) -> Result<Uploads>;
+
+    /// The queue with the bucket's change events, if the mount names one.
+    fn event_queue(&self) -> Option<&dyn EventQueue> {
+        None
+    }
 }

@@ -84,7 +84,7 @@ impl Inner {
     /// Renames a directory onto one that may already hold copies of its entries.
     pub(super) async fn finish_rename_dir(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
         let begun = self.find_copies(&self.dir_key(from)?, &self.dir_key(to)?, began_ms).await?;
-        self.move_dir(from, to, &Condition::MustNotExist, &begun).await
+        self.move_dir(from, to, &Condition::MustNotExist, &begun).await.map(|_| Stat::dir(0))
     }
 
     /// Finds the copies in the target directory. They also show when the rename began at the latest: `began_ms` is too late if

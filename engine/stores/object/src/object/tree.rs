@@ -3,6 +3,9 @@
 //! Object stores have no rename. A file is copied on the condition that its version has not changed, the copy is
 //! checked, and only the copied version is deleted. A directory rename copies all objects before it deletes any, so a
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
+//!
+//! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request. In a directory, each
+//! object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs` and the protocols add their own.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -11,15 +14,19 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use super::{
     Inner,
     list::KEYS_MAX,
-    markers::{UnmarkedDirectory, is_folder_marker},
+    markers::is_folder_marker,
     protocol::{DirectoryMarker, Key, ListStart, Object},
-    to_stat, version_text,
+    to_stat, token_of, version_text,
 };
 use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
-use citius_understore::{Condition, Depth, Error, Result, SUCCESS_MARKER, Stat, StorePath};
+use citius_understore::{
+    Condition, Depth, Error, MovedFile, Result, SUCCESS_MARKER, Seen, Stat, StorePath, VersionToken,
+};
 
-/// Copies or deletions of one directory in flight at once.
-const REQUESTS_IN_FLIGHT_MAX: usize = 8;
+/// Files of a renamed directory that are reported to the caller.
+const MOVED_FILES_MAX: usize = 100_000;
+/// Bulk deletions in flight. Amazon counts each of their keys against its limit of requests.
+const BULK_DELETES_IN_FLIGHT_MAX: usize = 8;
 /// How far the servers of a store may disagree about the time.
 const CLOCK_DIFFERENCE_MS_MAX: i64 = 60_000;
 /// Keys that a recursive deletion lists before it deletes them, in about 200 MB. Then the same listing goes on.
@@ -29,6 +36,7 @@ const DELETE_IDLE_ROUNDS_MAX: usize = 10;
 const DELETE_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state in which a rename of a directory starts.
+#[derive(Default)]
 pub(super) struct MoveBegun {
     /// The keys of copies that exist already, with the versions of their sources.
     pub(super) copied: HashMap<String, String>,
@@ -78,13 +86,27 @@ impl Inner {
         Ok(copy)
     }
 
-    /// Deletes a directory. `parent` is kept first.
-    pub(super) async fn delete_dir(
-        &self,
-        path: &StorePath,
-        depth: Depth,
-        parent: Option<UnmarkedDirectory>,
-    ) -> Result<()> {
+    /// Describes a copy, unless the store may have shown another object for it.
+    fn moved_file(&self, suffix: &str, source: &Object, copy: &Object) -> Option<MovedFile> {
+        let (source, copy) = (token_of(suffix, &source.version).ok()?, to_stat(suffix, copy).ok()?);
+        (self.protocol.rules().is_consistent || source == copy.token).then(|| MovedFile {
+            suffix: suffix.to_owned(),
+            source,
+            copy,
+        })
+    }
+
+    fn concurrency(&self) -> usize {
+        self.traffic.settings().max_concurrency
+    }
+
+    pub(super) async fn delete_file(&self, path: &StorePath, token: &VersionToken) -> Result<()> {
+        let version = version_text(token).ok_or_else(|| Error::VersionChanged { path: path.to_string() })?;
+        self.keep_parent(path, None).await?;
+        self.protocol.delete_seen(&self.object_key(path)?, version).await
+    }
+
+    pub(super) async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
         let dir_key = self.dir_key(path)?;
         let hidden = match depth {
             Depth::Empty => {
@@ -92,7 +114,8 @@ impl Inner {
             }
             Depth::Recursive => None,
         };
-        self.keep_directory(parent).await?;
+        self.keep_parent(path, None).await?;
+        self.markers.forget(path);
         self.delete_markers_beside(&dir_key).await?;
         let Some(objects) = hidden else { return self.delete_tree(&dir_key).await };
         self.delete_listed(ListedTree { objects, markers: Vec::new() }).await?;
@@ -120,6 +143,49 @@ impl Inner {
         Ok(Some(hidden))
     }
 
+    /// See [`citius_understore::UnderStore::rename_seen`].
+    pub(super) async fn rename_seen(
+        &self,
+        from: &StorePath,
+        to: &StorePath,
+        seen: &Seen,
+        condition: &Condition,
+    ) -> Result<Vec<MovedFile>> {
+        let Some(token) = &seen.source else {
+            return self.move_dir(from, to, &Condition::MustNotExist, &MoveBegun::default()).await;
+        };
+        let source = self.seen_object(from, token).await?;
+        let copy = match self.copy_file(from, &source, to, seen.target.clone()).await {
+            // Another program has changed one of the paths since. A `Conflict` is final: it may have replaced our copy.
+            Err(Error::VersionChanged { .. } | Error::AlreadyExists { .. }) => {
+                return self.rename_file(from, to, condition).await.map(|_| Vec::new());
+            }
+            copy => copy?,
+        };
+        self.delete_source(from, &source, to).await?;
+        Ok(self.moved_file("", &source, &copy).into_iter().collect())
+    }
+
+    /// Whatever the caller allows, a copy that arrives late must replace nothing newer than `replaced`.
+    async fn copy_file(
+        &self,
+        from: &StorePath,
+        source: &Object,
+        to: &StorePath,
+        replaced: Option<VersionToken>,
+    ) -> Result<Object> {
+        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        self.keep_parent(from, Some(to)).await?;
+        self.copy(&from_key, source, &to_key, &replaced.map_or(Condition::MustNotExist, Condition::Replaces)).await
+    }
+
+    /// Deletes only the copied version. A newer one belongs to another writer.
+    async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
+        self.protocol.delete(&self.object_key(from)?, Some(&source.version)).await?;
+        self.copies.forget(&self.object_key(to)?);
+        Ok(())
+    }
+
     pub(super) async fn rename_file(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
         let source = self.head(from).await?.object;
         let target = match (condition, self.stat(to).await) {
@@ -135,21 +201,15 @@ impl Inner {
             (_, Err(Error::NotFound { .. })) => None,
             (_, Err(other)) => return Err(other),
         };
-        let (from_key, to_key) = (self.object_key(from)?, self.object_key(to)?);
+        let to_key = self.object_key(to)?;
         let is_copy = |stat: &Stat| {
             version_text(&stat.token).is_some_and(|version| self.copies.has(&to_key, &source.version, version))
         };
         let moved = match target {
             Some(copied) if is_copy(&copied) => copied,
-            // Whatever the caller allows, a copy that arrives late must replace nothing newer.
-            seen => {
-                let condition = seen.map_or(Condition::MustNotExist, |stat| Condition::Replaces(stat.token));
-                to_stat(to.as_str(), &self.copy(&from_key, &source, &to_key, &condition).await?)?
-            }
+            seen => to_stat(to.as_str(), &self.copy_file(from, &source, to, seen.map(|stat| stat.token)).await?)?,
         };
-        // Only the copied version is deleted. A newer version belongs to another writer.
-        self.protocol.delete(&from_key, Some(&source.version)).await?;
-        self.copies.forget(&to_key);
+        self.delete_source(from, &source, to).await?;
         Ok(moved)
     }
 
@@ -161,9 +221,8 @@ impl Inner {
                 Err(other) => return Err(other),
             }
         }
-        let begun = MoveBegun { copied: HashMap::new(), at_ms: None };
         let of_copies = if *condition == Condition::Any { Condition::Any } else { Condition::MustNotExist };
-        self.move_dir(from, to, &of_copies, &begun).await
+        self.move_dir(from, to, &of_copies, &MoveBegun::default()).await.map(|_| Stat::dir(0))
     }
 
     /// Copies all objects of a directory, then deletes the copied versions. A failure before the last copy leaves the
@@ -177,10 +236,10 @@ impl Inner {
         to: &StorePath,
         condition: &Condition,
         begun: &MoveBegun,
-    ) -> Result<Stat> {
+    ) -> Result<Vec<MovedFile>> {
         let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
         let mut next = ListStart::First;
-        let mut deletions = Vec::new();
+        let (mut deletions, mut moved) = (Vec::new(), Vec::new());
         // Readers take these for the sign that the directory is complete.
         let mut copied_last = Vec::new();
         let mut is_emptied = true;
@@ -191,7 +250,12 @@ impl Inner {
             is_emptied &= keys.len() == listed;
             let found = self.plan_moves(keys, &from_key, &to_key).await?;
             if let ListStart::First = next {
+                if listed == 0 && self.stat(from).await?.is_file() {
+                    return Err(Error::NotFound { path: from.to_string() });
+                }
                 self.check_movable(&from_key, &to_key, more.clone()).await?;
+                self.keep_parent(from, Some(to)).await?;
+                self.markers.forget(from);
                 if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
                     // Listings do not return this marker. Copying it also moves empty directories.
                     self.put_marker(&to_key, to).await?;
@@ -206,25 +270,28 @@ impl Inner {
             let mut left = objects;
             left.retain(|it| begun.copied.get(&it.target) != Some(&it.object.version));
             copied_last.extend(left.extract_if(.., |it| it.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
-            self.copy_all(&left, condition).await?;
+            moved.extend(self.copy_all(&from_key, &left, condition).await?);
+            moved.truncate(MOVED_FILES_MAX);
             match more {
                 Some(token) => next = ListStart::Token(token),
                 None => break,
             }
         }
-        self.copy_all(&copied_last, condition).await?;
+        moved.extend(self.copy_all(&from_key, &copied_last, condition).await?);
         self.delete_markers_beside(&from_key).await?;
         self.delete_copied(deletions).await?;
         if is_emptied {
             self.delete_marker_without_slash(&from_key).await?;
         }
         self.copies.forget(&to_key);
-        Ok(Stat::dir(0))
+        Ok(moved)
     }
 
-    async fn copy_all(&self, objects: &[MovedKey], condition: &Condition) -> Result<()> {
-        let copies: Vec<_> = objects.iter().map(|it| self.copy_into_dir(it, condition)).collect();
-        run_all(copies).await
+    async fn copy_all(&self, dir_key: &str, objects: &[MovedKey], condition: &Condition) -> Result<Vec<MovedFile>> {
+        let copies = objects.iter().map(|it| async move {
+            Ok(self.moved_file(&it.key[dir_key.len() - 1..], &it.object, &self.copy_into_dir(it, condition).await?))
+        });
+        Ok(run_all(self.concurrency(), copies.collect::<Vec<_>>()).await?.into_iter().flatten().collect())
     }
 
     /// Copies one object of a directory. An object at the target with the same content counts as the copy.
@@ -280,7 +347,7 @@ impl Inner {
         markers.sort_by_key(depth);
         for level in markers.chunk_by(|a, b| depth(a) == depth(b)) {
             let puts: Vec<_> = level.iter().map(|marker| self.protocol.put_marker(marker)).collect();
-            run_all(puts).await?;
+            run_all(self.concurrency(), puts).await?;
         }
         Ok(())
     }
@@ -288,21 +355,30 @@ impl Inner {
     /// Deletes the sources of copies, each only in the copied version.
     async fn delete_copied(&self, keys: Vec<(String, Option<String>)>) -> Result<()> {
         let (markers, objects): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.ends_with('/'));
-        run_all(
-            objects
-                .into_iter()
-                .map(|(key, version)| async move { self.protocol.delete(&key, version.as_deref()).await }),
-        )
-        .await?;
+        let objects: Vec<_> = objects.into_iter().filter_map(|(key, version)| Some((key, version?))).collect();
+        let mut single = Vec::new();
+        for batch in objects.chunks(self.protocol.rules().delete_keys_max.max(1)) {
+            let is_bulk = batch.len() > 1 && batch.iter().all(|(key, _)| key.chars().all(is_valid_in_xml));
+            if !is_bulk || !self.protocol.try_delete_all(batch).await? {
+                single.extend_from_slice(batch);
+            }
+        }
+        let deletes =
+            single.into_iter().map(|(key, version)| async move { self.protocol.delete(&key, Some(&version)).await });
+        run_all(self.concurrency(), deletes).await?;
         self.delete_markers(markers).await
     }
 
     /// Deletes keys that end in a slash, deepest first, because a store with real directories keeps a directory that has
     /// entries.
     async fn delete_markers(&self, mut markers: Vec<(String, Option<String>)>) -> Result<()> {
-        markers.sort();
-        for (marker, version) in markers.iter().rev() {
-            self.protocol.delete(marker, version.as_deref()).await?;
+        let depth = |(marker, _): &(String, Option<String>)| marker.matches('/').count();
+        markers.sort_by_key(depth);
+        let levels: Vec<_> = markers.chunk_by(|a, b| depth(a) == depth(b)).rev().collect();
+        for level in levels {
+            let deletes: Vec<_> =
+                level.iter().map(|(marker, version)| self.protocol.delete(marker, version.as_deref())).collect();
+            run_all(self.concurrency(), deletes).await?;
         }
         Ok(())
     }
@@ -333,8 +409,9 @@ impl Inner {
         in_urls.map(String::as_str).try_for_each(check_dot_segments)?;
         let batches: Vec<_> =
             batched.chunks(keys_max.max(1)).map(|batch| self.protocol.delete_all_seen(batch)).collect();
-        run_all(batches).await?;
+        run_all(BULK_DELETES_IN_FLIGHT_MAX, batches).await?;
         run_all(
+            self.concurrency(),
             single.into_iter().map(|(key, version)| async move { self.protocol.delete_seen(&key, &version).await }),
         )
         .await?;
@@ -393,19 +470,22 @@ impl ListedTree {
     }
 }
 
-/// Runs requests, [`REQUESTS_IN_FLIGHT_MAX`] at a time. After an error no further one begins, but those in flight are awaited:
+/// Runs requests, `in_flight_max` at a time. After an error no further one begins, but those in flight are awaited:
 /// a dropped request could still take effect.
-async fn run_all<T>(requests: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<()> {
+async fn run_all<T>(
+    in_flight_max: usize,
+    requests: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
     let mut requests = requests.into_iter();
-    let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(REQUESTS_IN_FLIGHT_MAX).collect();
-    let mut result = Ok(());
+    let mut in_flight: FuturesUnordered<_> = requests.by_ref().take(in_flight_max).collect();
+    let (mut answers, mut result) = (Vec::new(), Ok(()));
     while let Some(answer) = in_flight.next().await {
-        result = result.and(answer.map(drop));
+        result = result.and(answer.map(|answer| answers.push(answer)));
         if result.is_ok() {
             in_flight.extend(requests.next());
         }
     }
-    result
+    result.map(|()| answers)
 }
 
 /// Refuses a key with `.` or `..` between slashes, which no URL can contain, before its directory is changed.

@@ -194,7 +194,7 @@ impl Staged for StagedObject {
         let (from_key, version) = (self.inner.object_key(from)?, version_text(token).ok_or_else(changed)?.to_owned());
         let properties = self.inner.protocol.properties(&from_key, &version).await?;
         self.new = Arc::new(NewObject { file_id: self.new.file_id, properties });
-        let object = Object { len, version, mtime_ms: 0 };
+        let object = Object { len, version, mtime_ms: 0, properties: None };
         if len == 0 {
             return Ok(());
         }

@@ -22,7 +22,7 @@ use std::{
 };
 
 use object_store::{
-    StaticCredentialProvider,
+    ClientOptions, StaticCredentialProvider,
     aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential},
     client::{ClientConfigKey, HttpConnector},
 };
@@ -35,7 +35,8 @@ use super::{
     connect::{MountConfig, environment, payer},
     dialect,
     profile::{Profile, ProfileKeys, ProfileSettings},
-    signers::{AccessKeySource, V4Signer},
+    signers::V4Signer,
+    sqs::{EVENTS_QUEUE, Queue},
     v4::{AWS4, AccessKeys},
 };
 use crate::object::{ObjectStore, Rules};
@@ -59,6 +60,7 @@ const COMMON_OPTIONS: &[&str] = &[
     "aws_request_payer",
     "aws_web_identity_token_file",
     "aws_role_arn",
+    EVENTS_QUEUE,
     CA_FILE,
     "allow_invalid_certificates",
     "proxy_url",
@@ -72,7 +74,7 @@ const CONFIG_FILE: &str = "aws_config_file";
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const PROFILE_CA_BUNDLE: &str = "ca_bundle";
 
-static ADVICE: Advice = Advice {
+pub(super) static ADVICE: Advice = Advice {
     bucket: "bucket",
     missing_bucket: "create it, or check its name and aws_endpoint",
     unreachable: "check that it runs, aws_endpoint and the network",
@@ -116,6 +118,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
 pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(S3, String)> {
     let mut mount = MountConfig::read(uri, options)?;
     let profile_options = [PROFILE, CREDENTIALS_FILE, CONFIG_FILE].map(|name| mount.options.remove(name));
+    let queue_url = mount.options.remove(EVENTS_QUEUE);
     let own: Settings = mount
         .options
         .iter()
@@ -165,19 +168,17 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     let static_keys = static_keys(&settings, &mount)?;
     builder(&settings, &mount).build().map_err(|error| mount.invalid("one of the aws_* options", chain(&error)))?;
     let (http, traffic) = mount.governor.last().expect("the builder connects before it returns");
-    let profile = profile.filter(|_| !has_credentials(&settings));
-    let source: Box<dyn AccessKeySource> = match (static_keys, profile) {
-        (Some(keys), _) => Box::new(Arc::new(keys)),
-        (None, Some((profile, found))) => Box::new(profile_keys(profile, &found, &mount)?),
-        (None, None) => {
-            if !is_set(Key::SkipSignature) {
-                check_companions(&own_keys, &settings, &mount)?;
-            }
-            Box::new(role_keys(&settings, &region, &mount)?)
-        }
-    };
     let signer = V4Signer {
-        source,
+        source: match (static_keys, profile.filter(|_| !has_credentials(&settings))) {
+            (Some(keys), _) => Arc::new(Arc::new(keys)),
+            (None, Some((profile, found))) => Arc::new(profile_keys(profile, &found, &mount)?),
+            (None, None) => {
+                if !is_set(Key::SkipSignature) {
+                    check_companions(&own_keys, &settings, &mount)?;
+                }
+                Arc::new(role_keys(&settings, &region, &mount)?)
+            }
+        },
         scheme: &AWS4,
         region: region.clone(),
         root: String::new(),
@@ -185,6 +186,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
         endpoint: endpoint.clone(),
         advice: &ADVICE,
     };
+    let queue = queue_url.map(|url| Queue::new(url.expose(), &signer, &client_options(&settings, &mount), &mount));
     let signer = (!is_set(Key::SkipSignature)).then(|| Arc::new(signer) as Arc<dyn Signer>);
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
     let payer = payer(setting(Key::RequestPayer));
@@ -192,7 +194,7 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
         Client { web, dialect: &dialect::S3, region, bucket, bucket_url, payer, needs_md5: AtomicBool::new(false) };
     // Only Amazon guarantees atomic conditions when an upload is completed.
     let complete = if custom.is_none() { ConditionalWrite::Atomic } else { dialect::S3.rules.complete };
-    Ok((S3::new(client, Rules { complete, ..dialect::S3.rules }), mount.prefix))
+    Ok((S3 { queue: queue.transpose()?, ..S3::new(client, Rules { complete, ..dialect::S3.rules }) }, mount.prefix))
 }
 
 /// Adds the bucket to the host of an endpoint, unless it is there already.
@@ -274,13 +276,7 @@ fn role_keys(settings: &Settings, region: &str, mount: &MountConfig) -> Result<C
         let server = setting(Key::MetadataEndpoint).unwrap_or_else(|| IMDS_ENDPOINT.to_owned());
         (Role::Instance { allows_imds_v1: is_set(Key::ImdsV1Fallback) }, server, true)
     };
-    let mut options = mount.client_options.clone();
-    for (key, value) in settings {
-        if let Key::Client(key) = key {
-            options = options.with_config(*key, value.expose());
-        }
-    }
-    options = options.with_allow_http(allows_http);
+    let mut options = client_options(settings, mount).with_allow_http(allows_http);
     if !matches!(role, Role::WebIdentity { .. }) {
         options = options.with_connect_timeout(NEAR_CONNECT_TIMEOUT);
     }
@@ -289,6 +285,17 @@ fn role_keys(settings: &Settings, region: &str, mount: &MountConfig) -> Result<C
     let (http, traffic) = mount.governor.last().expect("it has just connected");
     let server = ServiceClient::new(http, traffic, server.trim_end_matches('/').to_owned(), &KEYS_ADVICE, None);
     Ok(CredentialCache::new(AwsRoleProvider { role, server }))
+}
+
+/// For connections to other servers than the bucket's.
+fn client_options(settings: &Settings, mount: &MountConfig) -> ClientOptions {
+    let mut options = mount.client_options.clone();
+    for (key, value) in settings {
+        if let Key::Client(key) = key {
+            options = options.with_config(*key, value.expose());
+        }
+    }
+    options
 }
 
 /// Authorization of a container. A token file, which is kept up to date, takes precedence over a fixed token.

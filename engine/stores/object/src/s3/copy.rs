@@ -13,16 +13,20 @@ use http::{Method, StatusCode};
 use super::{
     S3,
     client::{Failure, Request},
-    put::is_header_rejected,
-    xml::{CopyPartAnswer, InitiateAnswer},
+    dialect::Version,
+    probe::Probe,
+    put::{PROBE_BYTES_MAX, is_header_rejected},
+    xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer},
 };
-use crate::object::{Object, Protocol, retry_while_unavailable};
-use citius_store_http::{BufferedResponse, encode_path};
-use citius_understore::{COPY, Condition, Error, Operation, PARTS_MAX, Part, Result};
+use crate::object::{Object, Protocol, replaced_copy, retry_while_unavailable};
+use citius_store_http::{BufferedResponse, encode_path, rfc3339_ms};
+use citius_understore::{COPY, Condition, Error, Idempotency, Operation, PARTS_MAX, Part, Result};
 
 /// Length of a part, unless the object would have too many.
 const PART_BYTES: u64 = 128 << 20;
 const PARTS_IN_FLIGHT_MAX: usize = 4;
+/// The header with the encryption of an object.
+const ENCRYPTION: &str = "x-amz-server-side-encryption";
 
 impl S3 {
     /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
@@ -38,22 +42,41 @@ impl S3 {
         self.is_ceph.get_or_try_init(ask).await.copied()
     }
 
-    /// Copies an object if it still has the given version.
-    pub(super) async fn copy_object(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<()> {
+    /// Copies an object if it still has the given version, and returns the last answer.
+    pub(super) async fn copy_object(
+        &self,
+        from: &str,
+        object: &Object,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<BufferedResponse> {
         if object.len > self.client.dialect.copy_whole_bytes_max && !self.is_ceph(from).await? {
             return self.copy_in_parts(from, object, to, condition).await;
         }
         let (dialect, source) = (self.client.dialect, self.source(from));
-        let (properties, ()) =
-            try_join(self.uncopied_properties(from, &object.version), self.check_copy_target(to, condition)).await?;
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
+        let probe = if *condition == Condition::MustNotExist {
+            &self.probes.creating_copy
+        } else {
+            &self.probes.replacing_copy
+        };
+        let unchecked = if condition_header.is_some() && probe.is_checked() { &Condition::Any } else { condition };
+        let (properties, ()) =
+            try_join(self.uncopied_properties(from, object), self.check_copy_target(to, unchecked)).await?;
         loop {
             let mut headers =
                 vec![(dialect.copy_source, source.as_str()), (dialect.copy_condition, object.version.as_str())];
             headers.extend(properties.headers().chain(condition_header));
             let request = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
             let answer = self.client.send(&request).await?;
-            let Some(failure) = Failure::of(&answer) else { return Ok(()) };
+            let Some(failure) = Failure::of(&answer) else {
+                let can_probe = condition_header.is_some_and(|(_, replaced)| replaced != object.version)
+                    && object.len <= PROBE_BYTES_MAX as u64
+                    && probe.claim();
+                let repeated =
+                    if can_probe { self.probe_copy(probe, request, (from, to), &object.version).await } else { None };
+                return Ok(repeated.unwrap_or(answer));
+            };
             match condition {
                 _ if is_header_rejected(condition_header, &answer) => {}
                 Condition::MustNotExist if dialect.is_exists_error(&failure) => {
@@ -74,6 +97,51 @@ impl S3 {
         }
     }
 
+    /// Repeats the first copy that has succeeded, which must be refused now. Returns the answer if it was not.
+    async fn probe_copy(
+        &self,
+        probe: &Probe,
+        request: Request<'_>,
+        (from, to): (&str, &str),
+        version: &str,
+    ) -> Option<BufferedResponse> {
+        let is_unchanged = async |key| self.has_version(key, version).await.unwrap_or(false);
+        // Like any copy in a store that may ignore conditions, it comes right behind a look at the target. So it is not retried.
+        let request = is_unchanged(to).await.then_some(Request { repeat: Idempotency::NotReplayable, ..request })?;
+        let answer = self.client.send(&request).await.ok()?;
+        let Some(failure) = Failure::of(&answer) else { return Some(answer) };
+        // The condition on the source fails with the same status.
+        probe.record(failure.status == 412 && is_unchanged(from).await);
+        None
+    }
+
+    /// The object that a copy of `source` has made. Costs no request if the answer has the ETag of the source, or is Amazon's.
+    pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
+        let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
+        let made = match (dialect.version, &whole) {
+            (Version::Generation, _) => self.version(&answer.headers).to_owned(),
+            // Some stores leave out the quotes here.
+            (Version::Etag, Some(whole)) if whole.etag == source.version.trim_matches('"') => source.version.clone(),
+            (Version::Etag, Some(whole)) => whole.etag.clone(),
+            (Version::Etag, None) => answer.document::<CompleteAnswer>(to).map(|it| it.etag).unwrap_or_default(),
+        };
+        let is_certain = made == source.version || (self.has_guaranteed_conditions && made.starts_with('"'));
+        if let Some(mtime_ms @ 1..) = whole.filter(|_| is_certain).map(|it| rfc3339_ms(&it.last_modified)) {
+            // A HEAD request tells whole seconds.
+            return Ok(Object { len: source.len, version: made, mtime_ms: mtime_ms / 1000 * 1000, properties: None });
+        }
+        let head = self.send_head(to).await?;
+        let copy = self.parse_head(to, &head)?.object;
+        let (old, new, made) = (source.version.as_str(), copy.version.as_str(), made.trim_matches('"'));
+        let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
+        // If Amazon encrypts an object with a KMS key, its ETag is not a digest.
+        let is_digest = !head.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
+        if dialect.has_digest_etags && is_digest && both_whole && new != old {
+            return Err(Error::WrongCopy { path: to.to_owned(), reason: "the copy has another ETag than its source" });
+        }
+        if new == old || made.is_empty() || new.trim_matches('"') == made { Ok(copy) } else { Err(replaced_copy(to)) }
+    }
+
     /// The error of a refused copy: the target exists, or `other` if it does not.
     async fn target_exists_or(&self, to: &str, refusal: &BufferedResponse, other: Error) -> Error {
         match self.head(to).await {
@@ -90,7 +158,13 @@ impl S3 {
         }
     }
 
-    async fn copy_in_parts(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<()> {
+    async fn copy_in_parts(
+        &self,
+        from: &str,
+        object: &Object,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<BufferedResponse> {
         let (dialect, (properties, file_id)) = (self.client.dialect, self.all_properties(from, &object.version).await?);
         let headers: Vec<_> = properties.headers().chain(file_id.as_deref().map(|id| (dialect.file_id, id))).collect();
         let begin = Request {
@@ -104,7 +178,7 @@ impl S3 {
             self.check_copy_target(to, condition).await?;
             let answer = self.send_complete_upload(to, &upload_id, &parts, condition).await?;
             match Failure::of(&answer) {
-                None => Ok(()),
+                None => Ok(answer),
                 // The upload has ended, perhaps because an earlier attempt completed it.
                 Some(failure) if failure.code == "NoSuchUpload" => {
                     let other = Error::store(to, "another program aborted the upload of the copy");

@@ -11,6 +11,7 @@ use md5::{Digest, Md5};
 use super::{
     S3,
     client::{Failure, Request},
+    probe::OTHER_ETAG,
     xml::{DeleteAnswer, DeleteError, delete_body},
 };
 use crate::object::Protocol;
@@ -19,7 +20,7 @@ use citius_understore::{Error, Operation, Result};
 /// When the version of an object is compared before it is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VersionCheck {
-    /// With a HEAD request, unless the store guarantees to do it.
+    /// With a HEAD request, unless the store is known to do it.
     Always,
     /// Only if the store does it.
     OnlyByStore,
@@ -31,15 +32,18 @@ impl S3 {
             let name = self.client.dialect.delete_condition.filter(|_| !self.has_no_conditional_delete.load(Relaxed));
             let condition = name.zip(version);
             // MinIO and older gateways of Ceph ignore the condition and delete any version.
-            let is_checked_by_store = condition.is_some() && self.has_guaranteed_conditions;
-            if let Some(version) = version.filter(|_| check == VersionCheck::Always && !is_checked_by_store)
-                && !self.has_version(key, version).await?
-            {
-                return Ok(());
+            let is_checked_by_store = condition.is_some() && self.probes.delete.is_checked();
+            if let Some(version) = version.filter(|_| check == VersionCheck::Always && !is_checked_by_store) {
+                if !self.has_version(key, version).await? {
+                    return Ok(());
+                }
+                if let Some(name) = name.filter(|_| self.probes.delete.claim()) {
+                    let Some(failure) = self.send_delete(key, Some((name, OTHER_ETAG))).await? else { return Ok(()) };
+                    self.probes.delete.record(failure.status == 412);
+                    continue;
+                }
             }
-            let delete =
-                Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
-            let Some(failure) = Failure::of(&self.client.send(&delete).await?) else { return Ok(()) };
+            let Some(failure) = self.send_delete(key, condition).await? else { return Ok(()) };
             match (failure.status.as_u16(), condition) {
                 (404, _) if failure.code != "NoSuchBucket" => return Ok(()),
                 // An earlier attempt whose answer was lost may have deleted the object, or the store did not understand
@@ -54,14 +58,35 @@ impl S3 {
         }
     }
 
+    async fn send_delete(&self, key: &str, condition: Option<(&str, &str)>) -> Result<Option<Failure>> {
+        let delete = Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
+        Ok(Failure::of(&self.client.send(&delete).await?))
+    }
+
+    /// See [`Protocol::try_delete_all`].
+    pub(super) async fn try_delete_versions(&self, objects: &[(String, String)]) -> Result<bool> {
+        let (probe, (key, version)) = (&self.probes.bulk_delete, &objects[0]);
+        if self.client.dialect.delete_condition.is_some() && probe.claim() && self.has_version(key, version).await? {
+            let failures = self.send_bulk_delete(&[(key.clone(), OTHER_ETAG.to_owned())], true).await?;
+            probe.record(failures.iter().any(|(_, failure)| failure.code == "PreconditionFailed"));
+        }
+        Ok(probe.is_checked() && self.try_delete_with_etags(objects).await?)
+    }
+
+    /// Returns `false` if the store takes no ETags.
+    async fn try_delete_with_etags(&self, objects: &[(String, String)]) -> Result<bool> {
+        if self.client.dialect.delete_condition.is_none() || self.has_no_conditional_bulk_delete.load(Relaxed) {
+            return Ok(false);
+        }
+        let is_misread = self.are_conditions_misread(objects, self.send_bulk_delete(objects, true).await?).await?;
+        self.has_no_conditional_bulk_delete.fetch_or(is_misread, Relaxed);
+        Ok(!is_misread)
+    }
+
     /// Deletes keys with their ETags in one request.
     pub(super) async fn delete_objects(&self, objects: &[(String, String)]) -> Result<()> {
-        if self.client.dialect.delete_condition.is_some() && !self.has_no_conditional_bulk_delete.load(Relaxed) {
-            let failures = self.send_bulk_delete(objects, true).await?;
-            if !self.are_conditions_misread(objects, failures).await? {
-                return Ok(());
-            }
-            self.has_no_conditional_bulk_delete.store(true, Relaxed);
+        if self.try_delete_with_etags(objects).await? {
+            return Ok(());
         }
         match self.send_bulk_delete(objects, false).await?.first() {
             Some((key, failure)) => Err(self.client.to_error(key, failure)),
@@ -122,7 +147,7 @@ impl S3 {
     ///
     /// # Errors
     /// `Conflict` if it has another version.
-    async fn has_version(&self, key: &str, version: &str) -> Result<bool> {
+    pub(super) async fn has_version(&self, key: &str, version: &str) -> Result<bool> {
         match self.head(key).await {
             Ok(head) if head.object.version == version => Ok(true),
             Ok(_) => Err(Error::Conflict { path: key.to_owned(), reason: "it was replaced by another program".into() }),

@@ -152,6 +152,7 @@ pub(super) static S3: Dialect = Dialect {
         directory_marker: DirectoryMarker::WithSlash,
         copies_parts: true,
         expires_uploads: false,
+        is_consistent: true,
     },
 };
 

@@ -118,7 +118,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
     let signer: Option<Arc<dyn Signer>> = match hmac {
         _ if skips => None,
         Some(keys) => Some(Arc::new(V4Signer {
-            source: Box::new(Arc::new(keys)),
+            source: Arc::new(Arc::new(keys)),
             scheme: &GOOG4,
             region: REGION.to_owned(),
             root: String::new(),

@@ -18,7 +18,8 @@
 //! several win, because it checks the condition just before it writes. Amazon S3 documents both as atomic (404 for
 //! If-Match without an object, 409 if two conditional writes race). [`Capabilities`] therefore promise atomic large
 //! writes only at Amazon's own endpoints. Other stores may ignore conditions, or refuse their headers. `put.rs` detects
-//! that for PUTs. Before every other conditional change, the object is checked with a HEAD request.
+//! that for PUTs, and `probe.rs` for copies and deletions. Until then, and before an upload is completed, the object is checked with a
+//! HEAD request.
 //!
 //! Ceph 16 needs ETags without quotes in the conditions of a PUT, and answers 412 to quoted ones. If the bucket has
 //! versioning, it answers 412 to all of them, and overwrites objects that `If-None-Match: *` should protect. It does
@@ -35,6 +36,8 @@
 //! | `copy.rs` | copies; large objects are copied in parts |
 //! | `properties.rs` | what a copy must keep |
 //! | `delete.rs` | deletions, with versions as conditions |
+//! | `probe.rs` | whether a store checks the conditions of these two |
+//! | `sqs.rs` | the queue with a bucket's change events |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
 //! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
 //! | `signers.rs`, `v4.rs` | sources of access keys; signatures |
@@ -52,10 +55,12 @@ mod delete;
 mod dialect;
 mod gcs;
 mod oss;
+mod probe;
 mod profile;
 mod properties;
 mod put;
 mod signers;
+mod sqs;
 #[cfg(test)]
 mod tests;
 pub(crate) mod v4;
@@ -79,7 +84,10 @@ use self::{
     client::{Client, Failure, Request},
     delete::VersionCheck,
     dialect::Version,
+    probe::Probes,
+    properties::AclSetting,
     put::{ConditionForm, ConditionSupport, Put, is_header_rejected},
+    sqs::Queue,
     xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body},
 };
 use crate::object::{
@@ -88,14 +96,11 @@ use crate::object::{
 };
 use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{
-    COPY, Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result, retry_while_contended,
+    COPY, Call, Condition, ConditionalWrite, Error, EventQueue, FileId, Operation, Part, Result, retry_while_contended,
 };
 
 /// Retries of a conditional write that conflicts with others.
 const CONFLICT_RETRIES_MAX: u32 = 4;
-
-/// The header with the encryption of an object.
-const ENCRYPTION: &str = "x-amz-server-side-encryption";
 
 /// An S3 bucket, with what is known about its store.
 pub(crate) struct S3 {
@@ -119,6 +124,9 @@ pub(crate) struct S3 {
     has_no_checksum_mode: AtomicBool,
     /// Whether the server cannot copy parts (UploadPartCopy), as Storj cannot.
     has_no_part_copy: AtomicBool,
+    probes: Probes,
+    acl_setting: AclSetting,
+    queue: Option<Queue>,
 }
 
 impl S3 {
@@ -139,6 +147,9 @@ impl S3 {
             has_no_conditional_bulk_delete: AtomicBool::new(false),
             has_no_checksum_mode: AtomicBool::new(false),
             has_no_part_copy: AtomicBool::new(false),
+            probes: Probes::new(has_guaranteed_conditions),
+            acl_setting: AclSetting::default(),
+            queue: None,
         }
     }
 
@@ -170,6 +181,7 @@ impl S3 {
             len: len.ok_or_else(|| Error::store(key, "the store sent no length"))?,
             version: self.version(&answer.headers).to_owned(),
             mtime_ms: answer.header("last-modified").map_or(0, http_time_ms),
+            properties: Some(self.storage_properties(&answer.headers)),
         };
         Ok(Head { object, file_id: answer.header(self.client.dialect.file_id).and_then(FileId::from_hex) })
     }
@@ -390,19 +402,13 @@ impl Protocol for S3 {
         self.delete_objects(objects).await
     }
 
+    async fn try_delete_all(&self, objects: &[(String, String)]) -> Result<bool> {
+        self.try_delete_versions(objects).await
+    }
+
     async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
-        self.copy_object(from, object, to, condition).await?;
-        let answer = self.send_head(to).await?;
-        let copy = self.parse_head(to, &answer)?.object;
-        let (old, new) = (object.version.as_str(), copy.version.as_str());
-        let both_whole = !new.is_empty() && !new.contains('-') && !old.contains('-');
-        // If Amazon encrypts an object with a KMS key, its ETag is not a digest.
-        let is_digest = !answer.header(ENCRYPTION).is_some_and(|how| how.starts_with("aws:kms"));
-        if self.client.dialect.has_digest_etags && is_digest && both_whole && new != old {
-            let reason = "the copy has another ETag than its source";
-            return Err(Error::WrongCopy { path: to.to_owned(), reason });
-        }
-        Ok(copy)
+        let answer = self.copy_object(from, object, to, condition).await?;
+        self.verify_copy(object, to, &answer).await
     }
 
     async fn copy_parts(&self, from: &str, object: &Object, to: &str, upload_id: &str) -> Result<Vec<Part>> {
@@ -487,5 +493,9 @@ impl Protocol for S3 {
         let page = self.uploads_page(prefix, from, true).await?;
         // Ceph percent-encodes the keys of this list without saying so. Then ask again for keys without encoding.
         if page.is_encoded() { Ok(page.into()) } else { Ok(self.uploads_page(prefix, from, false).await?.into()) }
+    }
+
+    fn event_queue(&self) -> Option<&dyn EventQueue> {
+        Some(self.queue.as_ref()?)
     }
 }

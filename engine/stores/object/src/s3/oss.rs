@@ -152,7 +152,15 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
     let signer = source.map(|source| {
         let (region, root) = (location.region.clone(), location.root.clone());
         let endpoint = endpoint.clone();
-        let signer = V4Signer { source, scheme: &OSS4, region, root, signs_content: false, endpoint, advice: &ADVICE };
+        let signer = V4Signer {
+            source: source.into(),
+            scheme: &OSS4,
+            region,
+            root,
+            signs_content: false,
+            endpoint,
+            advice: &ADVICE,
+        };
         Arc::new(signer) as Arc<dyn Signer>
     });
     let web = ServiceClient::new(http, traffic.clone(), endpoint, &ADVICE, signer);

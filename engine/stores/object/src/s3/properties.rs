@@ -4,16 +4,19 @@
 //! would become the bucket's defaults. An upload in parts keeps nothing. Sources: the references of CopyObject and
 //! CreateMultipartUpload at Amazon and Alibaba, and of `PUT Object` in Google's XML API.
 
+use std::time::Duration;
+
 use chrono::Utc;
 use futures::future::{try_join, try_join3};
 use http::{HeaderMap, Method};
+use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     S3,
     client::{Failure, Request},
-    xml::{AclAnswer, TaggingAnswer},
+    xml::{AclAnswer, OwnershipAnswer, TaggingAnswer},
 };
-use crate::object::{CONTENT_HEADERS, Properties};
+use crate::object::{CONTENT_HEADERS, Object, Properties};
 use citius_store_http::{Document, header_of, rfc3339_ms};
 use citius_understore::{Error, Operation, Result};
 
@@ -21,6 +24,12 @@ const RETENTION_MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 const GOOGLE_KEY: &str = "x-goog-encryption-kms-key-name";
+/// How often a bucket in which objects are copied is asked whether it has ACLs.
+const ACL_SETTING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Whether objects can have grants, and when that was asked. At Amazon, new buckets have had none since 2023.
+#[derive(Default)]
+pub(super) struct AclSetting(Mutex<Option<(bool, Instant)>>);
 
 impl S3 {
     /// All properties of a version, and the id of the write that created it. Three requests at the same time.
@@ -33,10 +42,18 @@ impl S3 {
         Ok((properties, header_of(&head, dialect.file_id).map(str::to_owned)))
     }
 
-    /// The properties of a version that a copy with a single request does not keep by itself. Two requests at the same time.
-    pub(super) async fn uncopied_properties(&self, key: &str, version: &str) -> Result<Properties> {
-        let (head, mut properties) = try_join(self.head_of(key, version), self.grants(key)).await?;
-        properties.append(self.storage_properties(&head));
+    /// The properties of a version that a copy with a single request does not keep by itself.
+    ///
+    /// Budget: one request if the object comes from a listing, and one at the same time if the bucket has ACLs.
+    pub(super) async fn uncopied_properties(&self, key: &str, object: &Object) -> Result<Properties> {
+        let of_storage = async {
+            match &object.properties {
+                Some(properties) => Ok(properties.clone()),
+                None => Ok(self.storage_properties(&self.head_of(key, &object.version).await?)),
+            }
+        };
+        let (of_storage, mut properties) = try_join(of_storage, self.grants(key)).await?;
+        properties.append(of_storage);
         Ok(properties)
     }
 
@@ -48,7 +65,7 @@ impl S3 {
         Ok(headers)
     }
 
-    fn storage_properties(&self, head: &HeaderMap) -> Properties {
+    pub(super) fn storage_properties(&self, head: &HeaderMap) -> Properties {
         // A store refuses a retention that has ended.
         let now_ms =
             self.client.web.traffic.server_now_ms().map_or_else(|| Utc::now().timestamp_millis(), u64::cast_signed);
@@ -66,8 +83,22 @@ impl S3 {
     }
 
     async fn grants(&self, key: &str) -> Result<Properties> {
-        let acl = if self.client.dialect.has_grants { self.subresource::<AclAnswer>(key, "acl").await? } else { None };
+        let acl = if self.client.dialect.has_grants && self.has_acls().await {
+            self.subresource::<AclAnswer>(key, "acl").await?
+        } else {
+            None
+        };
         Ok(acl.map(AclAnswer::into_properties).unwrap_or_default())
+    }
+
+    /// Yes, unless the bucket says otherwise.
+    async fn has_acls(&self) -> bool {
+        let mut known = self.acl_setting.0.lock().await;
+        if let Some((has_acls, _)) = known.filter(|(_, at)| at.elapsed() < ACL_SETTING_INTERVAL) {
+            return has_acls;
+        }
+        let answer = self.subresource("", "ownershipControls").await.ok().flatten();
+        known.insert((answer.is_none_or(OwnershipAnswer::has_acls), Instant::now())).0
     }
 
     async fn tags(&self, key: &str) -> Result<Properties> {

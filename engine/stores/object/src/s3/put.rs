@@ -19,7 +19,7 @@ use citius_store_http::BufferedResponse;
 use citius_understore::{Condition, Error, Idempotency, Operation, Result};
 
 /// Largest content that is sent a second time to probe a store.
-const PROBE_BYTES_MAX: usize = 1 << 20;
+pub(super) const PROBE_BYTES_MAX: usize = 1 << 20;
 
 /// How a PUT states its condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -55,8 +55,9 @@ impl<G: CredentialSource<Credential = AccessKeys, Failure = CredentialError>> Ac
 }
 
 /// Signs requests with AWS Signature Version 4 or one of its variants.
+#[derive(Clone)]
 pub(super) struct V4Signer {
-    pub(super) source: Box<dyn AccessKeySource>,
+    pub(super) source: Arc<dyn AccessKeySource>,
     pub(super) scheme: &'static Scheme,
     pub(super) region: String,
     /// See [`Scope::root`].

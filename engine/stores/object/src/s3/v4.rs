@@ -56,16 +56,23 @@ enum CanonicalForm {
 }
 
 /// AWS Signature Version 4.
-pub static AWS4: Scheme = Scheme {
-    algorithm: "AWS4-HMAC-SHA256",
-    key_prefix: "AWS4",
-    service: "s3",
-    terminator: "aws4_request",
-    date: HeaderName::from_static("x-amz-date"),
-    digest: HeaderName::from_static("x-amz-content-sha256"),
-    token: HeaderName::from_static("x-amz-security-token"),
-    canonical_form: CanonicalForm::Aws,
-};
+pub static AWS4: Scheme = aws4("s3");
+
+/// The same for Amazon's queues.
+pub(super) static AWS4_SQS: Scheme = aws4("sqs");
+
+const fn aws4(service: &'static str) -> Scheme {
+    Scheme {
+        algorithm: "AWS4-HMAC-SHA256",
+        key_prefix: "AWS4",
+        service,
+        terminator: "aws4_request",
+        date: HeaderName::from_static("x-amz-date"),
+        digest: HeaderName::from_static("x-amz-content-sha256"),
+        token: HeaderName::from_static("x-amz-security-token"),
+        canonical_form: CanonicalForm::Aws,
+    }
+}
 
 /// Google's variant, for HMAC keys.
 pub static GOOG4: Scheme = Scheme {

@@ -61,7 +61,8 @@ impl ListAnswer {
                 Version::Etag => found.etag,
                 Version::Generation => found.generation,
             };
-            let object = Object { len: found.size, version, mtime_ms: rfc3339_ms(&found.last_modified) };
+            let object =
+                Object { len: found.size, version, mtime_ms: rfc3339_ms(&found.last_modified), properties: None };
             Key { name: decode(found.key), object: Some(object) }
         });
         let prefixes = self.common_prefixes.into_iter().map(|found| Key { name: decode(found.prefix), object: None });
@@ -92,6 +93,33 @@ pub(super) struct CompleteAnswer {
 pub(super) struct CopyPartAnswer {
     #[serde(default, rename = "ETag")]
     pub(super) etag: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct CopyAnswer {
+    #[serde(rename = "ETag")]
+    pub(super) etag: String,
+    pub(super) last_modified: String,
+}
+
+/// The ownership controls of a bucket.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct OwnershipAnswer {
+    rule: OwnershipRule,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct OwnershipRule {
+    object_ownership: String,
+}
+
+impl OwnershipAnswer {
+    pub(super) fn has_acls(self) -> bool {
+        self.rule.object_ownership != "BucketOwnerEnforced"
+    }
 }
 
 /// The keys that could not be deleted.
@@ -243,6 +271,14 @@ impl Document for CompleteAnswer {
 
 impl Document for CopyPartAnswer {
     const ROOT: &'static str = "CopyPartResult";
+}
+
+impl Document for CopyAnswer {
+    const ROOT: &'static str = "CopyObjectResult";
+}
+
+impl Document for OwnershipAnswer {
+    const ROOT: &'static str = "OwnershipControls";
 }
 
 impl Document for DeleteAnswer {

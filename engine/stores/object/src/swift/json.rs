@@ -59,7 +59,7 @@ impl From<ListingLine> for Key {
         }
         let mtime_ms = listed.mtime_ms();
         let version = unquoted(listed.slo_etag.as_deref().unwrap_or(&listed.hash)).to_owned();
-        Self { name: Ok(listed.name), object: Some(Object { len: listed.bytes, version, mtime_ms }) }
+        Self { name: Ok(listed.name), object: Some(Object { len: listed.bytes, version, mtime_ms, properties: None }) }
     }
 }
 

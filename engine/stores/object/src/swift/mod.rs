@@ -115,6 +115,7 @@ const RULES: Rules = Rules {
     directory_marker: DirectoryMarker::WithSlash,
     copies_parts: true,
     expires_uploads: false,
+    is_consistent: false,
 };
 
 /// A Swift container, with its container for segments.
@@ -155,7 +156,7 @@ impl Swift {
             (None, None) => return Err(Error::store(key, "the store sent no length")),
         };
         let mtime_ms = answer.header("last-modified").map_or(0, http_time_ms);
-        let object = Object { len, version: version.to_owned(), mtime_ms };
+        let object = Object { len, version: version.to_owned(), mtime_ms, properties: None };
         let is_large = answer.header("x-static-large-object").is_some_and(|text| text.eq_ignore_ascii_case("true"));
         let file_id = answer.header(FILE_ID_HEADER).and_then(FileId::from_hex);
         let is_metadata = |name: &str| name.starts_with("x-object-meta-") && name != FILE_ID_HEADER;

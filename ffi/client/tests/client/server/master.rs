@@ -65,6 +65,7 @@ impl State {
                     capability: right.sign(&KEY),
                 })))
             }
+            Operation::OpenMoved(_) => Err(Failure::new(Status::NotFound, "nothing is renamed")),
             other => panic!("unexpected {other:?}"),
         }
     }

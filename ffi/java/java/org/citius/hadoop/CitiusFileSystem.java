@@ -50,6 +50,7 @@ public class CitiusFileSystem extends FileSystem {
     private long client;
     private String user;
     private String writeType;
+    private boolean uploadsAtCommit;
     private Path workingDirectory;
 
     @Override
@@ -61,6 +62,7 @@ public class CitiusFileSystem extends FileSystem {
         user = UserGroupInformation.getCurrentUser().getShortUserName();
         workingDirectory = getHomeDirectory();
         writeType = Cluster.setting(conf::get, "fs.citius.write.type");
+        uploadsAtCommit = conf.getBoolean("fs.citius.upload.at.commit", false);
         client = connect(new Cluster(name, conf::get));
     }
 
@@ -151,7 +153,8 @@ public class CitiusFileSystem extends FileSystem {
 
     private FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, boolean parents)
             throws IOException {
-        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, writeType);
+        String type = uploadsAtCommit && isUncommitted(makeQualified(path).getParent()) ? "async-through" : writeType;
+        CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, type);
         statistics.incrementWriteOps(1);
         if (isChosen(permission, FILE_PERMISSION)) {
             out.setMode(masked(permission).toShort());
@@ -264,7 +267,19 @@ public class CitiusFileSystem extends FileSystem {
             return false;
         }
         statistics.incrementWriteOps(1);
-        return Native.delete(client, name, recursive);
+        boolean existed = Native.delete(client, name, recursive);
+        Path deleted = makeQualified(path);
+        // A commit ends by deleting its staging directory, whichever process has renamed the files out of it.
+        if (uploadsAtCommit && existed && isUncommitted(deleted) && !isUncommitted(deleted.getParent())) {
+            Native.waitForCommit(client, nameOf(deleted.getParent()));
+        }
+        return existed;
+    }
+
+    /** Whether a directory is, or is in, one where a job collects its output. The masters hold back uploads from there. */
+    private static boolean isUncommitted(Path directory) {
+        return directory != null && (directory.getName().equals("_temporary")
+                || directory.getName().startsWith(".spark-staging-") || isUncommitted(directory.getParent()));
     }
 
     @Override

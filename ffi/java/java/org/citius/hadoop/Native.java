@@ -99,6 +99,9 @@ final class Native {
     /** Renames atomically. Without overwrite, throws FileAlreadyExistsException if anything is at the new path. */
     static native void rename(long client, String from, String to, boolean overwrite) throws IOException;
 
+    /** Waits until the output that jobs have committed to a directory is in its under-store. */
+    static native void waitForCommit(long client, String path) throws IOException;
+
     /** Sets the permission bits. */
     static native void setMode(long client, String path, int mode) throws IOException;
 

@@ -59,6 +59,19 @@ final class BucketTests {
         }
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"static", "dynamic"})
+    void outputIsInTheBucketWhenTheCommitReturns(String overwriteMode) throws IOException {
+        lake.add();
+        spark.range(0, 4, 1, 2).selectExpr("id", "id % 2 AS shop").write().partitionBy("shop").mode("overwrite")
+                .option("partitionOverwriteMode", overwriteMode).option("mapreduce.fileoutputcommitter.marksuccessfuljobs", false)
+                .option("fs.citius.impl.disable.cache", true).option("fs.citius.upload.at.commit", true).parquet(mounted);
+        // This is refused while a file is pending.
+        lake.close();
+        assertRows("[0,0][1,1][2,0][3,1]", spark.read().parquet(direct));
+        lake.add();
+    }
+
     /** The month used to vanish with the old partition, and the new one was then deleted with the staging directory. */
     @Test
     void dynamicOverwriteReplacesTheOnlyPartitionOfAMonth() throws IOException {

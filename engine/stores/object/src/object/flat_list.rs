@@ -1,0 +1,115 @@
+//! Listings without a delimiter. One request shows many small directories, or both the object and the directory of a name.
+//!
+//! Stores differ in where the keys of `a/` come: right behind `a`, or also behind `a-b`. All have them before `a0`, and that is all
+//! that this file relies on.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::{StreamExt, stream};
+
+use super::{
+    Inner,
+    list::{KEYS_MAX, entries_of, name_of},
+    protocol::{Key, Keys, ListQuery, ListStart},
+    to_stat,
+};
+use citius_understore::{Entry, Error, Result, Stat, StorePath, TreePages};
+
+/// Keys that stand in for a stat: enough to get past `name.tmp` and its like.
+const STAT_KEYS_MAX: usize = 8;
+/// Keys of incomplete directories at which a listing of trees ends. Large directories are listed as well on their own.
+const HELD_KEYS_MAX: usize = 20 * KEYS_MAX;
+
+/// Whether keys of the directory `dir`, which has no slash at its end, can follow a key that is not in front of `dir`.
+fn can_follow(dir: &str, key: &str) -> bool {
+    key.strip_prefix(dir).is_some_and(|rest| rest.bytes().next().is_none_or(|byte| byte <= b'/'))
+}
+
+impl Inner {
+    /// See [`citius_understore::UnderStore::stat_by_listing`].
+    pub(super) async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
+        if path.is_root() || !self.protocol.rules().is_consistent {
+            return self.stat(path).await;
+        }
+        let (key, dir_key) = (self.key(path)?, self.dir_key(path)?);
+        let (keys, more) = match self.keys(&key, false, STAT_KEYS_MAX, &ListStart::First).await {
+            Err(error @ (Error::Unreachable { .. } | Error::TimedOut { .. })) => return Err(error),
+            // A policy may allow only listings of whole directories, or none.
+            Err(_) => return self.stat(path).await,
+            Ok(listed) => listed,
+        };
+        // A listing does not show whether the properties are still the same.
+        self.seen_objects.lock().pop(path.as_str());
+        match keys.iter().find(|it| it.name.as_ref() == Ok(&key)).and_then(|it| it.object.as_ref()) {
+            Some(object) if object.len > 0 => to_stat(path.as_str(), object),
+            _ if keys.iter().any(|it| name_of(it).starts_with(&dir_key)) => Ok(Stat::dir(0)),
+            None if more.is_none() || keys.iter().any(|it| !can_follow(&key, name_of(it))) => {
+                Err(Error::NotFound { path: path.to_string() })
+            }
+            _ => self.stat(path).await,
+        }
+    }
+}
+
+/// A listing of trees in progress.
+struct TreeListing {
+    inner: Arc<Inner>,
+    /// The key of their parent, with its slash.
+    prefix: String,
+    /// The keys and common prefixes so far of each directory that may get more, by its key without the slash.
+    incomplete: BTreeMap<String, Vec<Key>>,
+}
+
+/// See [`citius_understore::UnderStore::list_trees_from`].
+pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePages> {
+    if !inner.protocol.rules().is_consistent {
+        return None;
+    }
+    let (prefix, start) = (inner.dir_key(&first.parent()?).ok()?, ListStart::After(inner.key(first).ok()?));
+    let listing = TreeListing { inner, prefix, incomplete: BTreeMap::new() };
+    let pages = stream::try_unfold((listing, Some(start)), |(mut listing, from)| async move {
+        let Some(from) = from else { return Ok(None) };
+        let query = ListQuery { prefix: &listing.prefix, is_delimited: false, count_max: KEYS_MAX, from: &from };
+        let Keys { keys, next } = listing.inner.protocol.keys(&query).await?;
+        let directories = listing.add_page(keys, next.is_none()).await;
+        let has_room = listing.incomplete.values().map(Vec::len).sum::<usize>() < HELD_KEYS_MAX;
+        let is_new = |next: &String| !matches!(&from, ListStart::Token(token) if token == next);
+        Ok(Some((directories, (listing, next.filter(|next| has_room && is_new(next)).map(ListStart::Token)))))
+    });
+    Some(pages.boxed())
+}
+
+impl TreeListing {
+    /// Takes keys in the store's order, and returns the directories that are complete now.
+    async fn add_page(&mut self, keys: Vec<Key>, is_last: bool) -> Vec<(StorePath, Vec<Entry>)> {
+        let last = keys.last().and_then(|key| key.name.clone().ok());
+        keys.into_iter().for_each(|key| self.add(key));
+        let is_complete = |dir: &str| is_last || last.as_ref().is_some_and(|last| !can_follow(dir, last));
+        let complete: Vec<_> = self.incomplete.extract_if(.., |dir, _| is_complete(dir)).collect();
+        let (mut directories, mount_bytes) = (Vec::new(), self.inner.prefix_key().len());
+        for (dir, keys) in complete {
+            if let Ok(path) = StorePath::parse(&dir[mount_bytes..])
+                && path.as_str() == &dir[mount_bytes..]
+                && !path.is_root()
+                && let Some(entries) = entries_of(Arc::clone(&self.inner), path.clone(), keys).await
+            {
+                directories.push((path, entries));
+            }
+        }
+        directories
+    }
+
+    /// Adds a key to its directory, and each new directory to the one above it.
+    fn add(&mut self, mut key: Key) {
+        let (name, is_text) = (name_of(&key).to_owned(), key.name.is_ok());
+        let mut rest = name.as_str();
+        while let Some((dir, _)) = rest.rsplit_once('/').filter(|(dir, _)| dir.starts_with(&self.prefix)) {
+            if let Some(keys) = self.incomplete.get_mut(dir) {
+                return keys.push(key);
+            }
+            self.incomplete.insert(dir.to_owned(), vec![key]);
+            let name = if is_text { Ok } else { Err }(format!("{dir}/"));
+            (key, rest) = (Key { name, object: None }, dir);
+        }
+    }
+}

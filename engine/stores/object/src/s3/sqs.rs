@@ -1,0 +1,103 @@
+//! The SQS queue into which a bucket puts its change events. It is read with the keys of the mount.
+//!
+//! Source: Amazon SQS API Reference, `ReceiveMessage` and `DeleteMessageBatch`, in the JSON protocol.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use http::Method;
+use object_store::{
+    ClientOptions,
+    client::{ClientConfigKey, HttpConnector},
+};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use url::{Position, Url};
+
+use super::{connect::MountConfig, signers::V4Signer, v4::AWS4_SQS};
+use citius_store_http::{Request, ServiceClient, chain, is_true};
+use citius_understore::{Advice, Error, EventQueue, Idempotency, Operation, Result};
+
+/// The option with the URL of the queue.
+pub(super) const EVENTS_QUEUE: &str = "events_queue";
+
+/// The limits of SQS for one request.
+const MESSAGES_MAX: usize = 10;
+const WAIT_SECONDS_MAX: u64 = 20;
+
+static ADVICE: Advice = Advice { unreachable: "check events_queue and the network", ..super::aws::ADVICE };
+
+pub(super) struct Queue {
+    server: ServiceClient,
+    url: String,
+    /// Of the messages that were returned, and are not deleted yet.
+    receipts: Mutex<Vec<Value>>,
+}
+
+impl Queue {
+    /// `signer` is the bucket's.
+    pub(super) fn new(url: &str, signer: &V4Signer, options: &ClientOptions, mount: &MountConfig) -> Result<Self> {
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|it| is_true(&it));
+        mount.check_endpoint(EVENTS_QUEUE, url, allows_http, "aws_allow_http")?;
+        let parsed = Url::parse(url).map_err(|error| mount.invalid(EVENTS_QUEUE, error.to_string()))?;
+        let endpoint = parsed[..Position::BeforePath].to_owned();
+        let region = region_of(parsed.host_str().unwrap_or_default()).unwrap_or(&signer.region).to_owned();
+        let signer = V4Signer { scheme: &AWS4_SQS, region, signs_content: true, ..signer.clone() };
+        // Long polls would spoil the counters and latencies of the bucket.
+        let connector = mount.governor.with_own_counters();
+        connector.connect(options).map_err(|error| mount.invalid(EVENTS_QUEUE, chain(&error)))?;
+        let (http, traffic) = connector.last().expect("it has just connected");
+        let server = ServiceClient::new(http, traffic, endpoint, &ADVICE, Some(Arc::new(signer)));
+        Ok(Self { server, url: url.to_owned(), receipts: Mutex::default() })
+    }
+
+    async fn call(&self, action: &str, mut arguments: Value) -> Result<Value> {
+        arguments["QueueUrl"] = self.url.as_str().into();
+        let request = Request {
+            method: Method::POST,
+            url: format!("{}/", self.server.endpoint),
+            headers: &[
+                ("content-type", "application/x-amz-json-1.0"),
+                ("x-amz-target", &format!("AmazonSQS.{action}")),
+            ],
+            content: vec![arguments.to_string().into()],
+            copies: 0,
+            shown: EVENTS_QUEUE,
+            operation: Operation::List,
+            idempotency: Idempotency::Idempotent,
+        };
+        let answer = self.server.send(&request).await?;
+        let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        if answer.status.is_success() && document.is_object() {
+            return Ok(document);
+        }
+        // The message of an error may quote the session token.
+        let (status, code) = (answer.status.as_u16(), document["__type"].as_str().unwrap_or("and no JSON"));
+        let advice = "check the URL, and that the keys may use sqs:ReceiveMessage and sqs:DeleteMessage";
+        Err(Error::store(EVENTS_QUEUE, format!("{action} got HTTP {status} {code}: {advice}")))
+    }
+}
+
+#[async_trait]
+impl EventQueue for Queue {
+    async fn receive(&self) -> Result<Vec<String>> {
+        let receipts = std::mem::take(&mut *self.receipts.lock());
+        for batch in receipts.chunks(MESSAGES_MAX) {
+            let entries: Vec<_> =
+                batch.iter().zip(0..).map(|(it, id)| json!({ "Id": format!("{id}"), "ReceiptHandle": it })).collect();
+            self.call("DeleteMessageBatch", json!({ "Entries": entries })).await?;
+        }
+        let wait_seconds = (self.server.traffic.settings().request_timeout.as_secs() / 2).clamp(1, WAIT_SECONDS_MAX);
+        let answer = self
+            .call("ReceiveMessage", json!({ "MaxNumberOfMessages": MESSAGES_MAX, "WaitTimeSeconds": wait_seconds }))
+            .await?;
+        let messages = answer["Messages"].as_array().into_iter().flatten();
+        self.receipts.lock().extend(messages.clone().map(|message| message["ReceiptHandle"].clone()));
+        Ok(messages.filter_map(|message| Some(message["Body"].as_str()?.to_owned())).collect())
+    }
+}
+
+/// The region in a host such as `sqs.eu-west-1.amazonaws.com`.
+fn region_of(host: &str) -> Option<&str> {
+    Some(host.strip_prefix("sqs.")?.split_once(".amazonaws.")?.0)
+}

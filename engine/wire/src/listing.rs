@@ -1,0 +1,38 @@
+//! Listings of directories, which a master streams to a client.
+
+use crate::added::Added;
+use crate::codec::Request;
+use crate::frame::Kind;
+use crate::meta::FileInfo;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The most entries in one page of a listing.
+pub const LIST_PAGE_ENTRIES_MAX: usize = 1000;
+
+/// Lists a directory. The reply is a stream of [`ListPage`]s.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct List {
+    /// The directory.
+    pub path: String,
+    /// Lists only names after this one; empty for all.
+    pub after: String,
+    /// The most entries to return; 0 for all.
+    pub limit: u64,
+    /// Whether the master may answer from its cache, within the sync interval of the mount.
+    #[rkyv(with = Added<6>)]
+    pub may_be_cached: bool,
+}
+
+/// One page of a listing, in name order. [`crate::Flags::MORE`] on its frame means that another page follows.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct ListPage {
+    /// The entries, at most [`LIST_PAGE_ENTRIES_MAX`].
+    pub entries: Vec<FileInfo>,
+    /// Number of names so far in this listing that the under-store has but Citius cannot represent.
+    pub unnameable: u64,
+}
+
+impl Request for List {
+    const KIND: Kind = Kind::List;
+    type Reply = ListPage;
+}
