@@ -4,10 +4,12 @@
     citius-perf distant [--only read,walk] [--rclone PROGRAM] [--peer NAME=COMMAND]
 
 The bucket is SeaweedFS behind a proxy that adds 20 ms to each response, limits a connection to 90 MB/s and counts requests. Needs the
-packages citius, boto3 and pyarrow, and root. A side whose reads are slow stops after --seconds, and its speed is that of this part.
+packages citius, boto3 and pyarrow, and root; the part `spark` also Java and `cargo build --release -p citius-java`.
+A side whose reads are slow stops after --seconds, and its speed is that of this part.
 """
 
 import argparse
+import json
 import multiprocessing
 import os
 import random
@@ -17,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -27,6 +30,7 @@ import citius
 from mount import FILE_BYTES, MIB, QUIET_INTERVAL, STORE_DELAY, seconds, write_in_order
 from s3 import client
 from servers import START_TIMEOUT, citius_local, delayed, seaweedfs
+from spark_jobs import SPARK_3, submit
 
 CONNECTION_BYTES_PER_SECOND, RANGES_IN_FLIGHT, RANGE_BYTES, WRITTEN_FILES = 90e6, 12, 16 * MIB, 1000
 REMOTE_READER = """
@@ -44,11 +48,14 @@ class Rig:
     """The bucket, a copy on tmpfs, and a cluster that has the bucket at /far."""
 
     def __init__(self, stack: ExitStack, options: argparse.Namespace):
-        self.options, self.requests = options, multiprocessing.Value("q")
+        self.options, self.requests, self.copies = options, multiprocessing.Value("q"), multiprocessing.Value("q")
         self.folder, self.tmpfs = [Path(stack.enter_context(tempfile.TemporaryDirectory(dir=top))) for top in (None, "/dev/shm")]
         self.near = stack.enter_context(seaweedfs(self.folder))
-        self.bucket = stack.enter_context(delayed(self.near, STORE_DELAY, None, self.requests, CONNECTION_BYTES_PER_SECOND))
+        self.bucket = stack.enter_context(delayed(self.near, STORE_DELAY, None, self.requests, CONNECTION_BYTES_PER_SECOND, self.copies))
         self.boto3, self.stack = client(self.bucket, RANGES_IN_FLIGHT), stack.enter_context(ExitStack())
+        # No ACLs, as in every new bucket at Amazon. With them, each copy takes a request more.
+        ownership = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
+        self.boto3.put_bucket_ownership_controls(Bucket=self.bucket.name, OwnershipControls=ownership)
 
     def restart(self, memory_mib: int = 2048) -> None:
         """Ends the cluster and all mounts, so that nothing is cached, and no background work is counted for the next side."""
@@ -161,11 +168,53 @@ def write(rig: Rig) -> None:
 
 
 def rename(rig: Rig) -> None:
-    names = rig.files("renamed", 10, FILE_BYTES)
+    def move(source: str, target: str) -> None:
+        rig.client.rename(f"/far/{source}", f"/far/{target}")
+
+    names = rig.files("renamed", 200, FILE_BYTES)
     [rig.read(name) for name in names]
-    rig.measure("rename of a file", "citius", lambda name: rig.client.rename(f"/far/{name}", f"/far/{name}.new"), names)
-    rig.measure("reading what was renamed", "citius", lambda name: rig.read(f"{name}.new"), names)
-    rig.measure("delete", "citius", lambda name: rig.client.delete(f"/far/{name}.new"), names)
+    rig.measure("first rename, which probes the store", "citius", lambda name: move(name, f"{name}.new"), names[:1])
+    rig.measure("rename of a file", "citius", lambda name: move(name, f"{name}.new"), names[1:21])
+    rig.measure("rename of a directory", "citius", partial(move, "renamed/000"), ["renamed/new"], len(names))
+    names = [entry.path.removeprefix("/far/") for entry in rig.client.list("/far/renamed/new")]
+    rig.measure("reading what was renamed", "citius", rig.read, names)
+    rig.measure("delete", "citius", lambda name: rig.client.delete(f"/far/{name}"), names[:20])
+
+
+def spark(rig: Rig) -> None:
+    rig.files("before-spark", 1, MIB)
+    sides = {"S3A": f"s3a://{rig.bucket.name}/by-s3a false", "citius": "citius:///far/copied false"}
+    for side, arguments in {**sides, "citius, upload at commit": "citius:///far/uploaded true"}.items():
+        rig.restart()
+        requests, copies = rig.requests.value, rig.copies.value
+        taken = float(submit(rig.scratch, Path(rig.citius.program), rig.bucket, SPARK_3, "Write", arguments.split()).split()[-1])
+        counts = f"{rig.requests.value - requests}, with {rig.copies.value - copies} copies"
+        row("Spark writes 8 files", side, f"{taken * 1000:,.0f} ms", counts)
+        if side != "S3A":
+            parts = [entry.path.removeprefix("/far/") for entry in rig.client.list(arguments.split()[0].removeprefix("citius://"))]
+            rig.measure("reading its output", side, rig.read, parts)
+
+
+def events(rig: Rig) -> None:
+    """SeaweedFS has no events in the format of S3, so this script sends them."""
+
+    def until_seen(length: int) -> None:
+        event = {"eventName": "ObjectCreated:Put", "s3": {"object": {"key": name}}}
+        urllib.request.urlopen(url, json.dumps({"Records": [event]}).encode()).close()
+        assert rig.client.stat(f"/far/{name}").size == length
+
+    (name,), lags = rig.files("events", 1, 1), []
+    rig.citius.run("mount", "rm", "/far")
+    rig.citius.mount("/far", rig.bucket, sync_interval="1h")
+    url = rig.citius.json("mount", "webhook", "/far")["url"]
+    for length in range(2, 22):
+        rig.read(name)
+        rig.boto3.put_object(Bucket=rig.bucket.name, Key=name, Body=bytes(length))
+        lags.append(seconds(partial(until_seen, length)))
+    row("from an event to the new version, slowest of 20", "citius", f"{max(lags) * 1000:.0f} ms", "")
+    before = rig.requests.value
+    time.sleep(60)
+    row("an idle minute with a sync interval of an hour", "citius", "", str(rig.requests.value - before))
 
 
 def sequential(rig: Rig) -> None:
@@ -237,7 +286,7 @@ def epochs(rig: Rig) -> None:
 
 
 def sizes(rig: Rig) -> None:
-    for length in 300_000, 1_100_000, 2_200_000:
+    for length in 17_000, 50_000, 300_000, 1_100_000, 2_200_000, 8_500_000:
         names = rig.files(f"size-{length}", 100_000_000 // length, length)
         [rig.read(name) for name in names]
         time.sleep(QUIET_INTERVAL)
@@ -246,7 +295,7 @@ def sizes(rig: Rig) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in [read, walk, write, rename, sequential, scan, epochs, sizes]}
+    parts = {part.__name__: part for part in [read, walk, write, rename, spark, sequential, scan, epochs, sizes, events]}
     parser = argparse.ArgumentParser("citius-perf distant", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")

@@ -120,10 +120,10 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
 
 @contextlib.contextmanager
-def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf) -> Iterator[Bucket]:
+def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf, copies=None) -> Iterator[Bucket]:
     """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
 
-    `sent` and `requests`, each a `multiprocessing.Value`, count the bytes and the number of requests.
+    `sent`, `requests` and `copies`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy an object.
     """
 
     def count(counter, amount: int) -> None:
@@ -142,6 +142,8 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
                     if source is store and not data.startswith(b"HTTP/1.1 100"):
                         due += seconds
                         count(requests, 1)
+                    elif b"\r\nx-amz-copy-source:" in data[:4096].lower():
+                        count(copies, 1)
                 due += len(data) / bytes_per_second
                 if (pause := due - time.monotonic()) > 0.001:
                     time.sleep(pause)

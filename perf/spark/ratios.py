@@ -11,51 +11,17 @@ spark.scan  sums over 3 of the 20 columns of a Parquet table, with Spark 4 in lo
 
 import argparse
 import math
-import os
 import re
 import statistics
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "python"))
-from servers import PROJECT, Bucket, citius_local, seaweedfs
+from servers import citius_local, seaweedfs
+from spark_jobs import SPARK_4, submit
 
 GOALS = {"s3a": 3.0, "file": 0.9}
-
-
-def libraries(pom: str) -> Path:
-    line = subprocess.check_output([PROJECT / "ci/servers/install", PROJECT / pom], text=True)
-    return Path(line.split(maxsplit=2)[2].strip(), "jars")
-
-
-def submit(folder: Path, program: Path, bucket: Bucket, arguments: list[str]) -> str:
-    """Builds and runs Scan.java, and returns what it prints."""
-    spark, s3a = libraries("ffi/java/tests/spark4.xml"), libraries("perf/spark/s3a.xml")
-    jar, job, classes = folder / "citius-hadoop.jar", folder / "scan.jar", folder / "classes"
-    subprocess.run([PROJECT / "ffi/java/build", "--built", program.parent, jar], check=True)
-    subprocess.run(["javac", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / "perf/spark/Scan.java"], check=True)
-    subprocess.run(["jar", "--create", "--file", job, "--main-class=Scan", "-C", classes, "."], check=True)
-    settings = {
-        "endpoint": bucket.endpoint,
-        "endpoint.region": bucket.region,
-        "access.key": bucket.key,
-        "secret.key": bucket.secret,
-        "path.style.access": "true",
-        "buffer.dir": folder / "uploads",
-    }
-    flags = [f"--conf=spark.hadoop.fs.s3a.{name}={value}" for name, value in settings.items()]
-    environment = {
-        **os.environ,
-        "CITIUS_BIN": str(program),
-        "LIBRARIES": str(spark),
-        "SPARK_DIST_CLASSPATH": f"{jar}:{s3a}/*",
-        "JDK_JAVA_OPTIONS": f"-Xms4g -Xmx4g {os.environ.get('JDK_JAVA_OPTIONS', '')}",
-    }
-    command = [PROJECT / "ffi/java/tests/bin/spark-submit", "--master=local[*]", *flags, job, *arguments]
-    result = subprocess.run(command, cwd=folder, env=environment, text=True, capture_output=True, check=False)
-    return result.stdout if result.returncode == 0 else sys.exit(result.stderr)
 
 
 def report(printed: str, warm_up: int) -> None:
@@ -85,7 +51,7 @@ def main() -> None:
             citius.mount("/s3", bucket)
             tables = [(folder / "table").as_uri(), f"s3a://{bucket.name}/table", "citius:///s3/table"]
             sizes = [str(arguments.mib), str(arguments.warm_up + arguments.rounds)]
-            report(submit(folder, Path(citius.program), bucket, sizes + tables), arguments.warm_up)
+            report(submit(folder, Path(citius.program), bucket, SPARK_4, "Scan", sizes + tables), arguments.warm_up)
 
 
 if __name__ == "__main__":

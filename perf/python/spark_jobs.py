@@ -1,0 +1,45 @@
+"""Runs the jobs of perf/spark. The native library of `cargo build -p citius-java` must lie beside the program."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from servers import PROJECT, Bucket
+
+# The libraries of a release of Spark, and those of its S3A.
+SPARK_3 = "ffi/java/tests/spark3.xml", "ffi/java/tests/s3a-oldest.xml"
+SPARK_4 = "ffi/java/tests/spark4.xml", "perf/spark/s3a.xml"
+
+
+def libraries(pom: str) -> Path:
+    line = subprocess.check_output([PROJECT / "ci/servers/install", PROJECT / pom], text=True)
+    return Path(line.split(maxsplit=2)[2].strip(), "jars")
+
+
+def submit(folder: Path, program: Path, bucket: Bucket, release: tuple[str, str], main: str, arguments: list[str]) -> str:
+    """Builds and runs the class `main`, and returns what it prints."""
+    spark, s3a = map(libraries, release)
+    jar, job, classes = folder / "citius-hadoop.jar", folder / "job.jar", folder / "classes"
+    subprocess.run([PROJECT / "ffi/java/build", "--built", program.parent, jar], check=True)
+    subprocess.run(["javac", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / f"perf/spark/{main}.java"], check=True)
+    subprocess.run(["jar", "--create", "--file", job, f"--main-class={main}", "-C", classes, "."], check=True)
+    settings = {
+        "endpoint": bucket.endpoint,
+        "endpoint.region": bucket.region,
+        "access.key": bucket.key,
+        "secret.key": bucket.secret,
+        "path.style.access": "true",
+        "buffer.dir": folder / "uploads",
+    }
+    flags = [f"--conf=spark.hadoop.fs.s3a.{name}={value}" for name, value in settings.items()]
+    environment = {
+        **os.environ,
+        "CITIUS_BIN": str(program),
+        "LIBRARIES": str(spark),
+        "SPARK_DIST_CLASSPATH": f"{jar}:{s3a}/*",
+        "JDK_JAVA_OPTIONS": f"-Xms4g -Xmx4g {os.environ.get('JDK_JAVA_OPTIONS', '')}",
+    }
+    command = [PROJECT / "ffi/java/tests/bin/spark-submit", "--master=local[*]", *flags, job, *arguments]
+    result = subprocess.run(command, cwd=folder, env=environment, text=True, capture_output=True, check=False)
+    return result.stdout if result.returncode == 0 else sys.exit(result.stderr)
