@@ -160,6 +160,8 @@ impl MetadataCache {
             .take(RENEWALS_MAX)
             .flat_map(|it| parent.join(&it))
             .collect();
+        // Names that the reader has renewed by itself must not be left over for its next return.
+        while expired.pop_if(|it| it == name || !is_expired(it)).is_some() {}
         (!paths.is_empty()).then_some(paths)
     }
 
