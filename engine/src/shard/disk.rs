@@ -10,7 +10,7 @@ use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
 use crate::cache::{EntryId, Event};
 use crate::index::{BlockState, sectors_of};
-use crate::tier::disk::{DiskError, Piece, ReadBuffers, verify};
+use crate::tier::disk::{DiskError, Piece, ReadBuffers, is_aligned, verify};
 use crate::uring::SpanMut;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, ReadMode, ReadReply, ResidentBlock, ResidentReply};
@@ -153,7 +153,9 @@ impl Shard {
             let (descriptor, crcs) = self.open_disk_file(file).await?;
             let read =
                 |into, at| file.stored.folder.read_async(&self.uring, descriptor, into, u64::from(range.start) + at);
-            let (crcs, whole) = (&crcs[sectors_of(range)], range.len() / SECTOR_BYTES);
+            // The device fills whole, aligned sectors. The rest goes through a buffer.
+            let whole = if is_aligned(into.bytes()) { range.len() / SECTOR_BYTES } else { 0 };
+            let crcs = &crcs[sectors_of(range)];
             let (sectors, mut tail) = into.split_at(whole * SECTOR_BYTES);
             if whole > 0 {
                 verify(read(sectors, 0).await?.bytes(), crcs)?;

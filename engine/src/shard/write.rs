@@ -23,10 +23,10 @@ use crate::agent::{CopySource, Step, subject_of};
 use crate::cache::{Arrival, FilePath, Purpose, Retention, WriterId};
 use crate::fault;
 use crate::index::{BlockState, SectorCrcs};
-use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory, OBJECT_BYTES_MAX};
+use crate::tier::mem::{BlockMem, LocalWrite, MemError, Memory};
 use crate::uring::SpanMut;
 use citius_slow_log::Timer;
-use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
+use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES, is_packed};
 use citius_wire::{BlockId, Failure, FileKey, Origin, Right, Status, TRANSFER_BYTES_MAX, WriteType};
 use std::cell::RefCell;
 use std::collections::hash_map::{Entry, HashMap};
@@ -314,7 +314,7 @@ impl Shard {
         length: usize,
         end: usize,
     ) -> Result<Memory, Failure> {
-        if length < OBJECT_BYTES_MAX {
+        if is_packed(length) {
             let allocate = async || Memory::new(&self.pool, &self.slab, length).await;
             return self.with_pages_for(right, block, purpose, allocate).await;
         }

@@ -43,7 +43,7 @@ use tokio::sync::oneshot;
 
 /// Version of the messages, the catalog, the layout of slabs, and the meaning of file keys. Releases with the same one take
 /// over each other's memory.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 /// The catalog may grow to one part in this many of the memory: enough for files of 4 KiB with paths of 400 bytes.
 const CATALOG_PART: u64 = 8;
 

@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn golden_message_is_read_and_another_format_is_refused() {
         let (one, other) = Channel::pair().unwrap();
-        let mut golden = [2, 0, 0, 0, 2, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0];
+        let mut golden = [3, 0, 0, 0, 2, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0];
         rustix::io::write(&one.0, &golden).unwrap();
         assert!(matches!(other.receive(), Ok(Some(Message::Release(MemfdId(263))))));
         golden[0] += 1;

@@ -40,6 +40,20 @@ pub const fn is_block_bytes(bytes: u32) -> bool {
     bytes >= BLOCK_BYTES_MIN && bytes <= BLOCK_BYTES_MAX && (bytes as usize).is_multiple_of(PAGE_BYTES)
 }
 
+/// From this length on, rounding up to whole pages adds at most a tenth.
+pub const PACKED_BYTES_MAX: usize = 10 * PAGE_BYTES;
+
+/// Whether whole pages would take over 1.1 times the bytes of a block.
+pub const fn wastes_pages(length: usize) -> bool {
+    length + length / 10 < length.next_multiple_of(PAGE_BYTES)
+}
+
+/// Whether a worker packs a block into pages that it shares with others. Short ones are packed even if they fill their pages, because
+/// a memfd for each would exhaust descriptors.
+pub const fn is_packed(length: usize) -> bool {
+    length < 4 * PAGE_BYTES || wastes_pages(length)
+}
+
 /// Number of blocks in a file of `length` bytes; 0 for an empty file.
 ///
 /// # Panics
@@ -68,6 +82,12 @@ mod tests {
             assert_eq!(sum, length);
             assert_eq!(block_length(length, BLOCK_BYTES_DEFAULT, count as u32), 0);
         }
+    }
+
+    #[test]
+    fn long_blocks_are_never_packed() {
+        assert!(is_packed(8_500_000) && !is_packed(10_000_000) && is_packed((18 << 20) + 1));
+        assert!((PACKED_BYTES_MAX..4 * PACKED_BYTES_MAX).step_by(4099).all(|length| !is_packed(length)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The file of one block on a device, whose layout is in `block_format`. The index knows which ranges exist, and the checksum
 //! of the trailer.
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, is_aligned};
 use super::folder::{DiskError, Folder};
 use crate::block_format::Footer;
 use crate::index::{sectors_of, verify_sectors};
@@ -24,7 +24,7 @@ pub(crate) struct BlockFile {
     pub(super) trailer_crc: u32,
 }
 
-/// Valid bytes of a block in memory, at an address that is a multiple of a sector.
+/// Valid bytes of a block in memory.
 pub(crate) struct Piece {
     pub(crate) range: Range<u32>,
     pub(crate) bytes: Box<dyn AsRef<[u8]> + Send>,
@@ -112,12 +112,13 @@ impl<'a> FileWriter<'a> {
         Ok(Self { folder, file, crcs, tail, written: BlockFile { number, length, ranges: Vec::new(), trailer_crc: 0 } })
     }
 
-    /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied.
+    /// Verifies and writes bytes that the file does not have yet. Only the last sector of a block is copied, and a packed block that is not aligned.
     pub(super) fn write(&mut self, offset: u32, bytes: &[u8], crcs: &[u32]) -> Result<(), DiskError> {
         verify(bytes, crcs)?;
         let (sectors, tail) = bytes.split_at(bytes.len() / SECTOR_BYTES * SECTOR_BYTES);
         if !sectors.is_empty() {
-            self.folder.write(&self.file, sectors, u64::from(offset))?;
+            let copy = (!is_aligned(sectors)).then(|| Buffer::padded(sectors));
+            self.folder.write(&self.file, copy.as_deref().unwrap_or(sectors), u64::from(offset))?;
         }
         if !tail.is_empty() {
             self.tail.copy_from_slice(tail);

@@ -10,6 +10,11 @@ use std::rc::Rc;
 /// Bytes of unused buffers that a shard keeps while it reads from devices.
 const IDLE_BYTES_MAX: usize = 32 << 20;
 
+/// Whether memory begins where direct I/O can use it.
+pub(crate) fn is_aligned(bytes: &[u8]) -> bool {
+    bytes.as_ptr().addr().is_multiple_of(SECTOR_BYTES)
+}
+
 /// Zeroed, aligned memory.
 #[derive(Default)]
 pub(super) struct Buffer {

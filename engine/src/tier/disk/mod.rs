@@ -27,7 +27,7 @@ mod folder;
 mod index;
 
 pub(crate) use block_file::{BlockFile, Piece, verify};
-pub(crate) use buffer::ReadBuffers;
+pub(crate) use buffer::{ReadBuffers, is_aligned};
 pub(crate) use device::{Device, Job, Store};
 #[doc(hidden)]
 pub use faults::{Fault, Faults};

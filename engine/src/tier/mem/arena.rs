@@ -2,43 +2,43 @@
 //!
 //! ```text
 //! segment  | page 0   | page 1   | page 2   | page 3   | ...      SEGMENT_PAGES pages of address space
-//! slots     aaabb..cccccccccdd...   (idle)    ....eee...          whole sectors; a slot may cross pages
+//! slots     aaabb..cccccccccdd...   (idle)    ....eee...          whole units; a slot may cross pages
 //! ```
 //! An object takes the smallest hole that fits, and idle pages only if none does. Size classes were rejected: each keeps a page
 //! partly empty, and it takes more than a hundred of them to waste less than a tenth of a slot.
 //!
-//! Invariant: each sector of a page that is not idle is in one slot or one hole, and holes do not touch each other.
+//! Invariant: each unit of a page that is not idle is in one slot or one hole, and holes do not touch each other.
 
-use citius_wire::units::{SECTOR_BYTES, SECTORS_PER_PAGE};
+use citius_wire::units::{PACKED_BYTES_MAX, PAGE_BYTES};
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Objects of this size and larger get a memfd of their own.
-pub const OBJECT_BYTES_MAX: usize = 8 << 20;
+/// Slots are multiples of this. Whole sectors would add a quarter to an object of 16 KiB and one byte.
+const UNIT_BYTES: usize = 1 << 10;
 /// Pages of address space in a segment.
 pub(super) const SEGMENT_PAGES: u32 = 512;
-const PAGE_SECTORS: u32 = SECTORS_PER_PAGE as u32;
+const PAGE_UNITS: u32 = (PAGE_BYTES / UNIT_BYTES) as u32;
 
 /// The location of an object, or of a hole. Ordered by size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ObjectSlot {
-    sectors: u32,
+    units: u32,
     pub(super) segment: u32,
     start: u32,
 }
 
-fn sectors_for(length: usize) -> u32 {
-    assert!(length < OBJECT_BYTES_MAX, "an object of {length} bytes belongs in a block");
-    length.div_ceil(SECTOR_BYTES).max(1) as u32
+fn units_for(length: usize) -> u32 {
+    assert!(length < PACKED_BYTES_MAX, "an object of {length} bytes belongs in a block");
+    length.div_ceil(UNIT_BYTES).max(1) as u32
 }
 
 impl ObjectSlot {
-    fn new(segment: u32, sectors: Range<u32>) -> Self {
-        Self { sectors: sectors.len() as u32, segment, start: sectors.start }
+    fn new(segment: u32, units: Range<u32>) -> Self {
+        Self { units: units.len() as u32, segment, start: units.start }
     }
 
     fn end(self) -> u32 {
-        self.start + self.sectors
+        self.start + self.units
     }
 
     /// Identifies the slot within its segment, together with the length of its object.
@@ -48,18 +48,18 @@ impl ObjectSlot {
 
     /// The inverse of [`ObjectSlot::number`]; `None` if there is no such slot.
     pub(super) fn from_number(segment: u32, start: u32, length: usize) -> Option<Self> {
-        let sectors = (length < OBJECT_BYTES_MAX).then(|| sectors_for(length))?;
-        (start <= SEGMENT_PAGES * PAGE_SECTORS - sectors).then_some(Self { sectors, segment, start })
+        let units = (length < PACKED_BYTES_MAX).then(|| units_for(length))?;
+        (start <= SEGMENT_PAGES * PAGE_UNITS - units).then_some(Self { units, segment, start })
     }
 
     /// Byte range of the slot within its segment.
     pub(super) fn bytes(self) -> Range<usize> {
-        self.start as usize * SECTOR_BYTES..self.end() as usize * SECTOR_BYTES
+        self.start as usize * UNIT_BYTES..self.end() as usize * UNIT_BYTES
     }
 
     /// Pages that the slot touches, within its segment.
     pub(super) fn pages(self) -> Range<u32> {
-        self.start / PAGE_SECTORS..self.end().div_ceil(PAGE_SECTORS)
+        self.start / PAGE_UNITS..self.end().div_ceil(PAGE_UNITS)
     }
 
     pub(super) fn page_ids(self) -> impl Iterator<Item = PageId> {
@@ -79,7 +79,7 @@ pub(super) struct PageId {
 
 impl PageId {
     fn whole(self) -> ObjectSlot {
-        ObjectSlot { sectors: PAGE_SECTORS, segment: self.segment, start: self.index * PAGE_SECTORS }
+        ObjectSlot { units: PAGE_UNITS, segment: self.segment, start: self.index * PAGE_UNITS }
     }
 }
 
@@ -99,7 +99,7 @@ pub(super) struct Arena {
 }
 
 struct Segment {
-    /// The sectors of each page that are in slots; 0 if it is idle.
+    /// The units of each page that are in slots; 0 if it is idle.
     used: Vec<u32>,
     idle_pages: u32,
     objects: u32,
@@ -110,18 +110,18 @@ struct Holes {
     /// By segment and start.
     by_address: BTreeMap<(u32, u32), ObjectSlot>,
     by_size: BTreeSet<ObjectSlot>,
-    sectors: u64,
+    units: u64,
 }
 
 impl Holes {
-    fn at(&self, segment: u32, sector: u32) -> Option<ObjectSlot> {
-        let (_, hole) = self.by_address.range((segment, 0)..=(segment, sector)).next_back()?;
-        (sector < hole.end()).then_some(*hole)
+    fn at(&self, segment: u32, unit: u32) -> Option<ObjectSlot> {
+        let (_, hole) = self.by_address.range((segment, 0)..=(segment, unit)).next_back()?;
+        (unit < hole.end()).then_some(*hole)
     }
 
     /// Sectors that are in no hole, together with the holes on both sides.
     fn widen(&self, slot: ObjectSlot) -> ObjectSlot {
-        let before = slot.start.checked_sub(1).and_then(|sector| self.at(slot.segment, sector));
+        let before = slot.start.checked_sub(1).and_then(|unit| self.at(slot.segment, unit));
         ObjectSlot::new(
             slot.segment,
             before.unwrap_or(slot).start..self.at(slot.segment, slot.end()).unwrap_or(slot).end(),
@@ -135,7 +135,7 @@ impl Holes {
         self.insert(hole);
     }
 
-    /// Takes sectors out of their hole. Returns false if they are not in one.
+    /// Takes units out of their hole. Returns false if they are not in one.
     fn cut_out(&mut self, slot: ObjectSlot) -> bool {
         let Some(hole) = self.at(slot.segment, slot.start).filter(|hole| slot.end() <= hole.end()) else {
             return false;
@@ -150,13 +150,13 @@ impl Holes {
     fn insert(&mut self, hole: ObjectSlot) {
         self.by_address.insert((hole.segment, hole.start), hole);
         self.by_size.insert(hole);
-        self.sectors += u64::from(hole.sectors);
+        self.units += u64::from(hole.units);
     }
 
     fn remove_at(&mut self, segment: u32, start: u32) {
         if let Some(hole) = self.by_address.remove(&(segment, start)) {
             self.by_size.remove(&hole);
-            self.sectors -= u64::from(hole.sectors);
+            self.units -= u64::from(hole.units);
         }
     }
 }
@@ -164,25 +164,25 @@ impl Holes {
 impl Arena {
     /// Allocates a slot for an object. Returns `None` if a segment must be added first.
     pub(super) fn allocate(&mut self, length: usize) -> Option<ObjectSlot> {
-        self.allocate_in_hole(length).or_else(|| self.find_idle(sectors_for(length)).filter(|slot| self.claim(*slot)))
+        self.allocate_in_hole(length).or_else(|| self.find_idle(units_for(length)).filter(|slot| self.claim(*slot)))
     }
 
     /// Allocates a slot that needs no further page.
     pub(super) fn allocate_in_hole(&mut self, length: usize) -> Option<ObjectSlot> {
-        let sectors = sectors_for(length);
-        let slot = ObjectSlot { sectors, ..*self.holes.by_size.range(ObjectSlot::new(0, 0..sectors)..).next()? };
+        let units = units_for(length);
+        let slot = ObjectSlot { units, ..*self.holes.by_size.range(ObjectSlot::new(0, 0..units)..).next()? };
         self.claim(slot).then_some(slot)
     }
 
     /// The first idle pages that have room, together with the holes beside them.
-    fn find_idle(&self, sectors: u32) -> Option<ObjectSlot> {
+    fn find_idle(&self, units: u32) -> Option<ObjectSlot> {
         self.numbered_segments().filter(|(_, it)| it.idle_pages > 0).find_map(|(segment, Segment { used, .. })| {
             let mut end = 0;
             used.chunk_by(|a, b| (*a == 0) == (*b == 0)).find_map(|pages| {
-                let run = ObjectSlot { sectors: pages.len() as u32 * PAGE_SECTORS, segment, start: end };
+                let run = ObjectSlot { units: pages.len() as u32 * PAGE_UNITS, segment, start: end };
                 end = run.end();
                 let room = (pages[0] == 0).then(|| self.holes.widen(run))?;
-                (room.sectors >= sectors).then_some(ObjectSlot { sectors, ..room })
+                (room.units >= units).then_some(ObjectSlot { units, ..room })
             })
         })
     }
@@ -198,7 +198,7 @@ impl Arena {
             self.retire_unused_pages(slot);
             return false;
         }
-        slot.page_ids().for_each(|page| segment.used[page.index as usize] += slot.part_in(page).sectors);
+        slot.page_ids().for_each(|page| segment.used[page.index as usize] += slot.part_in(page).units);
         segment.objects += 1;
         true
     }
@@ -206,7 +206,7 @@ impl Arena {
     pub(super) fn free(&mut self, slot: ObjectSlot) -> FreedSlot {
         assert!(self.holes.at(slot.segment, slot.start).is_none(), "{slot:?} is freed twice");
         let segment = self.segments[slot.segment as usize].as_mut().expect("a slot is in a segment");
-        slot.page_ids().for_each(|page| segment.used[page.index as usize] -= slot.part_in(page).sectors);
+        slot.page_ids().for_each(|page| segment.used[page.index as usize] -= slot.part_in(page).units);
         segment.objects -= 1;
         self.holes.add(slot);
         FreedSlot { is_segment_empty: segment.objects == 0, idle_pages: self.retire_unused_pages(slot) }
@@ -227,7 +227,7 @@ impl Arena {
 
     /// The size of all holes together, in whole pages.
     pub(super) fn wasted_pages(&self) -> usize {
-        self.holes.sectors as usize / SECTORS_PER_PAGE
+        (self.holes.units / u64::from(PAGE_UNITS)) as usize
     }
 
     pub(super) fn sparsest_pages(&self, count: usize) -> BTreeSet<PageId> {
@@ -244,7 +244,7 @@ impl Arena {
     /// Allocates all that is free in a page.
     pub(super) fn claim_holes(&mut self, page: PageId) -> Vec<ObjectSlot> {
         let holes = self.holes.by_address.range((page.segment, 0)..(page.segment, page.whole().end())).rev();
-        let mut slots: Vec<_> = holes.map(|(_, hole)| hole.part_in(page)).take_while(|part| part.sectors > 0).collect();
+        let mut slots: Vec<_> = holes.map(|(_, hole)| hole.part_in(page)).take_while(|part| part.units > 0).collect();
         slots.retain(|slot| self.claim(*slot));
         slots
     }
@@ -279,7 +279,6 @@ impl Arena {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use citius_wire::units::PAGE_BYTES;
     use proptest::prelude::*;
 
     fn allocate(arena: &mut Arena, length: usize) -> ObjectSlot {
@@ -302,13 +301,28 @@ mod tests {
 
     #[test]
     fn objects_of_one_size_leave_no_gaps() {
-        for length in [4096, 16 << 10, 41_000, 300_000, 1_100_000, 2_200_000, OBJECT_BYTES_MAX - 1] {
+        for length in [4096, 16 << 10, 41_000, 300_000, 1_100_000, 2_200_000, PACKED_BYTES_MAX - 1] {
             let (mut arena, count) = (Arena::default(), (100 << 20) / length);
             let bytes: usize = (0..count).map(|_| allocate(&mut arena, length).bytes().len()).sum();
             assert_eq!(
                 (bytes / count, arena.page_count()),
-                (length.next_multiple_of(SECTOR_BYTES), bytes.div_ceil(PAGE_BYTES))
+                (length.next_multiple_of(UNIT_BYTES), bytes.div_ceil(PAGE_BYTES))
             );
+        }
+    }
+
+    #[test]
+    fn no_block_from_16_kib_on_takes_a_tenth_more_than_its_length() {
+        let mut arena = Arena::default();
+        for length in (16 << 10..80 << 20).step_by(4 << 10).flat_map(|length| [length, length + 1]) {
+            let bytes = if citius_wire::units::is_packed(length) {
+                let slot = allocate(&mut arena, length);
+                arena.free(slot);
+                slot.bytes().len()
+            } else {
+                length.next_multiple_of(PAGE_BYTES)
+            };
+            assert!(bytes * 10 <= length * 11, "{length} bytes take {bytes}");
         }
     }
 
@@ -332,7 +346,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn slots_never_overlap(steps in prop::collection::vec((0..6, 0..OBJECT_BYTES_MAX, any::<prop::sample::Index>()), 1..300)) {
+        fn slots_never_overlap(steps in prop::collection::vec((0..6, 0..PACKED_BYTES_MAX, any::<prop::sample::Index>()), 1..300)) {
             let (mut arena, mut live) = (Arena::default(), Vec::new());
             for (kind, bytes, which) in steps {
                 if kind < 3 || live.is_empty() {
@@ -355,7 +369,7 @@ mod tests {
             for &slot in &live {
                 let from_number = |length| ObjectSlot::from_number(slot.segment, slot.number(), length);
                 prop_assert_eq!(from_number(slot.bytes().len() - 1), Some(slot));
-                prop_assert!(adopted.claim(slot) && !from_number(OBJECT_BYTES_MAX - 1).is_some_and(|it| adopted.claim(it)));
+                prop_assert!(adopted.claim(slot) && !from_number(PACKED_BYTES_MAX - 1).is_some_and(|it| adopted.claim(it)));
             }
             validate(&adopted, &live);
         }

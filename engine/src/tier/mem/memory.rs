@@ -1,13 +1,12 @@
 //! The memory of a block, of any kind.
 
-use super::arena::OBJECT_BYTES_MAX;
 use super::block::BlockMem;
 use super::error::MemError;
 use super::joined::FilePart;
 use super::pool::PagePool;
 use super::slab::{Slab, SlabObject};
 use crate::uring::{Span, SpanMut};
-use citius_wire::units::PAGE_BYTES;
+use citius_wire::units::{PAGE_BYTES, is_packed};
 use core::ops::Range;
 use std::rc::Rc;
 
@@ -29,7 +28,7 @@ impl Memory {
     /// # Errors
     /// As [`Slab::object`] and [`BlockMem::new`].
     pub async fn new(pool: &PagePool, slab: &Slab, length: usize) -> Result<Self, MemError> {
-        if length < OBJECT_BYTES_MAX {
+        if is_packed(length) {
             return Ok(Self::Object(slab.object(length).await?));
         }
         Ok(Self::Block(BlockMem::new(pool, length)?))

@@ -6,7 +6,7 @@
 //!      v                                                 |
 //!   Extent    a memfd, its mapping, and the state of each of its pages
 //!      |                 |
-//!   BlockMem          Slab -> SlabObject      a block with its own memfd / an object under 8 MiB in a shared one
+//!   BlockMem          Slab -> SlabObject      a block with its own memfd / a short one in a shared memfd
 //!      | export
 //!   sealed, read-only, immutable: what a client may map
 //! ```
@@ -45,7 +45,6 @@ mod slab;
 #[cfg(test)]
 mod tests;
 
-pub use arena::OBJECT_BYTES_MAX;
 pub use backing::{Backing, BackingChoice};
 pub use block::BlockMem;
 pub(crate) use changes::Changes;

@@ -1,4 +1,4 @@
-//! Objects under 8 MiB, with many in one memfd. One memfd for each small file would exhaust descriptors and mappings.
+//! Short blocks, packed as objects into shared memfds. One memfd for each would exhaust descriptors, and waste the rest of its last page.
 //!
 //! Each object has consecutive addresses in a segment. A page is allocated with the first object that touches it, and
 //! freed with the last. Segments are never exported to clients. An object that a client wants to map first moves to a
@@ -71,7 +71,7 @@ impl Slab {
     /// As [`BlockMem::allocate`], and if there are too many segments.
     ///
     /// # Panics
-    /// If `length` is not below [`OBJECT_BYTES_MAX`](super::OBJECT_BYTES_MAX).
+    /// If `length` is not below [`PACKED_BYTES_MAX`](citius_wire::units::PACKED_BYTES_MAX).
     pub async fn object(&self, length: usize) -> Result<Rc<SlabObject>, MemError> {
         let slot = self.core.allocate_slot(length)?;
         let object = self.object_in(slot, length);

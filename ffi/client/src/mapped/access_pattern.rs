@@ -5,7 +5,7 @@
 //! once a quarter of it was read. For sequential reads an eighth is enough, and the next block is fetched as well.
 //! Random reads, and reads of only the start of a file, thus fetch little that they do not use.
 
-use citius_wire::units::PAGE_BYTES;
+use citius_wire::units::{PACKED_BYTES_MAX, wastes_pages};
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes read at once, or sequentially, from which on mapping is worthwhile.
@@ -19,14 +19,10 @@ const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 
 /// Reads from which on a small file is worth a page of its own.
 const SMALL_FILE_READS_MIN: u32 = 256;
-/// Workers give larger files pages of their own anyway.
-const SHARED_BYTES_MAX: u64 = 8 << 20;
 
 /// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of its own.
 pub(super) fn wastes_memory(file_bytes: u64, reads: u32) -> bool {
-    file_bytes < SHARED_BYTES_MAX
-        && file_bytes + file_bytes / 10 < file_bytes.next_multiple_of(PAGE_BYTES as u64)
-        && reads < SMALL_FILE_READS_MIN
+    file_bytes < PACKED_BYTES_MAX as u64 && wastes_pages(file_bytes as usize) && reads < SMALL_FILE_READS_MIN
 }
 
 /// Detects sequential reads. Two threads that read through the same handle can hide each other's sequence, which only
