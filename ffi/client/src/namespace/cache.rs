@@ -251,7 +251,7 @@ impl MetadataCache {
         recalls: Option<Recalls>,
     ) {
         let Some(session) = self.session.as_mut().filter(|session| session.id == poll.session) else { return };
-        let Some(Recalls { count, directories }) = recalls else { return self.end_session() };
+        let Some(Recalls { count, directories }) = recalls else { return self.end_session(round_trip.start) };
         session.acknowledged = count;
         if poll.is_renewal {
             session.live_until = round_trip.start + SESSION_TERM;
@@ -283,15 +283,19 @@ impl MetadataCache {
 
     fn enter_session(&mut self, id: SessionId, asked_at: Instant) {
         if self.session.as_ref().is_some_and(|session| session.id != id) {
-            self.end_session();
+            self.end_session(asked_at);
         }
         self.session.get_or_insert(Session { id, acknowledged: 0, live_until: asked_at, awaited_until: asked_at });
     }
 
-    fn end_session(&mut self) {
+    /// The answers expire instead of being dropped: their names tell what to renew when an idle reader returns.
+    fn end_session(&mut self, now: Instant) {
         self.watches.recall_all();
         self.session = None;
-        self.clear();
+        self.generation += 1;
+        for (_, until) in self.directories.values_mut().flat_map(|directory| directory.answers.values_mut()) {
+            *until = now.min(*until);
+        }
     }
 
     fn clear(&mut self) {
@@ -404,6 +408,26 @@ mod tests {
             (misses, renewed)
         };
         assert_eq!([read(0, 337), read(60, 337), read(60, 5)], [(337, 0), (17, 320), (5, 0)]);
+    }
+
+    /// Regression: the master forgets the session of an idle client, which then forgot what it had opened.
+    #[test]
+    fn opens_are_renewed_after_the_session_has_ended() {
+        let mut rig = Rig::new();
+        rig.cache.size_max = 1000;
+        let paths: Vec<_> = (0..20).map(|number| NamespacePath::parse(&format!("/d/{number}")).unwrap()).collect();
+        for path in &paths {
+            let ticket = rig.ticket(path.as_str());
+            rig.cache.record(Query::Open, path, ticket, Some((GRANT, opened(path))));
+        }
+        rig.fetch("/c/x", LeaseGrant { session: SessionId(2), ..GRANT });
+        assert!(!rig.hits("/c/x") && !rig.hits("/c/x"));
+        rig.poll(&[]);
+        let renewed = paths.iter().find_map(|path| {
+            let ticket = rig.ticket(path.as_str());
+            rig.cache.take_expired_siblings(path, ticket)
+        });
+        assert_eq!(renewed.unwrap().len(), 19);
     }
 
     #[test]
