@@ -245,7 +245,7 @@ impl MetadataCache {
         drop(shard);
         if let Ok(found) = &answer {
             // Its name shows whether the first listing of its directory is complete.
-            self.directories.lock().follow(&(mount, split(path).0.to_owned()));
+            self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file = found.file().is_none();
             self.keep(stamp, mount, path, found.clone());
         }
         answer

@@ -61,6 +61,8 @@ pub(super) struct Directory {
     serial_min: u64,
     /// When a listing began whose first page may still arrive.
     begun_ms: Option<u64>,
+    /// Whether the last stat of one of its names has found a directory or nothing.
+    pub(super) has_missed_file: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -90,7 +92,12 @@ impl Directories {
         self.serial += 1;
         self.by_path.get_or_insert_mut_ref(directory, || {
             self.names += 1;
-            Directory { names: [Default::default()].into(), serial_min: self.serial, begun_ms: None }
+            Directory {
+                names: [Default::default()].into(),
+                serial_min: self.serial,
+                begun_ms: None,
+                has_missed_file: false,
+            }
         })
     }
 

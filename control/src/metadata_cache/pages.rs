@@ -185,6 +185,16 @@ impl MetadataCache {
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
     }
 
+    /// Whether a listing or a change has put a name at a path.
+    pub(crate) fn may_exist(&self, mount: MountId, path: &str) -> bool {
+        self.name_before(mount, path) == split(path).1
+    }
+
+    /// False if the last stat in the directory of a path has found no file. A program that probes for names mostly goes on so.
+    pub(crate) fn has_found_file_beside(&self, mount: MountId, path: &str) -> bool {
+        self.directories.lock().get(mount, split(path).0).is_none_or(|directory| !directory.has_missed_file)
+    }
+
     /// The name behind which a listing must begin to cover a path.
     pub(crate) fn name_before(&self, mount: MountId, path: &str) -> String {
         let (parent, name) = split(path);

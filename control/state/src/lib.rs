@@ -91,6 +91,7 @@ pub use frozen::Frozen;
 pub use intents::{INTENTS_MAX, Intent, IntentId};
 pub use jobs::{JOBS_ACTIVE_MAX, JOBS_ENDED_MAX, Job, JobChange, JobTotals, Task, TaskAttempt};
 pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
+pub use markers::is_in_staging_directory;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use read::{Overlay, Resolution};

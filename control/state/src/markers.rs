@@ -11,7 +11,7 @@ use super::files::WrittenFile;
 use citius_wire::{NamespacePath, SUCCESS_MARKER, UPLOAD_FILE_PREFIX};
 
 /// Whether a path leads through a directory in which Hadoop and Spark collect the output of a job until they commit it.
-fn is_in_staging_directory(path: &str) -> bool {
+pub fn is_in_staging_directory(path: &str) -> bool {
     path.split('/').rev().skip(1).any(|name| name == "_temporary" || name.starts_with(".spark-staging-"))
 }
 

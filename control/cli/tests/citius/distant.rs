@@ -317,6 +317,45 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     assert_eq!(bucket.requests().gets, 0);
 }
 
+/// The calls of Hadoop's committer for each task. S3A takes 37 requests for them.
+#[test]
+fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
+    let bucket = Distant::new("far-tasks", (1, 10), &[HOUR]);
+    bucket.disable_acls();
+    let (client, staging) = (bucket.local.client(), "/data/d/_temporary/0");
+    client.mkdir(staging, true).unwrap();
+    let create = |path: &str| {
+        let mut writer = client.create(path, CreateOptions { parents: true, ..CreateOptions::default() })?;
+        writer.append(b"ours")?;
+        writer.close().map(drop)
+    };
+    let run_task = |number: u32| {
+        let (attempt, task) = (format!("{staging}/_temporary/attempt_{number}"), format!("{staging}/task_{number}"));
+        let written = bucket.count(|| create(&format!("{attempt}/part")).unwrap());
+        (written, bucket.count(|| client.rename(&attempt, &task, false).unwrap()))
+    };
+    // The marker and the file; then a listing, two copies, two deletions and a look for the markers of other tools.
+    let (written, committed) = (0..6).map(run_task).min().unwrap();
+    assert!(written == 2 && committed <= 7, "{written} and {committed}");
+    assert_eq!(
+        client.rename(&format!("{staging}/task_0"), &format!("{staging}/task_1"), false).unwrap_err().status(),
+        Status::AlreadyExists
+    );
+    assert_eq!(create(&format!("{staging}/new/x\n")).unwrap_err().status(), Status::InvalidName);
+    bucket.prefix.put("d/_temporary/0/_temporary/attempt_9/part", b"theirs".to_vec());
+    assert!(create(&format!("{staging}/_temporary/attempt_9/part")).is_err());
+    assert_eq!(bucket.local.text(&["cat", &format!("{staging}/_temporary/attempt_9/part")]), "theirs");
+}
+
+#[test]
+fn missing_names_after_the_first_cost_one_request_each() {
+    let bucket = Distant::new("far-missing", (1, 10), &[HOUR]);
+    let client = bucket.local.client();
+    let probe = |name| bucket.count(|| assert!(client.stat(&format!("/data/d/{name}")).is_err()));
+    assert_eq!(["a", "b", "c"].map(probe), [2, 1, 1]);
+    read(&client, 0);
+}
+
 /// A POSIX mount lists names in the order of their hashes.
 #[test]
 fn a_cold_walk_in_any_order_lists_many_directories_with_each_request() {

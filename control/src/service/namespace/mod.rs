@@ -9,6 +9,7 @@
 //! | `store_listing` | those pages, through the metadata cache |
 //! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
 //! | `revalidation` | lists busy directories in the background, in place of many stats |
+//! | `staging` | saves requests in the staging directories of jobs |
 //! | `leases` | lets clients cache metadata, and recalls it before a change |
 //! | `attributes` | owner, mode and times |
 //! | `objects` | conditional deletes, properties, uploads and keys |
@@ -44,6 +45,7 @@ mod renamed;
 pub(super) mod resolve;
 mod revalidation;
 pub(super) mod settings;
+mod staging;
 mod store_listing;
 pub(super) mod ttls;
 pub(super) mod waits;

@@ -132,14 +132,20 @@ pub(super) fn listed_as_missing(
     if age_max != SyncInterval::Zero
         && let Some(at_ms) = cache.missing_since(mounted.id, relative_to_mount(mounted, path))
         && age_max.is_fresh(at_ms, now_ms)
-        && let (Some(store), Ok(parsed)) = (mounted.open(), parse_store_path(mounted, path))
-        && store.capabilities().check_name(&parsed).is_ok()
-        && parsed.as_str().len() < store.capabilities().path_bytes_max
+        && let Some(store) = mounted.open()
+        && is_valid_name(&**store, relative_to_mount(mounted, path))
     {
         store.traffic().count_saved(1);
         return true;
     }
     false
+}
+
+/// Whether a store can have a file or a directory at a path.
+pub(super) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
+    let capabilities = store.capabilities();
+    StorePath::parse(store_path).is_ok_and(|path| capabilities.check_name(&path).is_ok())
+        && store_path.len() < capabilities.path_bytes_max
 }
 
 /// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one request if that is right.
@@ -279,7 +285,9 @@ impl Service {
         {
             return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
         }
-        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, Likely::File);
+        let is_file_likely = previous.is_none() && self.namespace.cache.has_found_file_beside(id, store_path);
+        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
+        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
         let found = self.namespace.cache.get(id, store_path, interval, now_ms, answer).await?;
         Ok(ResolvedPath { mounted, entry: found.into() })
     }
@@ -295,7 +303,7 @@ impl Service {
         let mounted = self.mounts.find(id)?;
         let entry = match answer {
             StateAnswer::Entry(entry) => entry,
-            StateAnswer::AskStore => self.stat_likely(&mounted, path, likely).await?.into(),
+            StateAnswer::AskStore => self.stat_for_change(&mounted, path, likely).await?.into(),
         };
         Ok(ResolvedPath { mounted, entry })
     }
@@ -337,7 +345,7 @@ impl Service {
                 drop(Box::pin(self.recall_for_path(path)).await);
                 found
             }
-            None => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?,
+            None => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?,
         };
         Ok((ResolvedPath { mounted, entry: found.into() }, directory))
     }
@@ -396,7 +404,7 @@ impl Service {
                 (StateAnswer::AskStore, Some(_)) => PathEntry::Directory { modified_ms: 0, is_mount: false },
                 // The directory could not be opened: a stat finds out why.
                 (StateAnswer::AskStore, None) => {
-                    self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?.into()
+                    self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into()
                 }
             };
             match entry {
@@ -417,6 +425,22 @@ impl Service {
     /// Stats a path in the under-store, and keeps the answer in the metadata cache.
     pub(crate) async fn stat_uncached(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Found, Failure> {
         self.stat_likely(mounted, path, Likely::File).await
+    }
+
+    /// Asks the store, except in the staging directory of a job.
+    async fn stat_for_change(
+        &self,
+        mounted: &Arc<Mounted>,
+        path: &NamespacePath,
+        likely: Likely,
+    ) -> Result<Found, Failure> {
+        if self.is_staged_directory(mounted, path) {
+            return Ok(Found::Directory { modified_ms: 0 });
+        }
+        if matches!(likely, Likely::DirectoryOrNothing) && Box::pin(self.is_free_in_staging(mounted, path)).await {
+            return Ok(Found::Nothing);
+        }
+        self.stat_likely(mounted, path, likely).await
     }
 
     async fn stat_likely(

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use citius_wire::{LIST_PAGE_ENTRIES_MAX, NamespacePath};
+use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, NamespacePath};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -58,6 +58,26 @@ struct Round {
 
 pub(super) fn is_worth_listing(mounted: &Mounted) -> bool {
     mounted.interval.as_ms() >= SYNC_INTERVAL_MS_MIN && mounted.is_remote()
+}
+
+pub(super) fn is_listed_object_store(mounted: &Mounted) -> bool {
+    is_worth_listing(mounted) && mounted.open().is_some_and(|store| !store.capabilities().real_directories)
+}
+
+/// Lists the page of its directory in which a path would be, for the cache.
+pub(super) async fn page_around(
+    service: &Service,
+    mounted: &Arc<Mounted>,
+    path: &NamespacePath,
+) -> Result<(), Failure> {
+    let Some(directory) = path.parent() else { return Ok(()) };
+    let after = service.namespace.cache.name_before(mounted.id, relative_to_mount(mounted, path));
+    let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, Trust::Confirms);
+    // The end of a listing follows a short page without a request.
+    if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(service).await?.entries.len()) {
+        listing.next(service).await?;
+    }
+    Ok(())
 }
 
 impl Service {
@@ -118,38 +138,28 @@ impl Service {
         if !self.namespace.revalidations.bursts.lock().is_running(path.parent_str()?, now_ms) {
             return None;
         }
-        let mount = self.state(|state| {
-            state.resolve(path).ok().filter(|it| it.overlay == Overlay::None && !it.is_changing).map(|it| it.mount.id)
-        });
-        let mounted = self.mounts.get(mount?)?;
+        let mounted = self.mounts.get(self.state(|state| Some(state.mount_of(path)?.id))?)?;
         let age_max = SyncInterval::Millis(mounted.interval.as_ms().min(Bursts::LISTING_AGE_MS_MAX));
-        listed_as_missing(&self.namespace.cache, &mounted, path, age_max, now_ms)
+        (self.is_only_in_store(path) && listed_as_missing(&self.namespace.cache, &mounted, path, age_max, now_ms))
             .then_some(ResolvedPath { mounted, entry: PathEntry::Missing })
+    }
+
+    /// Whether the state has nothing at a path, and no change of it is under way.
+    pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
+        self.state(|state| state.resolve(path).is_ok_and(|it| it.overlay == Overlay::None && !it.is_changing))
     }
 
     /// Counts a new file, and lists the names around it if it is one of a burst.
     pub(crate) fn note_new_file(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
-        let is_object_store = || mounted.open().is_some_and(|store| !store.capabilities().real_directories);
-        let Some(directory) = (is_worth_listing(mounted) && is_object_store()).then(|| path.parent()).flatten() else {
-            return;
-        };
-        let (cache, store_path) = (&self.namespace.cache, relative_to_mount(mounted, path));
-        let listed_ms = cache.missing_since(mounted.id, store_path);
-        if self.namespace.revalidations.bursts.lock().on_create(directory.as_str(), listed_ms, self.now_ms())
+        let Some(directory) = path.parent_str().filter(|_| is_listed_object_store(mounted)) else { return };
+        let listed_ms = self.namespace.cache.missing_since(mounted.id, relative_to_mount(mounted, path));
+        if self.namespace.revalidations.bursts.lock().on_create(directory, listed_ms, self.now_ms())
             && let Some(service) = self.weak.upgrade()
         {
-            let after = cache.name_before(mounted.id, store_path);
-            let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, Trust::Confirms);
+            let (mounted, path) = (Arc::clone(mounted), path.clone());
             self.runtime.spawn(async move {
                 let Ok(_turn) = service.namespace.revalidations.pages.try_acquire() else { return };
-                // The end of a listing follows a short page without a request.
-                if listing
-                    .next(&service)
-                    .await
-                    .is_ok_and(|page| (1..LIST_PAGE_ENTRIES_MAX).contains(&page.entries.len()))
-                {
-                    drop(listing.next(&service).await);
-                }
+                drop(page_around(&service, &mounted, &path).await);
             });
         }
     }

@@ -189,7 +189,7 @@ impl Service {
         let Some(parent) = parse_store_path(&mounted, &path)?.parent().filter(|parent| !parent.is_root()) else {
             return Ok(());
         };
-        self.make_missing_directory(&**mounted.store()?, &parent)
+        self.make_missing_directory(&**mounted.store()?, &parent, None)
             .await
             .map_err(|error| failure::of_store("writing", &error, &path))
     }

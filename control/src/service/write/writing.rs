@@ -137,7 +137,9 @@ impl Service {
         self.state(|state| state.check_ancestors(path))?;
         let store_path = parse_store_path(&resolved.mounted, &parent)?;
         let _recalled = Box::pin(self.recall_for_path(&parent)).await;
-        let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path).await;
+        let has_parent = parent.parent().is_some_and(|above| self.is_staged_directory(&resolved.mounted, &above));
+        let existing = store_path.parent().filter(|_| has_parent);
+        let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
         // The directories of an object store have no time, so a stat would tell nothing new.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
         self.record_change(

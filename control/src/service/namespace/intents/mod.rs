@@ -159,8 +159,9 @@ impl Service {
         &self,
         store: &dyn UnderStore,
         path: &StorePath,
+        existing: Option<&StorePath>,
     ) -> citius_understore::Result<()> {
-        let made = self.fence().run(mkdir_all_missing(store, path)).await;
+        let made = self.fence().run(mkdir_all_missing(store, path, existing)).await;
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }
 

@@ -159,13 +159,18 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
 
 /// Creates a directory and its missing parents. Idempotent; a failure leaves at most some empty directories.
 pub(super) async fn mkdir_all(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
-    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path).await }
+    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, None).await }
 }
 
-/// The same for a directory that was just found missing.
-pub(super) async fn mkdir_all_missing(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
+/// The same for a directory that was just found missing. `existing` is one above it that need not be looked up.
+pub(super) async fn mkdir_all_missing(
+    store: &dyn UnderStore,
+    path: &StorePath,
+    existing: Option<&StorePath>,
+) -> citius_understore::Result<()> {
     let mut missing = vec![path.clone()];
     while let Some(parent) = missing.last().and_then(StorePath::parent)
+        && existing != Some(&parent)
         && !is_directory(store, &parent).await?
     {
         missing.push(parent);
