@@ -114,8 +114,8 @@ fn blocks_move_down_under_pressure_and_up_when_read() {
 
 #[test]
 fn parts_of_a_block_add_up_on_disk() {
-    let rig = Rig::new(8, &[64], &[&[12 * MIB + 5][..], &[FILE_BYTES; 8]].concat());
-    let parts = [MIB..MIB + 10, 12 * MIB - 7..12 * MIB + 5];
+    let rig = Rig::new(8, &[64], &[&[13 * MIB + 5][..], &[FILE_BYTES; 8]].concat());
+    let parts = [MIB..MIB + 10, 13 * MIB - 7..13 * MIB + 5];
     for (part, others) in parts.iter().zip([1..5, 5..9]) {
         // A read that gets no memory within a second, because the disk is slow, bypasses the cache.
         wait_until("the part is cached", || {

@@ -237,7 +237,7 @@ fn seals_a_mapped_block_only_after_the_writer_unmaps_it() {
     peer.ask(&seal).unwrap();
     assert!(peer.read(handle, 0, 1 << 20).unwrap() == bytes[..1 << 20]);
     assert_eq!(peer.ask(&MapWrite { handle, index: 0 }).unwrap_err().status, Status::InvalidArgument);
-    assert_eq!(cluster.counters().memory_pinned_bytes, 733 * 4096, "a sealed block holds only the sectors it needs");
+    assert_eq!(cluster.counters().memory_pinned_bytes, 2930 << 10, "a sealed block holds only the KiB it needs");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 /// A file with a memfd of its own, which takes 10 MiB.
-const LARGE: usize = (8 << 20) + 5;
+const LARGE: usize = (19 << 19) + 5;
 /// A file in a slab.
 const SMALL: usize = 70_001;
 

@@ -5,7 +5,7 @@
 //! once a quarter of it was read. For sequential reads an eighth is enough, and the next block is fetched as well.
 //! Random reads, and reads of only the start of a file, thus fetch little that they do not use.
 
-use citius_wire::units::{PACKED_BYTES_MAX, wastes_pages};
+use citius_wire::units::wastes_pages;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes read at once, or sequentially, from which on mapping is worthwhile.
@@ -21,8 +21,8 @@ const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
 const SMALL_FILE_READS_MIN: u32 = 256;
 
 /// Whether a file should stay where it shares pages with others. To be mapped, it would have to move to whole pages of its own.
-pub(super) fn wastes_memory(file_bytes: u64, reads: u32) -> bool {
-    file_bytes < PACKED_BYTES_MAX as u64 && wastes_pages(file_bytes as usize) && reads < SMALL_FILE_READS_MIN
+pub(super) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
+    wastes_pages(first_block_bytes as usize) && reads < SMALL_FILE_READS_MIN
 }
 
 /// Detects sequential reads. Two threads that read through the same handle can hide each other's sequence, which only

@@ -123,7 +123,7 @@ impl FileState {
         .read_method(readahead_max);
         budget.is_block_late |= slot.is_late();
         if method == ReadMethod::Inline
-            || wastes_memory(version.info.length, reads)
+            || wastes_memory(version.block_length(0), reads)
             || slot.is_unmappable()
             || !self.is_local(version, span.index, budget.deadline).await?
         {
@@ -230,7 +230,7 @@ impl FileState {
     ) -> Result<Option<View>, Error> {
         let wanted = version.info.length.saturating_sub(offset).min(length as u64);
         if wanted == 0
-            || wastes_memory(version.info.length, 1)
+            || wastes_memory(version.block_length(0), 1)
             || !self.client.config.map
             || version.read_type == ReadType::NoCache
         {
@@ -270,7 +270,9 @@ impl FileState {
         let (index, deadline) =
             ((offset / u64::from(version.info.block_bytes)) as u32, self.client.deadline_after(PROBE_TIMEOUT));
         let may_map = self.client.config.map && version.read_type != ReadType::NoCache && length > 0;
-        if !may_map || wastes_memory(version.info.length, 1) || u64::from(version.block_length(index)) <= MAP_BYTES_MIN
+        if !may_map
+            || wastes_memory(version.block_length(0), 1)
+            || u64::from(version.block_length(index)) <= MAP_BYTES_MIN
         {
             return None;
         }
