@@ -317,7 +317,7 @@ fn output_of_a_job_is_uploaded_once_under_its_last_name_and_stays_cached() {
     assert_eq!(bucket.requests().gets, 0);
 }
 
-/// The calls of Hadoop's committer for each task. S3A takes 37 requests for them.
+/// The calls of Hadoop's committer for each task.
 #[test]
 fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
     let bucket = Distant::new("far-tasks", (1, 10), &[HOUR]);
@@ -334,9 +334,9 @@ fn a_task_of_a_job_costs_few_requests_and_replaces_no_foreign_file() {
         let written = bucket.count(|| create(&format!("{attempt}/part")).unwrap());
         (written, bucket.count(|| client.rename(&attempt, &task, false).unwrap()))
     };
-    // The marker and the file; then a listing, two copies, two deletions and a look for the markers of other tools.
+    // The marker and the file; then a listing, a HEAD, two copies, two deletions and two looks for the markers of other tools.
     let (written, committed) = (0..6).map(run_task).min().unwrap();
-    assert!(written == 2 && committed <= 7, "{written} and {committed}");
+    assert!(written == 2 && committed <= 8, "{written} and {committed}");
     assert_eq!(
         client.rename(&format!("{staging}/task_0"), &format!("{staging}/task_1"), false).unwrap_err().status(),
         Status::AlreadyExists

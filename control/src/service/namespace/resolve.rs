@@ -463,6 +463,12 @@ impl Service {
         Ok(found)
     }
 
+    /// Caches a directory of an object store that the caller has just seen, and keeps from being removed.
+    pub(crate) fn record_directory(&self, mount: MountId, store_path: &str) {
+        let stamp = self.namespace.cache.fetch_stamp(mount, store_path, self.now_ms());
+        self.namespace.cache.keep(stamp, mount, store_path, Found::Directory { modified_ms: 0 });
+    }
+
     /// Updates the metadata cache after a change of a path, which may also have changed its ancestors.
     pub(crate) fn record_change(&self, mount: MountId, store_path: &str, found: Option<Found>) {
         let now_ms = self.now_ms();

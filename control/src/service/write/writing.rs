@@ -148,6 +148,10 @@ impl Service {
             is_known.then_some(Found::Directory { modified_ms: 0 }),
         );
         created.map_err(|error| failure::of_store("making", &error, &parent))?;
+        // The directory above it has just been seen or made.
+        if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
+            self.record_directory(resolved.mounted.id, above.as_str());
+        }
         batch_cache.invalidate(&parent);
         Ok(())
     }
