@@ -94,6 +94,8 @@ pub struct MasterConfig {
     pub join: Option<String>,
     /// The token that clients and workers must present.
     pub token: Token,
+    /// The certificates of RPC and HTTP, and the connections that must have TLS.
+    pub tls: citius_tls::Acceptor,
     /// The under-store of `/`; by default a folder in the home. It can only be chosen at the first start.
     pub root: Option<RootSpec>,
     /// The kinds of under-stores that can be mounted; only folders by default.
@@ -141,6 +143,7 @@ impl MasterConfig {
             http_listen: any_port,
             advertise: None,
             join: None,
+            tls: citius_tls::Acceptor::new(&token, []),
             token,
             root: None,
             under_stores: Registry::new(&[FOLDERS]),
@@ -223,6 +226,7 @@ impl Master {
             application: (config.http_application.0)(addresses),
             member: Arc::clone(&member),
             token: config.token.clone(),
+            tls: config.tls,
             hosts: config.hosts,
             connections_max: config.http_connections_max,
             unauthenticated_max,
@@ -313,6 +317,7 @@ pub(crate) fn rpc_shared(
     rpc::Shared {
         member: Arc::clone(member),
         token: config.token.clone(),
+        tls: config.tls.clone(),
         counters: Arc::clone(&member.rpc),
         connections_max: config.rpc_connections_max,
         unauthenticated_max,

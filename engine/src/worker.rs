@@ -226,6 +226,7 @@ impl Worker {
             (descriptors / descriptors_each).clamp(*range.start(), *range.end()) as usize
         };
         let acceptor = Arc::new(Acceptor {
+            tls: citius_tls::Acceptor::new(&config.token, []),
             token: config.token,
             worker: node.worker,
             epoch: Arc::clone(&node.epoch),

@@ -144,6 +144,11 @@ impl Drop for Connection {
 }
 
 impl Socket for Connection {
+    /// TLS would take its randomness from the kernel, and a run could not be replayed.
+    fn route(&self) -> citius_rpc::Route {
+        citius_rpc::Route::Direct
+    }
+
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
         self.poll_input(context, buffer).map_err(Fault::Broken)
     }

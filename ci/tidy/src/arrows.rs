@@ -6,6 +6,7 @@
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
 //!             cli, engine, control ──► slow-log
 //!             c, java, python ──► client ──► wire         client, engine, control ──► rpc ──► wire
+//!             cli, engine, control, s3 ──► tls ──► rpc, wire
 //!             object-store ──► client, rpc, wire
 //!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed
 //! ```
@@ -19,17 +20,26 @@ const CHECK: &str = "arrows";
 const ARROWS: &[(&str, &[&str])] = &[
     ("citius-wire", &[]),
     ("citius-rpc", &["citius-wire"]),
+    ("citius-tls", &["citius-rpc", "citius-wire"]),
     ("citius-slow-log", &[]),
     ("citius-understore", &["citius-wire"]),
     ("citius-store-http", &["citius-understore"]),
     ("citius-object-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-network-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
-    ("citius-engine", &["citius-rpc", "citius-slow-log", "citius-wire", "citius-understore"]),
+    ("citius-engine", &["citius-rpc", "citius-slow-log", "citius-tls", "citius-wire", "citius-understore"]),
     ("citius-state", &["citius-wire"]),
     ("citius-raft", &[]),
     (
         "citius-control",
-        &["citius-raft", "citius-rpc", "citius-slow-log", "citius-state", "citius-wire", "citius-understore"],
+        &[
+            "citius-raft",
+            "citius-rpc",
+            "citius-slow-log",
+            "citius-state",
+            "citius-tls",
+            "citius-wire",
+            "citius-understore",
+        ],
     ),
     ("citius-client", &["citius-rpc", "citius-wire"]),
     ("citius-jobs", &["citius-client", "citius-wire"]),
@@ -40,13 +50,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-c", &["citius-client", "citius-vfs"]),
     ("citius-python", &["citius-client", "citius-vfs"]),
     ("citius-java", &["citius-client", "citius-vfs"]),
-    ("citius-s3", &["citius-client", "citius-vfs", "citius-wire"]),
+    ("citius-s3", &["citius-client", "citius-tls", "citius-vfs", "citius-wire"]),
     ("citius-object-store", &["citius-client", "citius-rpc", "citius-wire"]),
     (
         "citius",
         &[
             "citius-engine",
             "citius-slow-log",
+            "citius-tls",
             "citius-api",
             "citius-fuse",
             "citius-s3",

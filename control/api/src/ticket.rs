@@ -86,10 +86,10 @@ pub(crate) fn verify(token: &Token, purpose: Purpose<'_>, text: &str, now_ms: u6
 /// # Errors
 /// If the kernel has no random bytes.
 pub fn sign_in_link(cluster: &crate::Cluster, token: &Token, host: &str, path: Option<&str>) -> Result<String, Error> {
-    let (listen, address) = (&cluster.endpoints.http, http_address(cluster, host));
+    let (listen, origin) = (&cluster.endpoints.http, http_origin(cluster, host));
     let code = issue(token, Purpose::SignIn(listen), cluster.time_ms.max(crate::now_ms()))?;
     let path = path.map(|path| format!("&path={}", utf8_percent_encode(path, ESCAPED_IN_PATHS))).unwrap_or_default();
-    Ok(format!("http://{address}/#code={code}{path}"))
+    Ok(format!("{origin}/#code={code}{path}"))
 }
 
 /// Returns the URL to which a store can send the change events of the mount at `path`. It allows nothing else.
@@ -99,14 +99,15 @@ pub fn sign_in_link(cluster: &crate::Cluster, token: &Token, host: &str, path: O
 pub fn webhook_url(cluster: &crate::Cluster, token: &Token, host: &str, path: &str) -> Result<String, Error> {
     let (ticket, path) =
         (issue(token, Purpose::Webhook(path), cluster.time_ms)?, utf8_percent_encode(path, ESCAPED_IN_PATHS));
-    Ok(format!("http://{}/api/v1/mounts/events?path={path}&ticket={ticket}", http_address(cluster, host)))
+    Ok(format!("{}/api/v1/mounts/events?path={path}&ticket={ticket}", http_origin(cluster, host)))
 }
 
-fn http_address(cluster: &crate::Cluster, host: &str) -> String {
-    match cluster.endpoints.http.parse::<std::net::SocketAddr>() {
+fn http_origin(cluster: &crate::Cluster, host: &str) -> String {
+    let address = match cluster.endpoints.http.parse::<std::net::SocketAddr>() {
         Ok(any) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
         _ => cluster.endpoints.http.clone(),
-    }
+    };
+    format!("{}://{address}", citius_client::TlsMode::of_process().http_scheme(&address))
 }
 
 /// Makes sure that each sign-in code works once.

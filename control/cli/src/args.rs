@@ -9,6 +9,7 @@ mod masters;
 mod operate;
 mod s3;
 mod serve;
+mod tls;
 mod tree;
 mod workers;
 
@@ -21,6 +22,7 @@ pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
 pub(crate) use operate::{CompletionArgs, DoctorArgs, LogFlags, ManArgs, TopArgs};
 pub(crate) use s3::{KeyCommand, S3Command, S3Flags};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
+pub(crate) use tls::{TlsCommand, TlsFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
 pub(crate) use workers::WorkersCommand;
 
@@ -75,6 +77,16 @@ pub(crate) struct GlobalArgs {
     /// File with the cluster's token [default: token in the home directory].
     #[arg(long, global = true, env = "CITIUS_TOKEN_FILE", value_name = "FILE", help_heading = "Global options")]
     pub(crate) token_file: Option<PathBuf>,
+    /// Connections that must have TLS: auto for those between machines, always for all TCP connections, or off.
+    #[arg(
+        long,
+        global = true,
+        env = "CITIUS_TLS",
+        value_name = "MODE",
+        default_value = "auto",
+        help_heading = "Global options"
+    )]
+    pub(crate) tls: citius_client::TlsMode,
     /// Print results and errors as JSON, one value per line.
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) json: bool,
@@ -301,6 +313,13 @@ pub(crate) enum Command {
         #[arg(value_name = "PATH")]
         path: Option<String>,
     },
+    /// Get the certificate that HTTPS clients need.
+    ///
+    /// The cluster has a certificate authority of its own. See docs/tls.md.
+    #[command(subcommand)]
+    #[command(before_help = "Example:
+  citius tls ca > citius-ca.pem")]
+    Tls(TlsCommand),
     /// Show the settings of the master or worker that runs in the home directory.
     ///
     /// Each value comes from a flag, an environment variable or the configuration file, or is the default.

@@ -64,6 +64,7 @@ fn main() -> ExitCode {
         // It would report a log line that cannot be written, as on a full disk, by a panic.
         .log_internal_errors(false)
         .init();
+    cli.global.tls.set_for_process();
     if let Command::Local(LocalArgs { log, .. })
     | Command::Master(MasterArgs { log, .. })
     | Command::Worker(WorkerArgs { log, .. }) = &cli.command

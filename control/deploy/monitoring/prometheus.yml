@@ -11,5 +11,8 @@ scrape_configs:
     authorization:
       # A copy of the file in the home of the master.
       credentials_file: client-token
+    # For a master on another machine, after `citius tls ca > citius-ca.pem`:
+    # scheme: https
+    # tls_config: { ca_file: citius-ca.pem }
     static_configs:
       - targets: ["127.0.0.1:7702"]

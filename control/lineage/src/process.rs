@@ -20,8 +20,17 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
 /// All that a command inherits from its worker, whose environment may hold the keys of under-stores.
-const INHERITED: [&str; 8] =
-    ["PATH", "LANG", "JAVA_HOME", "SPARK_HOME", "SPARK_CONF_DIR", "HADOOP_HOME", "HADOOP_CONF_DIR", "YARN_CONF_DIR"];
+const INHERITED: [&str; 9] = [
+    "CITIUS_TLS",
+    "PATH",
+    "LANG",
+    "JAVA_HOME",
+    "SPARK_HOME",
+    "SPARK_CONF_DIR",
+    "HADOOP_HOME",
+    "HADOOP_CONF_DIR",
+    "YARN_CONF_DIR",
+];
 
 impl Launch<'_> {
     /// Runs code of the record's author, with the client token and an empty working directory.

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
-use axum::middleware;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use citius_tls::{Acceptor, HTTPS_REQUIRED, HttpStream};
 use citius_wire::{Status, Token};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -32,6 +34,7 @@ const ACCEPT_QUEUE_MAX: i32 = 4096;
 pub(crate) struct AppState {
     pub(crate) member: Arc<Member>,
     pub(crate) token: Token,
+    pub(crate) tls: Acceptor,
     pub(crate) application: HttpApplication,
     /// Host names that this server accepts, besides addresses and `localhost`.
     pub(crate) hosts: Vec<String>,
@@ -64,11 +67,11 @@ impl HttpServer {
         set_tcp_nodelay(&listener, true)?;
         let _entered = runtime.enter();
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let state = Arc::new(state);
+        let (tls, state) = (state.tls.clone(), Arc::new(state));
         let limiter = ConnectionLimiter::new(Arc::clone(&state), router(state));
         let accepting = runtime.spawn(async move {
             tokio::select! {
-                () = accept(listener, limiter) => {}
+                () = accept(listener, tls, limiter) => {}
                 _ = stop.wait_for(|stop| *stop) => {}
             }
         });
@@ -93,6 +96,19 @@ fn router(state: Arc<AppState>) -> Router {
         .merge(state.application.router.clone())
         .fallback(async move || guard::error_response(StatusCode::NOT_FOUND, Status::NotFound, message))
         .layer(middleware::from_fn_with_state(state, guard::check_host))
+        .layer(middleware::from_fn(check_tls))
+}
+
+/// Marks a request that came in plain text on a connection that needs TLS.
+#[derive(Clone, Copy)]
+struct LacksTls;
+
+/// Refuses such requests, except those of health probes, which carry no secret and often cannot be given a certificate.
+async fn check_tls(request: Request, next: Next) -> Response {
+    if request.extensions().get::<LacksTls>().is_some() && !matches!(request.uri().path(), "/healthz" | "/readyz") {
+        return guard::error_response(StatusCode::BAD_REQUEST, Status::InvalidArgument, HTTPS_REQUIRED);
+    }
+    next.run(request).await
 }
 
 /// Reports without a token whether this master works, and what is wrong. Leaves out local paths, which failures contain.
@@ -115,7 +131,7 @@ async fn metrics_text(State(state): State<Arc<AppState>>) -> Response {
     (content_type, metrics::text(&state.member)).into_response()
 }
 
-async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimiter>) {
+async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<ConnectionLimiter>) {
     let throttle = Throttle::new();
     loop {
         throttle.pass().await;
@@ -128,7 +144,7 @@ async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimite
             }
         };
         let (connection, evicted) = limiter.admit();
-        let serving = serve(stream, connection, limiter.tarpit);
+        let serving = serve(stream, tls.clone(), connection, limiter.tarpit);
         tokio::spawn(async move {
             tokio::select! {
                 () = serving => {}
@@ -138,8 +154,28 @@ async fn accept(listener: tokio::net::TcpListener, limiter: Arc<ConnectionLimite
     }
 }
 
-async fn serve(stream: tokio::net::TcpStream, connection: Arc<Connection>, tarpit: Tarpit) {
-    let service = service_fn(move |request| Box::pin(Arc::clone(&connection).answer(request)));
+async fn serve(stream: tokio::net::TcpStream, tls: Acceptor, connection: Arc<Connection>, tarpit: Tarpit) {
+    match tokio::time::timeout(HEADER_TIMEOUT, tls.accept_http(stream)).await {
+        Ok(Ok(HttpStream::Tls(stream))) => serve_requests(stream, false, connection, tarpit).await,
+        Ok(Ok(HttpStream::Plain(stream))) => serve_requests(stream, false, connection, tarpit).await,
+        Ok(Ok(HttpStream::Refused(stream))) => serve_requests(stream, true, connection, tarpit).await,
+        Ok(Err(error)) => tracing::debug!(%error, "the TLS handshake of an HTTP connection failed"),
+        Err(_) => tracing::debug!("an HTTP connection sent no request in time"),
+    }
+}
+
+async fn serve_requests(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    lacks_tls: bool,
+    connection: Arc<Connection>,
+    tarpit: Tarpit,
+) {
+    let service = service_fn(move |mut request: axum::http::Request<_>| {
+        if lacks_tls {
+            request.extensions_mut().insert(LacksTls);
+        }
+        Box::pin(Arc::clone(&connection).answer(request))
+    });
     let mut serving = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)

@@ -31,7 +31,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two reports that a request is arriving: well below the timeout of the log.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-type Stream = BufReader<TcpStream>;
+type Stream = BufReader<citius_rpc::Stream<TcpStream>>;
 
 /// Sends the messages of the log. The log limits the time of each call.
 #[derive(Clone)]
@@ -81,9 +81,12 @@ impl Transport for TcpTransport {
             {
                 return Ok(reply);
             }
-            let mut stream = TcpStream::connect(&address).await?;
-            stream.set_nodelay(true)?;
-            dialer(&this.token).greet(&mut stream, Target::Log).await.map_err(io::Error::other)?;
+            let connect = || async {
+                let socket = TcpStream::connect(&address).await?;
+                socket.set_nodelay(true).map(|()| socket)
+            };
+            let no_limit = Deadline::on(&Tokio, Duration::MAX);
+            let (stream, _) = dialer(&this.token).open(connect, Target::Log, no_limit).await?;
             progress.report();
             this.call_on(&address, BufReader::new(stream), &request, &progress).await
         })

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::deferred::{DeferredRequest, ReplyFrame};
-use super::server::{ConnectionSlot, HelloSlot, Shared, Stream};
+use super::server::{ConnectionSlot, HelloSlot, HelloTerms, Shared, Stream};
 use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
     follower,
@@ -41,14 +41,14 @@ const BUFFER_BYTES_MIN: usize = 2 << 10;
 pub(crate) async fn serve(
     mut stream: impl Stream,
     shared: &Arc<Shared>,
-    HelloSlot { slot, evicted }: HelloSlot,
+    HelloSlot { slot, evicted, terms }: HelloSlot,
 ) -> io::Result<()> {
     let mut buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
     let mut services = shared.member.watch_service();
     let service = services.borrow_and_update().clone();
     let admitted = tokio::select! {
         biased;
-        admitted = handshake(&mut stream, &mut buffer, shared, service.is_some()) => admitted?,
+        admitted = handshake(&mut stream, &mut buffer, shared, terms, service.is_some()) => admitted?,
         _ = evicted => {
             shared.counters.unauthenticated.fetch_add(1, Relaxed);
             None
@@ -150,12 +150,13 @@ async fn handshake(
     stream: &mut impl Stream,
     buffer: &mut FrameBuffer,
     shared: &Shared,
+    terms: HelloTerms,
     is_leader: bool,
 ) -> io::Result<Option<Admitted>> {
     let mut nonce = Nonce::default();
     getrandom::fill(&mut nonce).map_err(io::Error::other)?;
-    let mut handshake = ServerHandshake::new(&shared.token, nonce);
-    let authenticated = timeout(HELLO_TIMEOUT, authenticate(stream, buffer, &mut handshake, &shared.member))
+    let mut handshake = ServerHandshake::new(&shared.token, nonce).over(terms.protection);
+    let authenticated = timeout(terms.time_left, authenticate(stream, buffer, &mut handshake, &shared.member))
         .await
         .unwrap_or_else(|_| {
             let message = format!("received no hello and proof of the token within {} s", HELLO_TIMEOUT.as_secs());

@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use citius_wire::{HandshakeLimiter, HandshakeSlot, Token};
+use citius_wire::{HandshakeLimiter, HandshakeSlot, Protection, Token};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
-use super::{THREADS_MAX, connection};
+use super::{HELLO_TIMEOUT, THREADS_MAX, connection};
 use crate::member::Member;
 
 /// How long the acceptor waits after an error that only time resolves, such as too many open files.
@@ -24,9 +25,9 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
     fn peer_ip(&self) -> io::Result<IpAddr>;
 }
 
-impl Stream for tokio::net::TcpStream {
+impl Stream for citius_rpc::Stream<tokio::net::TcpStream> {
     fn peer_ip(&self) -> io::Result<IpAddr> {
-        Ok(self.peer_addr()?.ip())
+        Ok(self.socket.peer_addr()?.ip())
     }
 }
 
@@ -80,6 +81,7 @@ impl RpcCounters {
 pub(crate) struct Shared {
     pub(crate) member: Arc<Member>,
     pub(crate) token: Token,
+    pub(crate) tls: citius_tls::Acceptor,
     pub(crate) counters: Arc<RpcCounters>,
     /// Limit of authenticated connections. Beyond it, new ones get `Busy` and are closed.
     pub(crate) connections_max: usize,
@@ -155,10 +157,20 @@ async fn accept(listener: TcpListener, runtimes: Vec<Handle>, shared: Arc<Shared
     }
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, hello_slot: HelloSlot) {
+async fn serve(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>, mut hello_slot: HelloSlot) {
     let served = async {
         stream.set_nodelay(true)?;
-        connection::serve(tokio::net::TcpStream::from_std(stream)?, &shared, hello_slot).await
+        let deadline = Instant::now() + HELLO_TIMEOUT;
+        let accepted = tokio::select! {
+            biased;
+            accepted = shared.tls.accept_rpc(tokio::net::TcpStream::from_std(stream)?, deadline) => accepted,
+            _ = &mut hello_slot.evicted => Err(io::Error::other("closed to admit a newer connection")),
+        };
+        let (stream, protection) = accepted.inspect_err(|_| {
+            shared.counters.unauthenticated.fetch_add(1, Relaxed);
+        })?;
+        hello_slot.terms = HelloTerms { protection, time_left: deadline.saturating_duration_since(Instant::now()) };
+        connection::serve(stream, &shared, hello_slot).await
     };
     // Debug level only: peers disconnect all the time.
     if let Err(error) = served.await {
@@ -172,12 +184,21 @@ pub(crate) struct HelloSlot {
     pub(super) slot: HandshakeSlot<oneshot::Sender<()>>,
     /// Resolves when a newer connection takes the slot.
     pub(super) evicted: oneshot::Receiver<()>,
+    pub(super) terms: HelloTerms,
+}
+
+/// The outcome of TLS, for the handshake of the token that follows it.
+#[derive(Clone, Copy)]
+pub(super) struct HelloTerms {
+    pub(super) protection: Protection,
+    pub(super) time_left: Duration,
 }
 
 impl HelloSlot {
     pub(crate) fn take(slots: &HandshakeLimiter<oneshot::Sender<()>>) -> Self {
         let (evict, evicted) = oneshot::channel();
-        Self { slot: slots.enter(evict), evicted }
+        let terms = HelloTerms { protection: Protection::Plain, time_left: HELLO_TIMEOUT };
+        Self { slot: slots.enter(evict), evicted, terms }
     }
 }
 

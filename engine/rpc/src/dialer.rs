@@ -5,6 +5,7 @@ use crate::connection::{Connection, closed_by_peer};
 use crate::deadline::Deadline;
 use crate::fault::Fault;
 use crate::runtime::{Address, Runtime, Socket};
+use crate::tls::{Stream, TlsMode};
 use citius_wire::{
     ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Nonce, Target, Token, Welcome,
 };
@@ -28,14 +29,25 @@ pub struct Dialer {
     pub connect_timeout: Duration,
     /// Connections to one peer, from which on calls share them. At least 1.
     pub connections_max: usize,
+    /// The connections on which it insists on TLS; by default as the process does.
+    pub tls: TlsMode,
     pub(crate) connects: AtomicU64,
 }
 
 impl Dialer {
     /// A dialer without a user, which allows 5 s for connecting, and whose calls to a peer all share one connection.
     pub fn new(runtime: &'static dyn Runtime, token: Token, client: ClientId) -> Self {
-        let connect_timeout = Duration::from_secs(5);
-        Self { runtime, token, client, user: String::new(), connect_timeout, connections_max: 1, connects: 0.into() }
+        let (connect_timeout, tls) = (Duration::from_secs(5), TlsMode::of_process());
+        Self {
+            runtime,
+            token,
+            client,
+            user: String::new(),
+            connect_timeout,
+            connections_max: 1,
+            tls,
+            connects: 0.into(),
+        }
     }
 
     /// The number of connections that pools have made.
@@ -46,26 +58,52 @@ impl Dialer {
     /// Makes a connection that belongs to no pool, and ends with its channel.
     ///
     /// # Errors
-    /// `Refused` or `TimedOut`; as [`Dialer::greet`].
+    /// As [`Dialer::open`].
     pub async fn connect(&self, address: &Address, target: Target, deadline: Deadline) -> Result<Channel, Fault> {
         deadline.remaining().ok_or(Fault::TimedOut(deadline.allowed()))?;
         let deadline = deadline.at_most(self.connect_timeout);
-        let socket = deadline.timeout(self.runtime.connect(address)).await;
-        let mut socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())).map_err(Fault::Refused)?;
-        let welcome = deadline.limit(self.greet(&mut *socket, target)).await?;
+        let (stream, welcome) = self.open(|| self.runtime.connect(address), target, deadline).await?;
+        let socket = if stream.tls.is_some() { Box::new(stream) } else { stream.socket };
         Ok(Channel::new(Connection::new(socket, matches!(address, Address::Unix(_)), welcome)))
     }
 
-    /// Runs the handshake on a new socket, and returns the welcome with its payload. A server sends nothing more by itself.
+    /// Runs the handshakes of TLS and of the token on a socket from `connect`. Also returns the welcome with its payload. A server
+    /// sends nothing more by itself.
     ///
     /// # Errors
-    /// `Broken`; `Failed` as [`ClientHandshake::advance`].
-    pub async fn greet(&self, socket: &mut dyn Socket, target: Target) -> Result<(Welcome, Vec<u8>), Fault> {
+    /// `Refused`, `TimedOut` or `Broken`; `Failed` as [`ClientHandshake::advance`].
+    pub async fn open<S: Socket, F: Future<Output = io::Result<S>>>(
+        &self,
+        connect: impl Fn() -> F,
+        target: Target,
+        deadline: Deadline,
+    ) -> Result<(Stream<S>, (Welcome, Vec<u8>)), Fault> {
+        let mut is_tls_required = false;
+        loop {
+            let socket = deadline.timeout(connect()).await;
+            let socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())).map_err(Fault::Refused)?;
+            let mut stream = if is_tls_required || self.tls.requires_tls(socket.route()) {
+                deadline.limit(Box::pin(Stream::connect_tls(socket))).await?
+            } else {
+                Stream::plain(socket)
+            };
+            match deadline.limit(self.greet(&mut stream, target)).await {
+                // A forwarded port is local only to its client.
+                Err(Fault::Failed(failure)) if failure.is_tls_required() && stream.tls.is_none() => {
+                    is_tls_required = true
+                }
+                result => return result.map(|welcome| (stream, welcome)),
+            }
+        }
+    }
+
+    async fn greet(&self, socket: &mut Stream<impl Socket>, target: Target) -> Result<(Welcome, Vec<u8>), Fault> {
         let mut nonce = Nonce::default();
         self.runtime.fill_random(&mut nonce).map_err(Fault::Refused)?;
         let credentials =
             Credentials { token: self.token.clone(), client: self.client, user: self.user.clone(), target };
-        let mut handshake = ClientHandshake::new(&credentials, nonce);
+        let mut handshake =
+            ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
         let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
         loop {
             if let Some(welcome) = handshake.advance(&mut input, &mut output)? {

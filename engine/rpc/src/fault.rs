@@ -127,6 +127,15 @@ impl Clone for Fault {
     }
 }
 
+impl From<Fault> for io::Error {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Refused(error) | Fault::Broken(error) => error,
+            other => Self::other(other),
+        }
+    }
+}
+
 /// The rest of a deadline has meaningless further digits.
 fn round_to_ms(time: Duration) -> Duration {
     Duration::from_millis((time.as_secs_f64() * 1e3).round() as u64)

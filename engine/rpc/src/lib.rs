@@ -19,6 +19,7 @@
 //! | `channel` | the requests and replies of one caller |
 //! | `handles`, `checksum` | the capabilities that are attached to a connection; verification of received sectors |
 //! | `dialer`, `peer` | connects; decides which calls share a connection |
+//! | `tls` | encrypts the connections that leave the machine |
 //! | `masters` | finds and follows the leader |
 //! | `batching` | lets concurrent changes share a request to the master |
 //! | `fault` | why a request has failed |
@@ -38,6 +39,7 @@ mod spin;
 mod system;
 #[cfg(test)]
 mod tests;
+mod tls;
 #[cfg(feature = "tokio")]
 mod tokio;
 
@@ -53,3 +55,4 @@ pub use peer::{Checkout, Peer, Peers, Usage};
 pub use runtime::{Address, Runtime, Socket, race, yield_now};
 pub use spin::Spin;
 pub use system::{STOP_CHECK_INTERVAL, System, block_on, block_on_until, unblock};
+pub use tls::{Route, Stream, TlsMode, TlsSession};

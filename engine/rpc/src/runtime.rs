@@ -1,6 +1,7 @@
 //! The clock, sockets, tasks and randomness on which calls run.
 
 use crate::fault::Fault;
+use crate::tls::Route;
 use core::fmt;
 use core::future::poll_fn;
 use core::pin::pin;
@@ -82,6 +83,29 @@ pub trait Socket: Send {
     /// Takes the oldest file descriptor that was received.
     fn take_descriptor(&mut self) -> Option<OwnedFd> {
         None
+    }
+
+    /// The way that its bytes take, which decides whether they are encrypted.
+    fn route(&self) -> Route {
+        Route::Remote
+    }
+}
+
+impl Socket for Box<dyn Socket> {
+    fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
+        (**self).poll_receive(context, buffer)
+    }
+
+    fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
+        (**self).poll_send(context, parts)
+    }
+
+    fn take_descriptor(&mut self) -> Option<OwnedFd> {
+        (**self).take_descriptor()
+    }
+
+    fn route(&self) -> Route {
+        (**self).route()
     }
 }
 

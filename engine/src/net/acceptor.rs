@@ -5,9 +5,10 @@
 //! its slot. A handshake leaves no bytes over, so the shard's first read starts with the next frame.
 
 use crate::shard::{ShardInbox, ShardMessage};
+use citius_rpc::{Stream, TlsSession};
 use citius_wire::{
-    Authenticated, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Nonce, ServerHandshake, Status,
-    Target, Token, Welcome, WorkerId,
+    Authenticated, Failure, FrameBuffer, HELLO_FRAME_BYTES_MAX, HandshakeLimiter, Nonce, Protection, ServerHandshake,
+    Status, Target, Token, Welcome, WorkerId,
 };
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -15,9 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a peer may take for its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +34,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// An authenticated connection on its way to its shard.
 pub(crate) struct Accepted {
     pub(crate) socket: OwnedFd,
+    pub(crate) tls: Option<Box<TlsSession>>,
     pub(crate) transport: Transport,
     /// Counts the connection as open until dropped.
     pub(crate) permit: ConnectionPermit,
@@ -68,6 +70,7 @@ impl Drop for ConnectionPermit {
 pub(crate) struct Acceptor {
     /// The cluster's token. Peers prove it, or the client token.
     pub(crate) token: Token,
+    pub(crate) tls: citius_tls::Acceptor,
     pub(crate) worker: WorkerId,
     /// The newest epoch, which is part of the welcome.
     pub(crate) epoch: Arc<AtomicU64>,
@@ -90,9 +93,7 @@ impl Acceptor {
                     let _ = stream.set_nodelay(true);
                     // A connection works without keepalive, too.
                     let _ = enable_keepalive(&stream);
-                    self.start_handshake(&handshakes, stream, Transport::Tcp, |stream| {
-                        stream.into_std().map(OwnedFd::from)
-                    });
+                    start_handshake(&handshakes, Transport::Tcp, Arc::clone(&self).admit_tcp(stream));
                 }
                 Err(error) => wait_after_error(&error).await,
             }
@@ -111,47 +112,39 @@ impl Acceptor {
                         tracing::warn!("refused a connection of another user to the Unix socket");
                         continue;
                     }
-                    self.start_handshake(&handshakes, stream, Transport::Unix, |stream| {
-                        stream.into_std().map(OwnedFd::from)
-                    });
+                    start_handshake(&handshakes, Transport::Unix, Arc::clone(&self).admit_unix(stream));
                 }
                 Err(error) => wait_after_error(&error).await,
             }
         }
     }
 
-    /// Runs the handshake of a new connection in a task of its own.
-    fn start_handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-        self: &Arc<Self>,
-        handshakes: &HandshakeLimiter<oneshot::Sender<()>>,
-        stream: S,
-        transport: Transport,
-        into_socket: impl FnOnce(S) -> std::io::Result<OwnedFd> + Send + 'static,
-    ) {
-        let (keep_open, evicted) = oneshot::channel();
-        let (this, permit) = (Arc::clone(self), handshakes.enter(keep_open));
-        tokio::spawn(async move {
-            let _permit = permit;
-            let result = tokio::select! {
-                biased;
-                result = this.handshake(stream, transport, into_socket) => result,
-                _ = evicted => Err(Failure::new(Status::Busy, "closed to admit a newer connection")),
-            };
-            result.unwrap_or_else(|failure| tracing::debug!(?transport, %failure, "a connection was refused"));
-        });
+    async fn admit_tcp(self: Arc<Self>, socket: TcpStream) -> Result<(), Failure> {
+        let deadline = Instant::now() + HELLO_TIMEOUT;
+        let (mut stream, protection) = self.tls.accept_rpc(socket, deadline).await.map_err(disconnected)?;
+        let (permit, shard) = self.handshake(&mut stream, protection, deadline).await?;
+        let Stream { socket, tls } = stream;
+        let socket = socket.into_std().map_err(disconnected)?.into();
+        hand_over(shard, Accepted { socket, tls, transport: Transport::Tcp, permit })
+    }
+
+    async fn admit_unix(self: Arc<Self>, mut socket: UnixStream) -> Result<(), Failure> {
+        let (permit, shard) = self.handshake(&mut socket, Protection::Plain, Instant::now() + HELLO_TIMEOUT).await?;
+        let socket = socket.into_std().map_err(disconnected)?.into();
+        hand_over(shard, Accepted { socket, tls: None, transport: Transport::Unix, permit })
     }
 
     async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        mut stream: S,
-        transport: Transport,
-        into_socket: impl FnOnce(S) -> std::io::Result<OwnedFd>,
-    ) -> Result<(), Failure> {
+        stream: &mut S,
+        protection: Protection,
+        deadline: Instant,
+    ) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)
             .map_err(|error| Failure::new(Status::Internal, format!("the kernel gives no random bytes: {error}")))?;
-        let (mut handshake, mut answer) = (ServerHandshake::new(&self.token, nonce), Vec::new());
-        let client = timeout(HELLO_TIMEOUT, authenticate(&mut stream, &mut handshake))
+        let (mut handshake, mut answer) = (ServerHandshake::new(&self.token, nonce).over(protection), Vec::new());
+        let client = timeout_at(deadline, authenticate(stream, &mut handshake))
             .await
             .unwrap_or_else(|_| Err(Failure::new(Status::Unavailable, "the handshake took too long")));
         let (client, (permit, shard)) =
@@ -172,10 +165,7 @@ impl Acceptor {
         };
         client.welcome(welcome, &[], &mut answer);
         stream.write_all(&answer).await.map_err(disconnected)?;
-        let socket = into_socket(stream).map_err(disconnected)?;
-        shard
-            .send(ShardMessage::Connection(Accepted { socket, transport, permit }))
-            .map_err(|_| Failure::new(Status::Busy, "the shard's inbox is full: try again"))
+        Ok((permit, shard))
     }
 
     fn reserve(&self, target: Target) -> Result<(ConnectionPermit, &Arc<ShardInbox>), Failure> {
@@ -201,6 +191,30 @@ impl Acceptor {
         })?;
         Ok((permit, shard))
     }
+}
+
+/// Runs the handshake of a new connection in a task of its own.
+fn start_handshake(
+    handshakes: &HandshakeLimiter<oneshot::Sender<()>>,
+    transport: Transport,
+    handshake: impl Future<Output = Result<(), Failure>> + Send + 'static,
+) {
+    let (keep_open, evicted) = oneshot::channel();
+    let permit = handshakes.enter(keep_open);
+    tokio::spawn(async move {
+        let _permit = permit;
+        let result = tokio::select! {
+            biased;
+            result = handshake => result,
+            _ = evicted => Err(Failure::new(Status::Busy, "closed to admit a newer connection")),
+        };
+        result.unwrap_or_else(|failure| tracing::debug!(?transport, %failure, "a connection was refused"));
+    });
+}
+
+fn hand_over(shard: &ShardInbox, accepted: Accepted) -> Result<(), Failure> {
+    let sent = shard.send(ShardMessage::Connection(accepted));
+    sent.map_err(|_| Failure::new(Status::Busy, "the shard's inbox is full: try again"))
 }
 
 async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(

@@ -75,14 +75,14 @@ pub(crate) struct Connection {
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
-    let Accepted { socket, transport, permit } = accepted;
-    let socket = Rc::new(socket);
-    let mut stream = Stream::new(Rc::clone(&socket), shard.uring.clone(), shard.executor.clone());
+    let Accepted { socket, tls, transport, permit } = accepted;
+    let (socket, tls) = (Rc::new(socket), tls.map(|tls| Rc::new(RefCell::new(*tls))));
+    let mut stream = Stream::new(Rc::clone(&socket), tls.clone(), shard.uring.clone(), shard.executor.clone());
     let connection = Rc::new(Connection {
         socket,
         transport,
         handles: RefCell::default(),
-        outbox: RefCell::default(),
+        outbox: RefCell::new(Outbox::new(tls)),
         warm_reads: RefCell::default(),
         is_blocked: Cell::new(false),
         is_broken: Cell::new(false),

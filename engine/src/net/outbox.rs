@@ -8,11 +8,12 @@
 //!
 //! Payload is sent directly from its page, and the queue holds the page until the kernel has taken the last byte.
 //! Nothing here waits: when the socket is full, [`Outbox::send`] returns [`Progress::Blocked`], and the caller tries
-//! again later.
+//! again later. With TLS, bytes stay in the queue until the kernel has taken their records, so the same limits hold.
 //!
 //! The caller limits the queue by [`Outbox::queued_bytes`] and [`Outbox::queued_descriptors`]. Bytes that were sent
 //! take no memory, even if a slow peer never lets the queue run empty.
 
+use crate::net::stream::SharedTls;
 use crate::uring::Span;
 use citius_wire::{Encode, Encoder, Failure, Flags, Kind, Status};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -29,6 +30,7 @@ const IOVECS_MAX: usize = 128;
 const HEADS_KEPT_BYTES: usize = 256 << 10;
 /// Capacity of the list of parts that is kept when the queue is empty.
 const PARTS_KEPT: usize = 4096;
+const SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
 /// State of the queue after an attempt to send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,9 +62,15 @@ pub(crate) struct Outbox {
     parts: VecDeque<Part>,
     queued_bytes: usize,
     queued_descriptors: usize,
+    /// Only TCP connections have one, so no descriptor is ever queued beside it.
+    tls: Option<SharedTls>,
 }
 
 impl Outbox {
+    pub(crate) fn new(tls: Option<SharedTls>) -> Self {
+        Self { tls, ..Self::default() }
+    }
+
     /// Bytes in the queue.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
@@ -185,6 +193,9 @@ impl Outbox {
                 break;
             }
         }
+        if let Some(tls) = &self.tls {
+            return tls.borrow_mut().send(&slices[..count], &mut RecordWriter(socket));
+        }
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         let passed: [BorrowedFd<'_>; 1];
@@ -193,8 +204,7 @@ impl Outbox {
             let fits = ancillary.push(SendAncillaryMessage::ScmRights(&passed));
             debug_assert!(fits, "the buffer has space for one descriptor");
         }
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        Ok(sendmsg(socket, &slices[..count], &mut ancillary, flags)?)
+        Ok(sendmsg(socket, &slices[..count], &mut ancillary, SEND_FLAGS)?)
     }
 
     /// Removes sent bytes from the front. The rest of a part is an ordinary part: its descriptor went with its first
@@ -237,6 +247,23 @@ impl Outbox {
             self.heads.drain(..sent);
             self.heads_start = self.heads_sent;
         }
+    }
+}
+
+/// Sends TLS records without waiting.
+struct RecordWriter<'a>(BorrowedFd<'a>);
+
+impl io::Write for RecordWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        Ok(sendmsg(self.0, records, &mut SendAncillaryBuffer::default(), SEND_FLAGS)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

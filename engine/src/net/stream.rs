@@ -2,15 +2,21 @@
 
 use crate::executor::Executor;
 use crate::uring::{Fd, UringHandle};
+use citius_rpc::TlsSession;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
+use std::cell::RefCell;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
+/// The TLS session of a connection, which its receiving and sending sides share. It is never borrowed while a task waits.
+pub(crate) type SharedTls = Rc<RefCell<TlsSession>>;
+
 /// A connected TCP or Unix socket.
 pub(crate) struct Stream {
     socket: Rc<OwnedFd>,
+    tls: Option<SharedTls>,
     uring: UringHandle,
     executor: Executor,
     state: State,
@@ -29,13 +35,18 @@ enum State {
 
 impl Stream {
     /// Creates the receiving side. Others may send on the same socket.
-    pub(crate) fn new(socket: Rc<OwnedFd>, uring: UringHandle, executor: Executor) -> Self {
-        Self { socket, uring, executor, state: State::Unknown }
+    pub(crate) fn new(socket: Rc<OwnedFd>, tls: Option<SharedTls>, uring: UringHandle, executor: Executor) -> Self {
+        Self { socket, tls, uring, executor, state: State::Unknown }
     }
 
     /// Receives available bytes, or waits for some. Returns 0 at the end of the stream.
     pub(crate) async fn receive(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
+            if let Some(tls) = &self.tls
+                && let Some(count) = tls.borrow_mut().decrypt(buffer)?
+            {
+                return Ok(count);
+            }
             match self.state {
                 // Queued here, and submitted together with other waits when the event loop goes to sleep.
                 State::Drained => {
@@ -44,10 +55,15 @@ impl Stream {
                 State::Flowing => self.executor.yield_now().await,
                 State::Unknown => {}
             }
-            match recv(&self.socket, &mut *buffer, RecvFlags::DONTWAIT) {
+            let mut tls = self.tls.as_ref().map(|tls| tls.borrow_mut());
+            let target = tls.as_mut().map_or(&mut *buffer, |tls| tls.spare());
+            match recv(&self.socket, &mut *target, RecvFlags::DONTWAIT) {
                 Ok((_, count)) => {
-                    self.state = if count == buffer.len() { State::Flowing } else { State::Drained };
-                    return Ok(count);
+                    self.state = if count == target.len() { State::Flowing } else { State::Drained };
+                    match &mut tls {
+                        Some(tls) if count > 0 => tls.filled(count),
+                        _ => return Ok(count),
+                    }
                 }
                 Err(Errno::AGAIN) => self.state = State::Drained,
                 Err(Errno::INTR) => self.state = State::Unknown,

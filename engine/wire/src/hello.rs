@@ -15,12 +15,16 @@
 //! - the client token cannot answer a client that uses the cluster's token;
 //! - a hello that is meant for a worker opens no connection to a master, because the MAC covers the [`Target`].
 //!
-//! Nothing ties later frames to the handshake. A program that relays it to a real server of the same target can read and
-//! change the rest of that connection; only encryption prevents that.
+//! Inside TLS the MACs also cover the [`ChannelBinding`], so they cannot be relayed to another connection. On a plain connection
+//! nothing ties later frames to the handshake: a program that relays it to a real server of the same target can read and change
+//! the rest.
+//!
+//! The hello is sent before the server has proven anything, so it must hold no secret, even inside TLS.
 
 use crate::codec::{Encoder, FrameBuffer, Head, Request};
 use crate::frame::{FRAME_BYTES_MAX, Flags, Kind};
 use crate::ids::{ClientId, Epoch, WorkerId};
+use crate::protection::{ChannelBinding, Protection};
 use crate::status::{Failure, Status};
 use crate::token::{Role, Token};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -138,6 +142,7 @@ pub struct Welcome {
 pub struct ClientHandshake {
     token: Token,
     state: ClientState,
+    binding: Option<ChannelBinding>,
 }
 
 #[derive(Debug)]
@@ -152,7 +157,13 @@ impl ClientHandshake {
     /// Begins a handshake.
     pub fn new(credentials: &Credentials, nonce: Nonce) -> Self {
         let Credentials { token, client, user, target } = credentials.clone();
-        Self { token, state: ClientState::Start(Hello { nonce, client, user, target }) }
+        Self { token, state: ClientState::Start(Hello { nonce, client, user, target }), binding: None }
+    }
+
+    /// Ties the handshake to the TLS session in which it runs, if any.
+    #[must_use]
+    pub fn bound_to(self, binding: Option<ChannelBinding>) -> Self {
+        Self { binding, ..self }
     }
 
     /// Takes a frame from `input` if one has arrived, and appends the next one to `output`. Returns the welcome and its
@@ -176,7 +187,7 @@ impl ClientHandshake {
             ClientState::AwaitsChallenge(hello) => {
                 let Some((head, _)) = input.next_frame()? else { return Ok(None) };
                 head.read_reply::<Hello>().map_err(unproven)?;
-                let transcript = Transcript::of(hello, head.header);
+                let transcript = Transcript::of(hello, head.header, self.binding);
                 let mac = transcript.mac(CLIENT_CONTEXT, &self.token).into();
                 Encoder::default().request(output, REQUEST_ID, &Proof { mac }, 0);
                 self.state = ClientState::AwaitsAdmission(transcript);
@@ -218,6 +229,7 @@ pub struct ServerHandshake {
     challenged: Option<(Hello, Transcript)>,
     /// The kind and the id of the last request.
     request: (Kind, u64),
+    protection: Protection,
 }
 
 /// A client that has proven a token.
@@ -234,14 +246,26 @@ pub struct Authenticated {
 impl ServerHandshake {
     /// Begins a handshake. `token` is the cluster's.
     pub fn new(token: &Token, nonce: Nonce) -> Self {
-        Self { token: token.clone(), nonce, challenged: None, request: (Kind::Hello, REQUEST_ID) }
+        Self {
+            token: token.clone(),
+            nonce,
+            challenged: None,
+            request: (Kind::Hello, REQUEST_ID),
+            protection: Protection::Plain,
+        }
+    }
+
+    /// Says how the connection is protected. Without this it counts as plain, and allowed to be.
+    #[must_use]
+    pub fn over(self, protection: Protection) -> Self {
+        Self { protection, ..self }
     }
 
     /// Takes a frame from `input` if one has arrived, and appends the challenge to `output` when it is due. Returns the
     /// client once it has proven a token; `input` is empty then. Until then `input` accepts only short frames.
     ///
     /// # Errors
-    /// `Unauthenticated` for a wrong token or a request before the handshake; `Protocol` for invalid bytes.
+    /// `Unauthenticated` for a wrong token, missing TLS or a request before the handshake; `Protocol` for invalid bytes.
     pub fn advance(&mut self, input: &mut FrameBuffer, output: &mut Vec<u8>) -> Result<Option<Authenticated>, Failure> {
         input.limit_frames(HELLO_FRAME_BYTES_MAX);
         let Some((head, _)) = input.next_frame()? else { return Ok(None) };
@@ -253,9 +277,9 @@ impl ServerHandshake {
                 let message = format!("the name of the user is longer than {USER_BYTES_MAX} bytes");
                 return Err(Failure::new(Status::Protocol, message));
             }
-            let start = output.len();
+            let (binding, start) = (self.protection.binding()?, output.len());
             Encoder::default().reply::<Hello>(output, request_id, &Ok(Challenge { nonce: self.nonce }));
-            self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start))));
+            self.challenged = Some((hello, Transcript::of(head.header, header_from(output, start), binding)));
             check_turn(input)?;
             // If the proof comes too late, the refusal is the reply to it.
             self.request.0 = Kind::Proof;
@@ -321,8 +345,10 @@ impl Authenticated {
 struct Transcript(blake3::Hash);
 
 impl Transcript {
-    fn of(hello: &[u8], challenge: &[u8]) -> Self {
-        Self(blake3::Hasher::new().update(blake3::hash(hello).as_bytes()).update(challenge).finalize())
+    fn of(hello: &[u8], challenge: &[u8], binding: Option<ChannelBinding>) -> Self {
+        // As the key, not as more input: a relay could append the binding to the challenge for a plain client.
+        let mut hasher = binding.map_or_else(blake3::Hasher::new, |binding| blake3::Hasher::new_keyed(&binding.0));
+        Self(hasher.update(blake3::hash(hello).as_bytes()).update(challenge).finalize())
     }
 
     /// The result is compared in constant time.

@@ -12,6 +12,7 @@
 //! | `added` | fields that messages gain without a new protocol version |
 //! | `status` | error classes and exit codes |
 //! | `hello` | the handshake, in which both sides prove the token |
+//! | `protection` | ties that handshake to TLS |
 //! | `handshake` | limit on connections that have not completed their handshake |
 //! | `token` | the shared secret that lets a connection in |
 //! | `capability` | signed permissions to read or write a file |
@@ -63,6 +64,7 @@ mod masters;
 mod meta;
 mod objects;
 mod path;
+mod protection;
 mod report;
 mod ring;
 mod secret;
@@ -132,6 +134,7 @@ pub use objects::{
     UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms,
 };
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
+pub use protection::{ChannelBinding, Protection};
 pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use secret::Secret;

@@ -184,3 +184,28 @@ fn a_refusal_that_crosses_the_proof_keeps_its_status() {
     to_client(&mut paused, &[]);
     assert_eq!(finish_client(&mut paused, &[challenge, refusal].concat()).unwrap_err().status, Status::Unavailable);
 }
+
+/// A relay has one TLS session with each side, or TLS with only one of them.
+#[test]
+fn a_proof_is_valid_only_in_its_own_tls_session() {
+    let sessions = [None, Some(1), Some(2)];
+    for (of_client, of_server) in sessions.into_iter().flat_map(|one| sessions.map(|other| (one, other))) {
+        let binding = |session: Option<u8>| session.map(|byte| ChannelBinding([byte; 32]));
+        let mut client = client(TOKEN, Target::Master, 1).bound_to(binding(of_client));
+        let protection = binding(of_server).map_or(Protection::Plain, Protection::Tls);
+        let mut server = ServerHandshake::new(&TOKEN, [2; 32]).over(protection);
+        let challenge = to_server(&mut server, &to_client(&mut client, &[]));
+        let verdict = finish_server(&mut server, &to_client(&mut client, &challenge));
+        assert_eq!(verdict.is_ok(), of_client == of_server, "{of_client:?} {of_server:?}");
+    }
+}
+
+#[test]
+fn a_connection_that_lacks_tls_gets_no_challenge() {
+    let mut client = client(TOKEN, Target::Master, 1);
+    let (mut server, mut output) = (ServerHandshake::new(&TOKEN, [2; 32]).over(Protection::Missing), Vec::new());
+    let failure = server.advance(&mut received(&to_client(&mut client, &[])), &mut output).unwrap_err();
+    server.refuse(&failure, &mut output);
+    let failure = finish_client(&mut client, &output).unwrap_err();
+    assert!(failure.is_tls_required() && failure.message.contains("--tls off"), "{failure}");
+}

@@ -71,6 +71,7 @@ impl AsyncClient {
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
         let mut dialer = Dialer::new(config.runtime, endpoint.token, ClientId(id));
         (dialer.connect_timeout, dialer.connections_max) = (config.connect_timeout, config.connections_max.max(1));
+        dialer.tls = config.tls;
         // Containers often run as a user without a name.
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
         let dialer = Arc::new(dialer);

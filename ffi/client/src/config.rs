@@ -1,7 +1,7 @@
 //! The configuration of a client, and internal limits that programs cannot change.
 
 use crate::cluster::wait::WaitObserver;
-use citius_rpc::{Runtime, System};
+use citius_rpc::{Runtime, System, TlsMode};
 use citius_wire::ReadType;
 use core::time::Duration;
 
@@ -64,6 +64,9 @@ pub struct Config {
     pub on_wait: Option<WaitObserver>,
     /// Time limit of one attempt to connect, including authentication. Default: 5 s.
     pub connect_timeout: Duration,
+    /// The connections on which the client insists on TLS. Default: the environment variable `CITIUS_TLS`, or else those that
+    /// leave the machine.
+    pub tls: TlsMode,
     /// Whether to use the Unix sockets of workers on the same host. Default: [`Local::Auto`].
     pub local: Local,
     /// Whether to map blocks of local workers into this process. Default: true. Otherwise their data is read and
@@ -105,6 +108,7 @@ impl Default for Config {
             wait_timeout: None,
             on_wait: None,
             connect_timeout: Duration::from_secs(5),
+            tls: TlsMode::of_process(),
             local: Local::Auto,
             map: true,
             read_type: None,

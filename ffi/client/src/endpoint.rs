@@ -1,7 +1,9 @@
 //! The master's address and the token to authenticate with.
 
 use crate::error::Error;
-use citius_wire::{Status, Token, is_address};
+use citius_rpc::{Address, Deadline, Dialer, Runtime as _, System, TlsMode, block_on};
+use citius_wire::{ClientId, Status, Target, Token, is_address};
+use core::time::Duration;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, io};
@@ -95,6 +97,26 @@ impl Endpoint {
     /// malformed.
     pub fn from_home(home: &Path) -> Result<Self, Error> {
         Ok(Self { master: Self::master_in(home)?, token: Self::token_from_file(&home.join(TOKEN_FILE))? })
+    }
+
+    /// Fetches the certificate of the cluster's authority, in DER, from the first master that proves the token. HTTPS clients need
+    /// it to trust the web UI, the HTTP API and the S3 endpoint. Blocks for up to `timeout` for each master.
+    ///
+    /// # Errors
+    /// `Unavailable` or `TimedOut` if no master answers; `Unauthenticated` if the token is not the cluster's.
+    pub fn certificate_authority(&self, timeout: Duration) -> Result<Vec<u8>, Error> {
+        let mut dialer = Dialer::new(&System, self.token.clone(), ClientId([0; 16]));
+        dialer.tls = TlsMode::Always;
+        let fetch = |master: &str| {
+            let address = Address::Tcp(master.to_owned());
+            let opened = block_on(dialer.open(|| System.connect(&address), Target::Master, Deadline::after(timeout)));
+            let (stream, _) = opened.map_err(|fault| Error::from_fault(fault, master))?;
+            let certificate = stream.tls.and_then(|tls| tls.peer_authority().map(<[u8]>::to_vec));
+            certificate.ok_or_else(|| Error::new(Status::Protocol, format!("{master} has sent no certificate")))
+        };
+        let mut masters = self.master.split(',');
+        let first = fetch(masters.next().unwrap_or_default());
+        masters.fold(first, |result, master| result.or_else(|_| fetch(master)))
     }
 
     fn master_in(home: &Path) -> Result<String, Error> {

@@ -53,6 +53,7 @@ pub use blocking::{
     Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer, interruptible,
     is_interrupted, wait,
 };
+pub use citius_rpc::TlsMode;
 pub use client::AsyncClient;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};

@@ -32,7 +32,7 @@ mod socket;
 
 pub use access::new_key;
 pub use decoder::decode_only;
-pub use server::{Config, Server, TlsFiles};
+pub use server::{Config, Server};
 
 /// The region of all buckets. Requests may be signed for any other too.
 pub const REGION: &str = "us-east-1";

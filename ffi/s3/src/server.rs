@@ -9,6 +9,7 @@ use crate::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, SEND_TIMEOUT};
 use crate::names::bucket_of_host;
 use crate::socket::Socket;
 use citius_client::{AsyncClient, TrafficMeter};
+use citius_tls::{Acceptor, HTTPS_REQUIRED, HttpStream};
 use citius_wire::Interface;
 use core::convert::Infallible;
 use core::time::Duration;
@@ -18,18 +19,14 @@ use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
 use rustix::process::{Resource, getrlimit};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use s3s::HttpResponse;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 
 const THREADS_MAX: usize = 16;
 const ACCEPT_QUEUE_MAX: i32 = 4096;
@@ -42,22 +39,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Config {
     /// The name or address at which clients reach this machine.
     pub host: String,
-    /// With these it serves HTTPS only.
-    pub tls: Option<TlsFiles>,
+    /// Its certificates, and the connections that must have TLS.
+    pub tls: Acceptor,
     /// A request for the host `BUCKET.DOMAIN` names its bucket that way.
     pub domains: Vec<String>,
     /// The buckets that can be read without a key.
     pub public_buckets: Vec<String>,
     /// A multipart upload is aborted when it has got no part for this long.
     pub upload_timeout: Duration,
-}
-
-/// PEM files.
-pub struct TlsFiles {
-    /// The certificate of the server, and then those of its issuers.
-    pub certificate: PathBuf,
-    /// Its private key.
-    pub key: PathBuf,
 }
 
 /// A running endpoint. Dropping it cuts its connections.
@@ -73,19 +62,19 @@ struct Endpoint {
     calls: Calls,
     decoder: Decoder,
     domains: Vec<String>,
-    tls: Option<TlsAcceptor>,
+    tls: Acceptor,
 }
 
 impl Server {
     /// Serves a listener. `client` must have the cluster's token, because it fetches the access keys.
     ///
     /// # Errors
-    /// If the listener or the files of TLS cannot be used, or no thread can be started.
+    /// If the listener cannot be used, or no thread can be started.
     pub fn start(listener: std::net::TcpListener, client: AsyncClient, config: Config) -> io::Result<Self> {
         let Config { host, tls, domains, public_buckets, upload_timeout } = config;
-        let tls = tls.as_ref().map(acceptor).transpose()?;
-        let url =
-            format!("{}://{host}:{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr()?.port());
+        let address = listener.local_addr()?;
+        let scheme = tls.mode.http_scheme(&address.to_string());
+        let url = format!("{scheme}://{host}:{}", address.port());
         listener.set_nonblocking(true)?;
         rustix::net::listen(&listener, ACCEPT_QUEUE_MAX)?;
         // Accepted sockets inherit both options.
@@ -150,12 +139,19 @@ impl Endpoint {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                 continue;
             };
-            let (endpoint, stopping) = (Arc::clone(&self), stopping.clone());
+            let (endpoint, mut stopping) = (Arc::clone(&self), stopping.clone());
             tokio::spawn(async move {
                 let _slot = slot;
-                let Some(tls) = &endpoint.tls else { return endpoint.serve(Socket(stream), stopping).await };
-                if let Ok(Ok(stream)) = timeout(IDLE_TIMEOUT, Box::pin(tls.accept(stream))).await {
-                    endpoint.serve(Box::new(stream), stopping).await;
+                let accepted = tokio::select! {
+                    biased;
+                    accepted = timeout(IDLE_TIMEOUT, endpoint.tls.accept_http(stream)) => accepted,
+                    _ = stopping.changed() => return,
+                };
+                match accepted {
+                    Ok(Ok(HttpStream::Plain(stream))) => endpoint.serve(Socket(stream), stopping).await,
+                    Ok(Ok(HttpStream::Tls(stream))) => endpoint.serve(stream, stopping).await,
+                    Ok(Ok(HttpStream::Refused(stream))) => refuse_plain(stream).await,
+                    Ok(Err(_)) | Err(_) => {}
                 }
             });
         }
@@ -209,19 +205,9 @@ impl Endpoint {
     }
 }
 
-fn acceptor(TlsFiles { certificate, key }: &TlsFiles) -> io::Result<TlsAcceptor> {
-    let invalid =
-        |file: &Path, why: &dyn core::fmt::Display| io::Error::other(format!("cannot use {}: {why}", file.display()));
-    let read = |file: &Path| std::fs::read(file).map_err(|error| invalid(file, &error));
-    // The errors of the parser quote the file.
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(certificate)?)
-        .collect::<Result<_, _>>()
-        .map_err(|_| invalid(certificate, &"it is not PEM"))?;
-    let private =
-        PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|_| invalid(key, &"it has no private key in PEM"))?;
-    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let config = builder
-        .with_safe_default_protocol_versions()
-        .and_then(|it| it.with_no_client_auth().with_single_cert(chain, private));
-    Ok(Arc::new(config.map_err(|error| invalid(certificate, &error))?).into())
+/// Answers one request with the reason, and closes the connection.
+async fn refuse_plain(stream: TcpStream) {
+    let refuse =
+        |_| core::future::ready(Ok::<_, Infallible>(error_response(refusal!(InvalidRequest, "{HTTPS_REQUIRED}"))));
+    drop(http().keep_alive(false).serve_connection(TokioIo::new(stream), hyper::service::service_fn(refuse)).await);
 }

@@ -1,6 +1,6 @@
 //! Arguments of the commands that run services.
 
-use super::{LogFlags, parse_duration, parse_size};
+use super::{LogFlags, TlsFlags, parse_duration, parse_size};
 use crate::serve::tiers::{EvictionArg, parse_eviction, parse_tier};
 use citius_client::raw::wire::ClusterId;
 use citius_engine::tier::disk::TierConfig;
@@ -36,6 +36,8 @@ pub(crate) struct LocalArgs {
     /// Keep all state in a temporary directory, and remove it at exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
     #[command(flatten)]
     pub(crate) log: LogFlags,
 }
@@ -146,6 +148,8 @@ pub(crate) struct MasterArgs {
     #[command(flatten)]
     pub(crate) listen: MasterFlags,
     #[command(flatten)]
+    pub(crate) tls: TlsFlags,
+    #[command(flatten)]
     pub(crate) log: LogFlags,
 }
 
@@ -165,6 +169,8 @@ pub(crate) struct WorkerArgs {
     /// Address at which clients reach --data-listen, if it differs [default: for 0.0.0.0, the address that reaches the master].
     #[arg(long, env = "CITIUS_ADVERTISE", value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
     #[command(flatten)]
     pub(crate) log: LogFlags,
 }

@@ -29,7 +29,8 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
         cluster.epoch,
         cluster.uptime_ms / 1000
     )?;
-    writeln!(out, "master  {}  http://{}", cluster.endpoints.rpc, cluster.endpoints.http)?;
+    let scheme = citius_client::TlsMode::of_process().http_scheme(&cluster.endpoints.http);
+    writeln!(out, "master  {}  {scheme}://{}", cluster.endpoints.rpc, cluster.endpoints.http)?;
     let backlog = &cluster.backlog;
     let (bytes, limit) = (human_bytes(backlog.bytes), human_bytes(backlog.bytes_max));
     write!(out, "backlog {} to persist, {bytes} (at most {limit} for each mount)", counted(backlog.files, "file"))?;

@@ -28,6 +28,7 @@ mod progress;
 mod quota;
 mod s3;
 mod stat;
+mod tls;
 mod top;
 mod tree;
 mod ttl;
@@ -46,6 +47,7 @@ pub(crate) fn run(cli: &mut Cli) -> Result<(), CliError> {
     match &cli.command {
         Command::Mount(MountCommand::Check(args)) => check::run(&cli.global, args),
         Command::Masters(command) => masters::run(&cli.global, command),
+        Command::Tls(command) => tls::run(&cli.global, command),
         Command::Config => config::run(&cli.global),
         Command::Doctor(args) => doctor::run(&cli.global, args),
         Command::Completion(args) => manual::completion(args),
@@ -90,7 +92,12 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         | Command::Supervise(_) => {
             unreachable!("main runs these")
         }
-        Command::Masters(_) | Command::Config | Command::Doctor(_) | Command::Completion(_) | Command::Man(_) => {
+        Command::Masters(_)
+        | Command::Tls(_)
+        | Command::Config
+        | Command::Doctor(_)
+        | Command::Completion(_)
+        | Command::Man(_) => {
             unreachable!("these connect by themselves, if they need a cluster")
         }
         Command::Ls(args) => list::run(&client, global, args),

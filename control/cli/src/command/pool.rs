@@ -147,6 +147,7 @@ mod tests {
     use std::time::Duration;
 
     const QUIET: GlobalArgs = GlobalArgs {
+        tls: citius_client::TlsMode::Auto,
         home: None,
         master: None,
         token_file: None,

@@ -2,7 +2,7 @@
 
 use crate::args::{GlobalArgs, KeyCommand, S3Command};
 use crate::error::CliError;
-use crate::output::{json_line, print_list, table};
+use crate::output::{eprint_line, json_line, print_list, table};
 use citius_client::raw::wire::{AccessKey, Interface, ObjectChange};
 use citius_client::{Client, Status, wait};
 use std::collections::BTreeMap;
@@ -64,6 +64,9 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: &str) -> Result
     ];
     // The crate object_store, and so polars, Delta and Lance, refuse plain HTTP without it.
     variables.extend(url.starts_with("http:").then_some(("AWS_ALLOW_HTTP", "true")));
+    if url.starts_with("https:") && !global.quiet && !global.json {
+        eprint_line!("unless the endpoint has its own certificate, set AWS_CA_BUNDLE to a file from `citius tls ca`");
+    }
     print_variables(global, &key, &variables)
 }
 

@@ -180,6 +180,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--passthrough", Some(args.passthrough.to_string().into())),
     ];
     command
+        .env(citius_client::TlsMode::VARIABLE, global.tls.name())
         .arg("fuse-server")
         .args(flags.into_iter().filter_map(|(flag, value)| Some([flag.into(), value?])).flatten());
     Ok(command)

@@ -15,6 +15,7 @@ mod processes;
 pub(crate) mod runners;
 mod s3;
 pub(crate) mod tiers;
+mod tls;
 pub(crate) mod warm_restart;
 mod web;
 

@@ -118,6 +118,7 @@ impl Process {
                 command.env_remove(variable);
             }
         }
+        command.env(citius_client::TlsMode::VARIABLE, citius_client::TlsMode::of_process().name());
         // In a group of its own, Ctrl-C reaches it only through the playground, which stops its children in order.
         command.env(CHILD_VARIABLE, "1").process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(std::fs::File::create(home.with_extension("log"))?);

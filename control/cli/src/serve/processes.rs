@@ -1,5 +1,6 @@
 //! `citius local`, `master` and `worker`, from start to shutdown.
 
+use super::tls::Tls;
 use super::{
     Cores, announce_ready, executor, fuse, host_name, incarnation, mounts, run_on, s3, tiers, warm_restart, web,
 };
@@ -51,11 +52,11 @@ pub(crate) fn run_local(
     home.write_client_token(&token)?;
     let (cores, shards) = Cores::divide(args.worker.shards);
     show_worker_defaults(&mut settings, &home, &args.listen.listen, shards);
-    let s3 = s3::prepare(&args.worker.s3, Some(&args.listen.listen), None)?;
+    let tls = Tls::prepare(&args.tls, &token)?;
+    let s3 = s3::prepare(&args.worker.s3, &tls, Some(&args.listen.listen), None)?;
     run_on(&cores, async {
-        let master =
-            start_master(&home, MasterConfig::new(home.state(), token.clone()), &args.listen, &mounts, settings)
-                .await?;
+        let config = MasterConfig::new(home.state(), token.clone());
+        let master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
         let worker = start_worker(
             &home,
             &token,
@@ -121,12 +122,13 @@ pub(crate) fn run_master(
     }
     let token = master_token(global, &home)?;
     home.write_client_token(&token)?;
+    let tls = Tls::prepare(&args.tls, &token)?;
     let (cores, _) = Cores::divide(Some(1));
     let all = Cores { runtime: cores.runtime.iter().chain(&cores.shards).copied().collect(), shards: Vec::new() };
     run_on(&all, async {
         let mut config = MasterConfig::new(home.state(), token.clone()).without_worker();
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
-        let master = start_master(&home, config, &args.listen, &mounts, settings).await?;
+        let master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
         let endpoint = master.rpc_address().to_string();
         let client = if master.ready() {
             Some(mount_all(&endpoint, &token, &mounts, &home).await?)
@@ -161,7 +163,8 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
     home.check_not_twin()?;
     let cluster = if args.cluster.is_some() { args.cluster } else { home.cluster()? };
     let (cores, shards) = Cores::divide(args.worker.shards);
-    let s3 = s3::prepare(&args.worker.s3, None, args.advertise.as_deref())?;
+    let tls = Tls::prepare(&args.tls, &token)?;
+    let s3 = s3::prepare(&args.worker.s3, &tls, None, args.advertise.as_deref())?;
     run_on(&cores, async {
         wait_for_master(&master).await;
         show_worker_defaults(&mut settings, &home, &master, shards);
@@ -260,6 +263,7 @@ async fn start_master(
     home: &Home,
     mut config: MasterConfig,
     listen: &MasterFlags,
+    tls: &Tls,
     mounts: &[StartupMount],
     mut settings: Vec<Setting>,
 ) -> Result<Master, CliError> {
@@ -272,6 +276,7 @@ async fn start_master(
     config.under_stores = UNDER_STORES;
     config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
     config.hosts = listen.http_host.iter().cloned().chain([host_name()]).collect();
+    config.tls = tls.acceptor(listen.http_host.iter().cloned(), config.advertise.as_deref());
     show_default(&mut settings, "home", &home.dir().display());
     show_default(&mut settings, "http-listen", &http);
     show_default(&mut settings, "backlog-limit", &human_bytes(config.backlog_bytes_max));
@@ -476,7 +481,8 @@ fn print_ready(
 ) {
     let name = if worker.is_some() { "citius" } else { "citius master" };
     eprint_line!("{name} is ready after {} ms", started.elapsed().as_millis());
-    eprint_line!("  master  {}   http://{}", master.rpc_address(), master.http_address());
+    let scheme = global.tls.http_scheme(&master.http_address().to_string());
+    eprint_line!("  master  {}   {scheme}://{}", master.rpc_address(), master.http_address());
     if let Some(worker) = worker {
         eprint_line!("  worker  {}", describe_worker(worker));
     }

@@ -1,10 +1,11 @@
 //! Starts the S3 endpoint of a worker.
 
 use super::processes::resolve;
+use super::tls::{self, Tls};
 use crate::args::S3Flags;
 use crate::error::CliError;
-use citius_client::{AsyncClient, Endpoint};
-use citius_s3::{Config, Server, TlsFiles};
+use citius_client::{AsyncClient, Endpoint, TlsMode};
+use citius_s3::{Config, Server};
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ pub(super) struct Prepared(TcpListener, Config);
 /// `local_listen` is the address of `citius local`, which serves S3 without being asked. `advertise` is that of a worker.
 pub(super) fn prepare(
     flags: &S3Flags,
+    tls: &Tls,
     local_listen: Option<&str>,
     advertise: Option<&str>,
 ) -> Result<Option<Prepared>, CliError> {
@@ -29,9 +31,8 @@ pub(super) fn prepare(
         (None, Some(listen)) if listen.ends_with(":0") => vec![loopback(0)],
         (None, Some(_)) => vec![loopback(PORT_DEFAULT), loopback(0)],
     };
-    if flags.s3_certificate.is_some() != flags.s3_private_key.is_some() {
-        return Err(CliError::usage("TLS needs both --s3-certificate and --s3-private-key"));
-    }
+    let (certificate, key) = (flags.s3_certificate.as_deref(), flags.s3_private_key.as_deref());
+    let own_files = tls::open_files(certificate, key, "--s3-certificate and --s3-private-key")?;
     if let Some(domain) = flags.s3_domain.iter().find(|domain| domain.is_empty() || domain.contains([':', '/'])) {
         return Err(CliError::usage(format!("invalid --s3-domain {domain:?}: expected a name such as s3.example.com")));
     }
@@ -47,13 +48,14 @@ pub(super) fn prepare(
     } else {
         host_of(flags.s3_listen.as_deref().unwrap_or("127.0.0.1:0"))
     };
+    let domains = flags.s3_domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]);
+    let mut tls = tls.acceptor(domains.chain(own.clone()), advertise);
+    if own_files.is_some() {
+        (tls.files, tls.mode) = (own_files, TlsMode::Always);
+    }
     let config = Config {
         host: flags.s3_domain.first().cloned().or(own).unwrap_or_else(super::host_name),
-        tls: flags
-            .s3_certificate
-            .clone()
-            .zip(flags.s3_private_key.clone())
-            .map(|(certificate, key)| TlsFiles { certificate, key }),
+        tls,
         domains: flags.s3_domain.iter().cloned().chain(["localhost".to_owned()]).collect(),
         public_buckets: flags.s3_public.iter().map(|bucket| bucket.trim_matches('/').to_owned()).collect(),
         upload_timeout: flags.s3_upload_timeout,

@@ -47,6 +47,7 @@ mod slow_log;
 mod support;
 mod systems;
 mod tiers;
+mod tls;
 mod top;
 mod tree;
 mod waits;

@@ -24,7 +24,7 @@ pub(crate) fn citius() -> Command {
 }
 
 fn isolated(mut command: Command) -> Command {
-    for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG"] {
+    for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG", "CITIUS_TLS"] {
         command.env_remove(name);
     }
     command.env("CITIUS_KEEP_MEMORY", "0");

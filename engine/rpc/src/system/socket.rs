@@ -4,6 +4,7 @@ use super::driver::{Driver, Sleep, Source};
 use super::unblock;
 use crate::fault::Fault;
 use crate::runtime::{Address, Socket};
+use crate::tls::Route;
 use core::future::poll_fn;
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -160,6 +161,16 @@ impl Socket for SystemSocket {
 
     fn take_descriptor(&mut self) -> Option<OwnedFd> {
         self.descriptors.pop_front()
+    }
+
+    fn route(&self) -> Route {
+        if self.is_unix {
+            return Route::Direct;
+        }
+        let ip = |address: Option<net::SocketAddrAny>| Some(SocketAddr::try_from(address?).ok()?.ip());
+        let socket = &self.source.socket;
+        let ends = ip(net::getsockname(socket).ok()).zip(ip(net::getpeername(socket).ok().flatten()));
+        ends.map_or(Route::Remote, |(own, peer)| Route::between(own, peer))
     }
 }
 

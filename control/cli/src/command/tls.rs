@@ -1,0 +1,21 @@
+//! `citius tls`.
+
+use crate::args::{GlobalArgs, TlsCommand};
+use crate::error::CliError;
+use crate::output::json_line;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use citius_client::Config;
+use std::io::{self, Write};
+
+/// The bytes of one line of PEM (RFC 7468).
+const LINE_BYTES: usize = 48;
+
+pub(crate) fn run(global: &GlobalArgs, TlsCommand::Ca: &TlsCommand) -> Result<(), CliError> {
+    let timeout = if global.has_timeout { global.timeout } else { Config::default().connect_timeout };
+    let der = crate::endpoint(global)?.certificate_authority(timeout)?;
+    let lines: String = der.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
+    let mut out = io::stdout().lock();
+    if global.json { json_line(&mut out, &serde_json::json!({ "certificate": pem })) } else { write!(out, "{pem}") }?;
+    Ok(())
+}

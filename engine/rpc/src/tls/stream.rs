@@ -1,0 +1,128 @@
+//! A socket with or without TLS.
+
+use super::session::TlsSession;
+use super::verifier;
+use crate::connection::closed_by_peer;
+use crate::fault::Fault;
+use crate::runtime::Socket;
+use citius_wire::ChannelBinding;
+use core::future::poll_fn;
+use core::task::{Context, Poll, ready};
+use std::io::{self, IoSlice};
+
+/// A socket, and its TLS session if it has one. After a send had to wait, the next one must begin with the same bytes.
+///
+/// The end of the socket is the end of the stream, without TLS's `close_notify`. Every message states its length, so a peer
+/// notices one that is cut off.
+#[derive(Debug)]
+pub struct Stream<S> {
+    /// The socket below TLS.
+    pub socket: S,
+    /// `None` for a plain connection.
+    pub tls: Option<Box<TlsSession>>,
+}
+
+impl<S: Socket> Stream<S> {
+    /// A connection without TLS.
+    pub fn plain(socket: S) -> Self {
+        Self { socket, tls: None }
+    }
+
+    /// Runs the client's side of a TLS handshake. It does not authenticate the server.
+    ///
+    /// # Errors
+    /// `Refused`.
+    pub async fn connect_tls(socket: S) -> Result<Self, Fault> {
+        let failed = |why: &dyn core::fmt::Display| {
+            let hint = "a release without TLS needs CITIUS_TLS=off here";
+            Fault::Refused(io::Error::other(format!("the TLS handshake failed ({why}); {hint}")))
+        };
+        let tls = verifier::client().map_err(|error| failed(&error))?;
+        Self::with_handshake(socket, TlsSession::new(tls)).await.map_err(|fault| failed(&fault))
+    }
+
+    /// Runs the handshake of a new session.
+    ///
+    /// # Errors
+    /// `Broken`.
+    pub async fn with_handshake(mut socket: S, mut tls: Box<TlsSession>) -> Result<Self, Fault> {
+        poll_fn(|context| {
+            loop {
+                ready!(poll_write(&mut socket, context, |socket| tls.flush(socket)))?;
+                if !tls.is_handshaking() {
+                    return Poll::Ready(Ok(()));
+                }
+                if !tls.process_received().map_err(Fault::Broken)? {
+                    match ready!(socket.poll_receive(context, tls.spare()))? {
+                        0 => return Poll::Ready(Err(closed_by_peer())),
+                        count => tls.filled(count),
+                    }
+                }
+            }
+        })
+        .await?;
+        Ok(Self { socket, tls: Some(tls) })
+    }
+
+    /// The binding of the session; `None` for a plain connection.
+    ///
+    /// # Errors
+    /// If the handshake of the session is not complete.
+    pub fn binding(&self) -> io::Result<Option<ChannelBinding>> {
+        self.tls.as_ref().map(|tls| tls.binding()).transpose()
+    }
+}
+
+impl<S: Socket> Socket for Stream<S> {
+    fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<Result<usize, Fault>> {
+        let Some(tls) = &mut self.tls else { return self.socket.poll_receive(context, buffer) };
+        loop {
+            if let Some(count) = tls.decrypt(buffer).map_err(Fault::Broken)? {
+                return Poll::Ready(Ok(count));
+            }
+            match ready!(self.socket.poll_receive(context, tls.spare()))? {
+                0 => return Poll::Ready(Ok(0)),
+                count => tls.filled(count),
+            }
+        }
+    }
+
+    fn poll_send(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<Result<usize, Fault>> {
+        let Some(tls) = &mut self.tls else { return self.socket.poll_send(context, parts) };
+        poll_write(&mut self.socket, context, |socket| tls.send(parts, socket))
+    }
+}
+
+/// Runs `write` on the socket as a writer that never blocks.
+fn poll_write<T>(
+    socket: &mut dyn Socket,
+    context: &mut Context<'_>,
+    write: impl FnOnce(&mut dyn io::Write) -> io::Result<T>,
+) -> Poll<Result<T, Fault>> {
+    match write(&mut Writer { socket, context }) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+        result => Poll::Ready(result.map_err(Fault::Broken)),
+    }
+}
+
+struct Writer<'a, 'waker> {
+    socket: &'a mut dyn Socket,
+    context: &'a mut Context<'waker>,
+}
+
+impl io::Write for Writer<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self.socket.poll_send(self.context, parts) {
+            Poll::Ready(sent) => Ok(sent?),
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

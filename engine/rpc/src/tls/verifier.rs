@@ -1,0 +1,60 @@
+//! The client's side of TLS, which leaves it to the token to say who the server is.
+
+use core::net::Ipv4Addr;
+use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, version};
+use std::sync::Arc;
+
+/// Begins a session. Sessions share no state, so a fork finds no lock held and no ticket to reuse.
+pub(super) fn client() -> Result<ClientConnection, Error> {
+    let provider = ring::default_provider();
+    let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
+    // The exporter of older versions is not unique to a session.
+    let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&version::TLS13])?;
+    let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+    config.resumption = Resumption::disabled();
+    // An address is not sent as a server name.
+    ClientConnection::new(Arc::new(config), ServerName::from(Ipv4Addr::UNSPECIFIED))
+}
+
+/// Accepts any certificate whose key has signed the handshake. Clocks and host names therefore do not matter.
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}

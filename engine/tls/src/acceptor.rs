@@ -1,0 +1,117 @@
+//! Begins the connections of a listener. One port serves both TLS and plain connections; their first byte tells them apart.
+
+use crate::authority::Identity;
+use crate::files::CertificateFiles;
+use crate::issued::{Configs, Issued};
+use citius_rpc::{Socket as _, Stream, TlsMode, TlsSession};
+use citius_wire::{Protection, Token};
+use rustls::server::NoServerSessionStorage;
+use rustls::{ServerConfig, ServerConnection, SupportedProtocolVersion, version};
+use std::io;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+use tokio::net::TcpStream;
+use tokio::time::timeout_at;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+/// The type of a TLS record with a handshake. It begins neither a frame nor an HTTP request.
+const TLS_FIRST_BYTE: u8 = 0x16;
+
+/// The message for the requests of an [`HttpStream::Refused`].
+pub const HTTPS_REQUIRED: &str =
+    "this server requires TLS: use https://, and trust the certificate that `citius tls ca` prints";
+
+/// The certificates of a server, and the connections on which it insists on TLS.
+#[derive(Clone, Debug)]
+pub struct Acceptor {
+    /// By default that of the process.
+    pub mode: TlsMode,
+    /// Takes the place of the cluster's certificates for HTTP.
+    pub files: Option<Arc<CertificateFiles>>,
+    issued: Arc<Issued>,
+}
+
+/// A new connection of an HTTP server.
+#[derive(Debug)]
+pub enum HttpStream {
+    /// Its handshake is complete.
+    Tls(Box<TlsStream<TcpStream>>),
+    /// It needs no TLS.
+    Plain(TcpStream),
+    /// It needs TLS, and is plain.
+    Refused(TcpStream),
+}
+
+impl Acceptor {
+    /// `token` is the cluster's. Certificates are valid for `names`, for loopback, and for the address that a client has reached.
+    pub fn new(token: &Token, names: impl IntoIterator<Item = String>) -> Self {
+        Self { mode: TlsMode::of_process(), files: None, issued: Arc::new(Issued::new(token, names)) }
+    }
+
+    /// Runs the TLS handshake of an RPC connection, if its client begins one. The result is for the handshake of the token, which
+    /// refuses a connection that lacks TLS. A client that is silent until the deadline counts as plain, so that it can be told why
+    /// it is refused.
+    ///
+    /// # Errors
+    /// If the connection breaks, or the handshake fails or misses the deadline.
+    pub async fn accept_rpc(
+        &self,
+        socket: TcpStream,
+        deadline: tokio::time::Instant,
+    ) -> io::Result<(Stream<TcpStream>, Protection)> {
+        if !timeout_at(deadline, begins_with_tls(&socket)).await.unwrap_or(Ok(false))? {
+            let protection =
+                if self.mode.requires_tls(socket.route()) { Protection::Missing } else { Protection::Plain };
+            return Ok((Stream::plain(socket), protection));
+        }
+        let session = TlsSession::new(ServerConnection::new(self.issued_for(&socket)?.rpc).map_err(io::Error::other)?);
+        let stream = timeout_at(deadline, Stream::with_handshake(socket, session)).await??;
+        let protection = stream.binding()?.map_or(Protection::Missing, Protection::Tls);
+        Ok((stream, protection))
+    }
+
+    /// Runs the TLS handshake of an HTTP connection, if its client begins one. The caller limits the time.
+    ///
+    /// # Errors
+    /// If the connection breaks, or the handshake fails.
+    pub async fn accept_http(&self, socket: TcpStream) -> io::Result<HttpStream> {
+        if !begins_with_tls(&socket).await? {
+            let is_refused = self.mode.requires_tls(socket.route());
+            return Ok(if is_refused { HttpStream::Refused(socket) } else { HttpStream::Plain(socket) });
+        }
+        let config = match &self.files {
+            Some(files) => files.get(Instant::now()),
+            None => self.issued_for(&socket)?.http,
+        };
+        Ok(HttpStream::Tls(Box::new(Box::pin(TlsAcceptor::from(config).accept(socket)).await?)))
+    }
+
+    fn issued_for(&self, socket: &TcpStream) -> io::Result<Configs> {
+        self.issued.get(socket.local_addr()?.ip(), SystemTime::now())
+    }
+}
+
+async fn begins_with_tls(socket: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    socket.peek(&mut first).await?;
+    Ok(first == [TLS_FIRST_BYTE])
+}
+
+/// Only TLS 1.3, because the exporter of older versions is not unique to a session. Clients resume no sessions.
+pub(crate) fn rpc_config(identity: Identity) -> io::Result<Arc<ServerConfig>> {
+    let mut config = config(identity, &[&version::TLS13])?;
+    (config.send_tls13_tickets, config.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
+    Ok(Arc::new(config))
+}
+
+pub(crate) fn http_config(identity: Identity) -> io::Result<Arc<ServerConfig>> {
+    config(identity, rustls::DEFAULT_VERSIONS).map(Arc::new)
+}
+
+fn config(identity: Identity, versions: &[&'static SupportedProtocolVersion]) -> io::Result<ServerConfig> {
+    ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        .with_protocol_versions(versions)
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(identity.chain, identity.key))
+        .map_err(io::Error::other)
+}

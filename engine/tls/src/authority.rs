@@ -1,0 +1,140 @@
+//! The certificate authority of a cluster. Its key is derived from the cluster's token, so every server has it without storing
+//! or sending it, and its certificate is the same everywhere, byte for byte.
+//!
+//! The keys are ECDSA on P-256, because browsers accept no Ed25519.
+
+use citius_wire::Token;
+use core::time::Duration;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey, date_time_ymd,
+};
+use ring::rand::SecureRandom;
+use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::time::SystemTime;
+
+const KEY_CONTEXT: &str = "citius 2026-12-29 key of the certificate authority";
+const NONCE_CONTEXT: &str = "citius 2026-12-29 nonces of the certificate authority";
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// A certificate is valid for this long after it is issued.
+const LIFETIME: Duration = DAY.saturating_mul(7);
+/// And for this long before, for clients whose clock is behind.
+const BACKDATING: Duration = DAY;
+
+/// A chain of certificates from the server's on, and its key.
+pub(crate) struct Identity {
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) key: PrivateKeyDer<'static>,
+}
+
+pub(crate) struct Authority {
+    key: EcdsaKeyPair,
+    nonce_key: [u8; 32],
+}
+
+impl Authority {
+    pub(crate) fn of(token: &Token) -> Result<Self, Error> {
+        let (algorithm, seed) = (&ECDSA_P256_SHA256_ASN1_SIGNING, blake3::derive_key(KEY_CONTEXT, &token.0));
+        let nonce_key = blake3::derive_key(NONCE_CONTEXT, &token.0);
+        let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &fixed(&seed)).map_err(|_| Error::RingUnspecified)?;
+        let key = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &fixed(&nonce_key));
+        Ok(Self { key: key.map_err(|_| Error::RingUnspecified)?, nonce_key })
+    }
+
+    /// Makes a new key, and a certificate for these host names and addresses. The chain ends with the authority's own.
+    pub(crate) fn issue(&self, names: Vec<String>, now: SystemTime) -> Result<Identity, Error> {
+        let (own, key) = (self.parameters(), KeyPair::generate()?);
+        let mut server = CertificateParams::new(names)?;
+        server.distinguished_name = common_name("Citius server".to_owned());
+        (server.not_before, server.not_after) = ((now - BACKDATING).into(), (now + LIFETIME).into());
+        server.is_ca = IsCa::ExplicitNoCa;
+        server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        server.use_authority_key_identifier_extension = true;
+        let chain =
+            vec![server.signed_by(&key, &Issuer::from_params(&own, self))?.into(), own.self_signed(self)?.into()];
+        Ok(Identity { chain, key: key.into() })
+    }
+
+    fn parameters(&self) -> CertificateParams {
+        let mut own = CertificateParams::default();
+        // A client that trusts several clusters finds an issuer by its name.
+        own.distinguished_name = common_name(format!("Citius CA {}", &blake3::hash(self.der_bytes()).to_hex()[..16]));
+        (own.not_before, own.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2120, 1, 1));
+        own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        own.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        own
+    }
+}
+
+impl PublicKeyData for Authority {
+    fn der_bytes(&self) -> &[u8] {
+        self.key.public_key().as_ref()
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+impl SigningKey for Authority {
+    /// The nonce is a keyed hash of the message, as in RFC 6979: secret, and never the same for two messages.
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        let nonce = blake3::keyed_hash(&self.nonce_key, message);
+        let signature = self.key.sign(&fixed(nonce.as_bytes()), message).map_err(|_| Error::RingUnspecified)?;
+        Ok(signature.as_ref().to_vec())
+    }
+}
+
+#[expect(deprecated, reason = "ring has no other way to make a key from a secret; a test pins the result")]
+fn fixed(bytes: &[u8; 32]) -> impl SecureRandom {
+    ring::test::rand::FixedSliceRandom { bytes }
+}
+
+fn common_name(text: String) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, text);
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::RootCertStore;
+    use rustls::client::WebPkiServerVerifier;
+    use rustls::client::danger::ServerCertVerifier as _;
+    use rustls::pki_types::UnixTime;
+
+    const TOKEN: Token = Token([0xa5; 32]);
+    const NOW: Duration = Duration::from_secs(1_800_000_000);
+
+    fn chain(token: &Token) -> Vec<CertificateDer<'static>> {
+        let names = ["node1", "*.s3.example", "10.0.0.1"].map(str::to_owned).into();
+        Authority::of(token).unwrap().issue(names, SystemTime::UNIX_EPOCH + NOW).unwrap().chain
+    }
+
+    /// Users have copied this certificate to their clients, so no upgrade of a library may change it.
+    #[test]
+    fn a_token_always_gives_the_same_authority() {
+        assert_eq!(&blake3::hash(&chain(&TOKEN)[1]).to_hex()[..32], "bcd6d79b52f07d75472853211e7edcf6");
+    }
+
+    #[test]
+    fn a_certificate_is_valid_only_for_its_cluster_names_and_week() {
+        let mut roots = RootCertStore::empty();
+        roots.add(chain(&TOKEN).remove(1)).unwrap();
+        let provider = rustls::crypto::ring::default_provider().into();
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
+        let is_valid = |token: &Token, name: &str, at: Duration| {
+            let (name, at) = (name.try_into().unwrap(), UnixTime::since_unix_epoch(at));
+            verifier.verify_server_cert(&chain(token)[0], &[], &name, &[], at).is_ok()
+        };
+        for name in ["node1", "bucket.s3.example", "10.0.0.1"] {
+            assert!(is_valid(&TOKEN, name, NOW), "{name}");
+        }
+        assert!(!is_valid(&TOKEN, "node2", NOW) && !is_valid(&TOKEN.for_clients(), "node1", NOW));
+        assert!(is_valid(&TOKEN, "node1", NOW - BACKDATING) && is_valid(&TOKEN, "node1", NOW + LIFETIME));
+        assert!(!is_valid(&TOKEN, "node1", NOW + LIFETIME + DAY));
+    }
+}
