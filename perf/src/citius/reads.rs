@@ -79,9 +79,12 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Returns `None` if only baselines are measured.
-    pub(crate) fn new(context: &Context, workload: Workload, metric: Metric) -> Result<Option<Self>> {
-        let Some(citius) = Citius::start(context)? else { return Ok(None) };
+    /// Returns `None` if only baselines are measured. `flags` are those of `citius local`.
+    pub(crate) fn new(context: &Context, workload: Workload, metric: Metric, flags: &[&str]) -> Result<Option<Self>> {
+        let memory_bytes = Citius::memory_bytes(context.working_set_bytes);
+        let Some(citius) = Citius::start_with(context, &[context.cores.server], memory_bytes, flags)? else {
+            return Ok(None);
+        };
         citius.fill(context.working_set_bytes)?;
         let (connection, handle) = citius.attach(WORKING_SET)?;
         Ok(Some(Self { citius, connection, handle, set_bytes: context.working_set_bytes, workload, metric }))

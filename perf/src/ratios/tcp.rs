@@ -6,7 +6,7 @@ use crate::citius::reads::{Calls, Pipeline};
 use crate::context::Context;
 use crate::cpu;
 use crate::raw::tcp::{Client, Metric, Reads, Workload};
-use crate::raw::{Serve, Service};
+use crate::raw::{Serve, Service, tls};
 use crate::report::{Goal, Row};
 use anyhow::Result;
 
@@ -37,9 +37,26 @@ pub(super) fn read_1m_d4(context: &Context) -> Result<Row> {
     pipelined(READ_1M_D4, context, workload, Metric::BytesPerServerSecond)
 }
 
+pub(super) const TLS_READ_1M_D4: Spec =
+    Spec { name: "tls.read.1m.d4", unit: "bytes per server CPU-second", goal: Goal::AtLeast(0.9) };
+
+/// The same inside TLS, beside a bare rustls server.
+pub(super) fn tls_read_1m_d4(context: &Context) -> Result<Row> {
+    let (workload, metric) = (Workload { requests: 2_000, length: 1 << 20, depth: 4 }, Metric::BytesPerServerSecond);
+    cpu::pin(context.cores.client)?;
+    let set_bytes = context.working_set_bytes;
+    let service = Service::Tls { bytes: set_bytes, pages: context.pages };
+    let server = Server::start(&Serve { core: context.cores.server, service })?;
+    let client = Client::connect_with(server.address, tls::connect)?;
+    let mut baseline = Reads { server, client, workload, set_bytes, metric };
+    // Such a server refuses plain TCP, so its clients use TLS.
+    let mut citius = Pipeline::new(context, workload, metric, &["--tls=always"])?;
+    TLS_READ_1M_D4.measure(context, side(&mut citius), &mut baseline)
+}
+
 fn pipelined(spec: Spec, context: &Context, workload: Workload, metric: Metric) -> Result<Row> {
     let mut baseline = baseline(context, workload, metric)?;
-    spec.measure(context, side(&mut Pipeline::new(context, workload, metric)?), &mut baseline)
+    spec.measure(context, side(&mut Pipeline::new(context, workload, metric, &[])?), &mut baseline)
 }
 
 /// The blocking TCP server in a separate process.

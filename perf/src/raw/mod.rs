@@ -9,6 +9,7 @@ pub(crate) mod memcpy;
 pub(crate) mod plain;
 pub(crate) mod rclone;
 pub(crate) mod tcp;
+pub(crate) mod tls;
 
 use crate::child::report_port;
 use crate::cpu;
@@ -40,6 +41,15 @@ pub(crate) enum Service {
         #[arg(long)]
         pages: PageKind,
     },
+    /// The same inside TLS; see [`tls`].
+    Tls {
+        /// Size of the working set in bytes.
+        #[arg(long)]
+        bytes: usize,
+        /// Kind of page for the working set.
+        #[arg(long)]
+        pages: PageKind,
+    },
     /// Send fixed-size replies to fixed-size requests; see [`echo`].
     Echo {
         /// Size of a request in bytes.
@@ -56,6 +66,7 @@ impl Serve {
     pub(crate) fn arguments(&self) -> Vec<String> {
         let words = match self.service {
             Service::Tcp { bytes, pages } => format!("tcp --bytes {bytes} --pages {pages}"),
+            Service::Tls { bytes, pages } => format!("tls --bytes {bytes} --pages {pages}"),
             Service::Echo { request_bytes, reply_bytes } => {
                 format!("echo --request-bytes {request_bytes} --reply-bytes {reply_bytes}")
             }
@@ -72,7 +83,12 @@ pub(crate) fn serve(serve: &Serve) -> Result<()> {
         Service::Tcp { bytes, pages } => {
             let set = WorkingSet::new(bytes, pages)?;
             report_port(&listener)?;
-            tcp::serve(&listener, &set)
+            tcp::serve(&listener, &set, Ok)
+        }
+        Service::Tls { bytes, pages } => {
+            let set = WorkingSet::new(bytes, pages)?;
+            report_port(&listener)?;
+            tcp::serve(&listener, &set, tls::accept)
         }
         Service::Echo { request_bytes, reply_bytes } => {
             report_port(&listener)?;
@@ -97,6 +113,7 @@ mod tests {
         let services = [
             Service::Tcp { bytes: 2 << 20, pages: PageKind::Hugetlb },
             Service::Tcp { bytes: 4 << 20, pages: PageKind::Small },
+            Service::Tls { bytes: 4 << 20, pages: PageKind::Small },
             Service::Echo { request_bytes: 80, reply_bytes: 144 },
         ];
         for service in services {

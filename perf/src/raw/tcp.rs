@@ -24,19 +24,23 @@ const BATCH_REPLIES_MAX: usize = 64;
 /// Longest range, which is that of the longest read among the ratios.
 const LENGTH_MAX: usize = 1 << 20;
 
-/// Serves until the listener fails. An invalid request closes only its own connection.
-pub(crate) fn serve(listener: &TcpListener, set: &[u8]) -> Result<()> {
+/// Serves until the listener fails. An invalid request closes only its own connection. `wrap` puts a layer such as TLS around each.
+pub(crate) fn serve<S: Read + Write>(
+    listener: &TcpListener,
+    set: &[u8],
+    wrap: fn(TcpStream) -> Result<S>,
+) -> Result<()> {
     std::thread::scope(|scope| {
         loop {
             let (stream, _) = listener.accept().context("accepting")?;
+            stream.set_nodelay(true)?;
             // The thread ends when the connection does; its result does not matter.
-            scope.spawn(move || serve_connection(&stream, set).is_ok());
+            scope.spawn(move || wrap(stream).and_then(|stream| serve_connection(stream, set)).is_ok());
         }
     })
 }
 
-fn serve_connection(mut stream: &TcpStream, set: &[u8]) -> Result<()> {
-    stream.set_nodelay(true)?;
+fn serve_connection(mut stream: impl Read + Write, set: &[u8]) -> Result<()> {
     let mut requests = [0; REQUEST_BYTES * BATCH_REPLIES_MAX];
     let mut received = 0;
     loop {
@@ -59,7 +63,7 @@ fn serve_connection(mut stream: &TcpStream, set: &[u8]) -> Result<()> {
             slices[2 * i] = IoSlice::new(&heads[i]);
             slices[2 * i + 1] = IoSlice::new(ranges[i]);
         }
-        write_all(stream, &mut slices[..2 * complete])?;
+        write_all(&mut stream, &mut slices[..2 * complete])?;
         requests.copy_within(complete * REQUEST_BYTES..received, 0);
         received -= complete * REQUEST_BYTES;
     }
@@ -73,13 +77,13 @@ fn range_of(set: &[u8], offset: u64, length: u32) -> Option<&[u8]> {
     set.get(start..start.checked_add(length)?)
 }
 
-fn write_all(mut stream: &TcpStream, mut slices: &mut [IoSlice<'_>]) -> Result<()> {
+fn write_all(stream: &mut impl Write, mut slices: &mut [IoSlice<'_>]) -> Result<()> {
     while !slices.is_empty() {
         let count = stream.write_vectored(slices)?;
         ensure!(count > 0, "the peer accepts no more data");
         IoSlice::advance_slices(&mut slices, count);
     }
-    Ok(())
+    Ok(stream.flush()?)
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
@@ -92,8 +96,8 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 /// A client that keeps a constant number of requests in flight and receives all replies into one buffer.
 #[derive(Debug)]
-pub(crate) struct Client {
-    stream: TcpStream,
+pub(crate) struct Client<S = TcpStream> {
+    stream: S,
     requests: Vec<u8>,
     buffer: Vec<u8>,
     in_flight: VecDeque<(u64, Instant)>,
@@ -113,10 +117,16 @@ pub(crate) struct Workload {
 
 impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Result<Self> {
+        Self::connect_with(address, Ok)
+    }
+}
+
+impl<S: Read + Write> Client<S> {
+    pub(crate) fn connect_with(address: SocketAddr, wrap: impl FnOnce(TcpStream) -> Result<S>) -> Result<Self> {
         let stream = TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
         stream.set_nodelay(true)?;
         let buffer = vec![0; 2 * (REPLY_HEAD_BYTES + LENGTH_MAX)];
-        Ok(Self { stream, requests: Vec::new(), buffer, in_flight: VecDeque::new(), id: 0 })
+        Ok(Self { stream: wrap(stream)?, requests: Vec::new(), buffer, in_flight: VecDeque::new(), id: 0 })
     }
 
     /// Sends the requests of `workload` and receives their replies. Calls `each` for every reply, in order, with its
@@ -185,11 +195,11 @@ pub(crate) enum Metric {
 
 /// Reads from a server in another process.
 #[derive(Debug)]
-pub(crate) struct Reads {
+pub(crate) struct Reads<S = TcpStream> {
     /// The server process.
     pub(crate) server: Server,
     /// The client connected to it.
-    pub(crate) client: Client,
+    pub(crate) client: Client<S>,
     /// The requests of each round.
     pub(crate) workload: Workload,
     /// Size of the server's working set in bytes.
@@ -198,7 +208,7 @@ pub(crate) struct Reads {
     pub(crate) metric: Metric,
 }
 
-impl Side for Reads {
+impl<S: Read + Write> Side for Reads<S> {
     fn round(&mut self, seed: u64) -> Result<f64> {
         let workload = self.workload;
         let mut offsets = Offsets::new(seed, self.set_bytes, workload.length);
@@ -225,7 +235,7 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = listener.local_addr().unwrap();
         let set = WorkingSet::new(8 << 20, PageKind::Small).unwrap();
-        std::thread::spawn(move || serve(&listener, &set));
+        std::thread::spawn(move || serve(&listener, &set, Ok));
         address
     }
 
