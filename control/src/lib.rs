@@ -13,6 +13,7 @@
 //! | `metadata_cache` | the bounded cache of under-store metadata |
 //! | `service` | the metadata service: executes the requests of clients and workers |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
+//! | `audit` | the audit log |
 //! | `rpc` | the server of the metadata RPC |
 //! | `http` | the HTTP server: limits, health, metrics |
 //! | `error` | errors that stop a master from starting |
@@ -20,6 +21,7 @@
 //! Dependencies: `master` uses all modules; `rpc`, `http` and `schedule` use `service`; `service` uses `raft`, `state` and
 //! `metadata_cache`.
 
+mod audit;
 mod disaster;
 mod error;
 mod folders;
@@ -34,6 +36,7 @@ mod rpc;
 mod schedule;
 mod service;
 
+pub use audit::AuditLog;
 /// The replicated log, in a crate of its own.
 pub use citius_raft as raft;
 /// The replicated state, in a crate of its own.

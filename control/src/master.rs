@@ -104,6 +104,8 @@ pub struct MasterConfig {
     pub hosts: Vec<String>,
     /// Routes besides health and metrics.
     pub http_application: HttpApplicationFactory,
+    /// Where changes and refusals are recorded; nowhere by default.
+    pub audit: Option<Arc<crate::AuditLog>>,
     /// The writer lease: a write is aborted if its client is silent for this long.
     pub lease_ms: u32,
     /// The interval between the heartbeats of a worker.
@@ -149,6 +151,7 @@ impl MasterConfig {
             under_stores: Registry::new(&[FOLDERS]),
             hosts: Vec::new(),
             http_application: HttpApplicationFactory::default(),
+            audit: None,
             lease_ms: LEASE_MS_DEFAULT,
             heartbeat_ms: HEARTBEAT_MS_DEFAULT,
             heartbeats_missed_max: HEARTBEATS_MISSED_MAX_DEFAULT,
@@ -318,6 +321,8 @@ pub(crate) fn rpc_shared(
         member: Arc::clone(member),
         token: config.token.clone(),
         tls: config.tls.clone(),
+        audit: config.audit.clone(),
+        refusals: rpc::Refusals::default(),
         counters: Arc::clone(&member.rpc),
         connections_max: config.rpc_connections_max,
         unauthenticated_max,
@@ -330,6 +335,7 @@ pub(crate) fn rpc_shared(
 pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
     ServiceConfig {
         home_root,
+        token: config.token.clone(),
         lease_ms: config.lease_ms,
         heartbeat_ms: config.heartbeat_ms,
         heartbeats_missed_max: config.heartbeats_missed_max,

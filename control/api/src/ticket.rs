@@ -1,12 +1,11 @@
 //! Tickets: credentials for one purpose that expire, and do not reveal the token that they were made from.
 //!
 //! ```text
-//!  issued_ms (16 hex digits) | nonce (16) | keyed BLAKE3 of both and of the purpose (64)
+//!  issued_ms (16 hex digits) | nonce (16) | keyed BLAKE3 of both and of the purpose (64) | id of a user's token (16)
 //! ```
-//! The key is derived from the token of a role. So sessions need no storage, survive restarts, and end when the token changes.
+//! The key is derived from the token that it stands for. So sessions need no storage, survive restarts, and end with that token.
 
-use citius_client::{Error, Status, Token};
-use citius_wire::Role;
+use citius_client::{Error, Status, Token, TokenId};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;
 
@@ -51,15 +50,17 @@ impl Purpose<'_> {
 
 /// A ticket that was verified.
 pub(crate) struct Ticket {
-    pub(crate) role: Role,
+    /// The token that it was made from.
+    pub(crate) token: Token,
     pub(crate) expires_ms: u64,
     nonce: u64,
 }
 
-/// Creates a ticket with the role of `token`.
+/// Creates a ticket with the rights of `token`.
 pub(crate) fn issue(token: &Token, purpose: Purpose<'_>, now_ms: u64) -> Result<String, Error> {
     let head = format!("{now_ms:016x}{}", random_id()?);
-    Ok(format!("{head}{}", purpose.sign(token, &head).to_hex()))
+    let id = token.id().map(|id| id.to_string()).unwrap_or_default();
+    Ok(format!("{head}{}{id}", purpose.sign(token, &head).to_hex()))
 }
 
 /// Sixteen random hexadecimal digits.
@@ -70,13 +71,15 @@ pub(crate) fn random_id() -> Result<String, Error> {
 
 /// Verifies a ticket with the token of the cluster.
 pub(crate) fn verify(token: &Token, purpose: Purpose<'_>, text: &str, now_ms: u64) -> Option<Ticket> {
-    let (head, mac) = text.split_at_checked(32)?;
+    let (head, rest) = text.split_at_checked(32)?;
+    let (mac, id) = rest.split_at_checked(64)?;
+    let id = if id.is_empty() { None } else { Some(TokenId::from_hex(id)?) };
     let mac = blake3::Hash::from_hex(mac).ok()?;
     // Hashes are compared in constant time.
-    let signer = [token.clone(), token.for_clients()].into_iter().find(|signer| purpose.sign(signer, head) == mac)?;
+    let (_, signer) = token.accepted(id).into_iter().find(|(_, signer)| purpose.sign(signer, head) == mac)?;
     let head = u128::from_str_radix(head, 16).ok()?;
     let expires_ms = ((head >> 64) as u64).checked_add(purpose.lifetime_ms())?;
-    (now_ms < expires_ms).then_some(Ticket { role: token.role_of(&signer)?, expires_ms, nonce: head as u64 })
+    (now_ms < expires_ms).then_some(Ticket { token: signer, expires_ms, nonce: head as u64 })
 }
 
 /// Returns a link that opens the web UI at `path`, signed in with the role of `token`. It works once, within an hour.
@@ -144,7 +147,14 @@ mod tests {
     fn a_ticket_has_one_role_one_purpose_and_an_end() {
         let purpose = Purpose::Download("/a");
         let text = issue(&TOKEN.for_clients(), purpose, 5).unwrap();
-        assert_eq!(verify(&TOKEN, purpose, &text, 60_004).unwrap().role, Role::Client);
+        assert!(verify(&TOKEN, purpose, &text, 60_004).unwrap().token.matches(&TOKEN.for_clients()));
+        let user = TOKEN.for_user(TokenId([1; 8]));
+        let own = issue(&user, purpose, 5).unwrap();
+        assert!(verify(&TOKEN, purpose, &own, 5).unwrap().token.matches(&user));
+        assert!(
+            verify(&TOKEN, purpose, &own[..96], 5).is_none()
+                && verify(&TOKEN, purpose, &format!("{text}{}", &own[96..]), 5).is_none()
+        );
         assert!(verify(&TOKEN, purpose, &text, 60_005).is_none());
         assert!(verify(&Token([8; 32]), purpose, &text, 5).is_none());
         for other in [Purpose::Download("/ab"), Purpose::SignIn("/a"), Purpose::Session] {

@@ -11,6 +11,8 @@ mod s3;
 mod serve;
 mod tls;
 mod tree;
+mod users;
+mod values;
 mod workers;
 
 pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
@@ -24,12 +26,15 @@ pub(crate) use s3::{KeyCommand, S3Command, S3Flags};
 pub(crate) use serve::{KeeperArgs, LocalArgs, MasterArgs, MasterFlags, MountArgs, WorkerArgs, WorkerFlags};
 pub(crate) use tls::{TlsCommand, TlsFlags};
 pub(crate) use tree::{DuArgs, FindArgs, KindFlag};
+pub(crate) use users::{GetfaclArgs, SetfaclArgs, TokenCommand, UserArgs, UserCommand};
+pub(crate) use values::{parse_duration, parse_size};
 pub(crate) use workers::WorkersCommand;
 
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
+use values::{parse_bench_size, parse_count, parse_timeout};
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -74,7 +79,7 @@ pub(crate) struct GlobalArgs {
     /// Address of a master, or several with commas between them [default: the master that runs in the home directory].
     #[arg(long, global = true, env = "CITIUS_MASTER", value_name = "HOST:PORT", help_heading = "Global options")]
     pub(crate) master: Option<String>,
-    /// File with the cluster's token [default: token in the home directory].
+    /// File with the token of the cluster or of a user [default: token in the home directory].
     #[arg(long, global = true, env = "CITIUS_TOKEN_FILE", value_name = "FILE", help_heading = "Global options")]
     pub(crate) token_file: Option<PathBuf>,
     /// Connections that must have TLS: auto for those between machines, always for all TCP connections, or off.
@@ -87,6 +92,9 @@ pub(crate) struct GlobalArgs {
         help_heading = "Global options"
     )]
     pub(crate) tls: citius_client::TlsMode,
+    /// Use the rights of this user, which administrators and users who may impersonate can do.
+    #[arg(long, global = true, env = "CITIUS_ACT_FOR", value_name = "USER", help_heading = "Global options")]
+    pub(crate) act_for: Option<String>,
     /// Print results and errors as JSON, one value per line.
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) json: bool,
@@ -211,13 +219,37 @@ pub(crate) enum Command {
     Touch(TouchArgs),
     /// Change the mode of files and directories.
     ///
-    /// Citius keeps and shows modes, but does not enforce them, and does not change the under-store. A mode that was never set
-    /// is 666 for a file and 777 for a directory.
+    /// Modes hold for all users but superusers; the under-store is not changed. A path without a mode has that of the root of its
+    /// mount, or else 666 as a file and 777 as a directory.
     Chmod(ChmodArgs),
     /// Change the owner and group of files and directories.
     ///
-    /// Citius keeps and shows these names, but does not enforce them, and does not change the under-store.
+    /// A path without them has those of the root of its mount. The under-store is not changed.
     Chown(ChownArgs),
+    /// Show the owner, group and ACLs that are in force for files and directories.
+    Getfacl(GetfaclArgs),
+    /// Change the ACLs of files and directories.
+    Setfacl(SetfaclArgs),
+    /// Add, change, list and remove users.
+    #[command(
+        subcommand,
+        before_help = "Examples:
+  citius user add ada --groups research
+  citius user ls"
+    )]
+    User(UserCommand),
+    /// Make, list and revoke the tokens of users.
+    #[command(
+        subcommand,
+        before_help = "Examples:
+  citius token add ada --expires 90d
+  citius token ls"
+    )]
+    Token(TokenCommand),
+    /// Show the user of your token.
+    #[command(before_help = "Example:
+  citius --token-file ada.token whoami")]
+    Whoami,
     /// Write files to their under-store, and wait until they are there.
     ///
     /// This persists must-cache files, and waits for them and for pending async-through files. It fails if attempts
@@ -659,83 +691,10 @@ pub(crate) struct BenchArgs {
     pub(crate) count: u32,
 }
 
-/// Parses the size of the file that `bench` writes and reads. The throughput of a smaller file cannot be measured.
-fn parse_bench_size(text: &str) -> Result<u64, String> {
-    match parse_size(text)? {
-        bytes if bytes >= 1 << 20 => Ok(bytes),
-        _ => Err("must be at least 1MiB, to measure its throughput".to_owned()),
-    }
-}
-
-/// Parses a size in bytes: 512, 4KiB, 64MiB, 1GiB, 1GB.
-pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| "expected a size such as 512, 64MiB or 8GiB".to_owned())?;
-    let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
-        "kb" => 1000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        _ => return Err(format!("unknown unit {unit:?}: use KiB, MiB, GiB or TiB")),
-    };
-    let bytes = number * scale as f64;
-    if bytes >= 2_f64.powi(63) {
-        return Err("must be less than 8 EiB".to_owned());
-    }
-    Ok(bytes as u64)
-}
-
-/// Parses a duration: 500ms, 30s, 5m, 1h.
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match parse_duration(text)? {
-        Duration::ZERO => Err("nothing can be done in no time".to_owned()),
-        timeout => Ok(timeout),
-    }
-}
-
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| "expected a duration such as 500ms, 30s or 5m".to_owned())?;
-    let millis = match unit.trim() {
-        "ms" => 1,
-        "s" | "" => 1000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(format!("unknown unit {unit:?}: use ms, s, m, h or d")),
-    };
-    number
-        .checked_mul(millis)
-        .filter(|&millis| millis <= 1000 * 3600 * 24 * 366)
-        .map(Duration::from_millis)
-        .ok_or_else(|| "must not be longer than a year".to_owned())
-}
-
-/// Parses a number of lines. `+N` means "from line N" in other programs, and is refused instead of being taken for N.
-fn parse_count(text: &str) -> Result<u64, String> {
-    match text.strip_prefix('+') {
-        Some(_) => Err("printing from a line on is not supported; give the number of lines to print".to_owned()),
-        None => text.parse().map_err(|_| "expected a number of lines, such as 10".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn line_counts_refuse_line_numbers() {
-        assert_eq!(parse_count("29"), Ok(29));
-        assert!(parse_count("+29").unwrap_err().contains("not supported"));
-        assert!(parse_count("-1").is_err());
-    }
     use clap::CommandFactory;
 
     /// Help describes the argument in at least two words, and is not a subordinate clause.
@@ -778,19 +737,5 @@ mod tests {
         for help in ["", "Files", "What to copy", "Who may read", "Whether to wait"] {
             assert!(!is_descriptive(help), "{help:?}");
         }
-    }
-
-    #[test]
-    fn parses_sizes_and_durations() {
-        assert_eq!(parse_size("512"), Ok(512));
-        assert!(parse_bench_size("0").is_err() && parse_bench_size("1MiB") == Ok(1 << 20));
-        assert_eq!(parse_size("1.5GiB"), Ok(3 << 29));
-        assert_eq!(parse_size("2 mb"), Ok(2_000_000));
-        assert!(parse_size("x").is_err() && parse_size("1q").is_err() && parse_size("99999999TiB").is_err());
-        assert_eq!(parse_duration("1500ms"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_duration("2"), Ok(Duration::from_secs(2)));
-        assert!(
-            parse_duration("s").is_err() && parse_duration("1w").is_err() && parse_duration("99999999999h").is_err()
-        );
     }
 }

@@ -14,6 +14,7 @@
 //!   given-options    digests of the options that the command line gave to mounts
 //!   keeper.sock      socket of the process that keeps the memory tier; it ends when this is removed
 //!   raft/  root/     the log, and the folder mounted at /
+//!   audit.jsonl  0600  the audit log of a master; older ones end in .1, .2 and so on
 //!   runs/            working directories of the commands of lineage records
 //!   passing-*/       raft/ and root/ of an ephemeral run; removed at its exit, or at the next start
 //! ```

@@ -113,7 +113,7 @@ fn parse(
 
 /// Connects to the cluster that the global options name.
 fn connect(global: &args::GlobalArgs, config: Config) -> Result<Client, CliError> {
-    Ok(Client::connect(endpoint(global)?, config)?)
+    Ok(Client::connect(endpoint(global)?, Config { acts_for: global.act_for.clone(), interface: "cli", ..config })?)
 }
 
 fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {

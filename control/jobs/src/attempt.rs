@@ -24,7 +24,7 @@ fn log_waits(tally: Arc<Mutex<Tally>>) -> WaitObserver {
 
 /// An attempt at a task.
 pub struct Attempt {
-    /// A client for this attempt alone. Once the task is taken away, the master refuses all its changes.
+    /// A client for this attempt alone, with the rights of the job's owner. Once the task is taken away, the master refuses all its changes.
     pub client: Client,
     /// The task.
     pub id: TaskId,
@@ -64,12 +64,14 @@ impl Attempt {
     pub(crate) fn claim(
         endpoint: Endpoint,
         worker: WorkerId,
-        TaskOffer { id, job }: TaskOffer,
+        TaskOffer { id, job, owner }: TaskOffer,
         is_worker_stopped: Arc<AtomicBool>,
     ) -> Result<Self, Error> {
         let timeout = Duration::from_millis(job.timeout_ms);
         let tally = Arc::default();
         let config = Config {
+            acts_for: owner,
+            interface: "job",
             timeout,
             // As in the command that submitted the job, only a timeout that was chosen limits the wait for a turn.
             wait_timeout: (job.timeout_ms != JobSpec::new(job.kind, Vec::new()).timeout_ms).then_some(timeout),

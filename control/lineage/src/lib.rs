@@ -14,6 +14,7 @@ mod launch;
 mod process;
 mod run;
 mod runner;
+mod sandbox;
 mod supervisor;
 mod yarn;
 

@@ -1,8 +1,9 @@
 //! Local processes. Their output is read while they run, so a full pipe never stops them.
 
 use crate::launch::Launch;
+use crate::sandbox::sandbox_words;
 use crate::{error, failed};
-use citius_client::{Error, Status};
+use citius_client::{Error, Status, Token};
 use std::io::{self, PipeReader, Read};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -33,10 +34,33 @@ const INHERITED: [&str; 9] = [
 ];
 
 impl Launch<'_> {
-    /// Runs code of the record's author, with the client token and an empty working directory.
+    /// Runs code of the record's author in an empty working directory. That of an administrator gets the client token. Any other runs in
+    /// a sandbox, with a token of its owner that ends with the run.
     pub(crate) fn run_user_program(&self, words: &[String]) -> Result<(), Error> {
+        let client = &self.attempt.client;
+        let Some(owner) = &client.config().acts_for else {
+            return self.run_with(&client.endpoint().token.for_clients(), words);
+        };
+        let programs = INHERITED
+            .iter()
+            .filter_map(std::env::var_os)
+            .flat_map(|list| std::env::split_paths(&list).collect::<Vec<_>>());
+        let sandbox = sandbox_words(programs, &self.host.private, self.folder.path());
+        self.query(&[&sandbox[..], &["true".to_owned()]].concat()).map_err(|cause| {
+            failed(format!(
+                "the commands of users need bubblewrap on the worker, and the right to make namespaces: {cause}"
+            ))
+        })?;
+        let token = client.issue_token(owner, "a run of a lineage command", Some(self.time_limit))?;
+        let result = self.run_with(&token, &[&sandbox[..], words].concat());
+        // Otherwise it expires.
+        drop(token.id().map(|id| client.revoke_token(id)));
+        result
+    }
+
+    fn run_with(&self, token: &Token, words: &[String]) -> Result<(), Error> {
         let endpoint = self.attempt.client.endpoint();
-        let token_file = self.write_file(".citius-client-token", &endpoint.token.for_clients().to_hex())?;
+        let token_file = self.write_file(".citius-client-token", &token.to_hex())?;
         let mut command = self.supervised(words);
         command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.env("CITIUS_MASTER", endpoint.master).env("CITIUS_TOKEN_FILE", token_file);

@@ -26,6 +26,8 @@ pub struct Host {
     pub runners: Vec<Runner>,
     /// The absolute path of a private folder for their working directories.
     pub folder: PathBuf,
+    /// Files and folders that no sandbox may show, such as the worker's home.
+    pub private: Vec<PathBuf>,
     /// Returns a program that passes its further arguments to [`crate::supervise`].
     pub supervisor: fn() -> Command,
 }
@@ -77,6 +79,12 @@ impl Run<'_> {
             self.start()?;
         }
         if phase != RunPhase::Written {
+            if self.runner.is_external() && !self.client.whoami()?.is_superuser() {
+                return Err(failed(format!(
+                    "the runner {} has a token of its own, so only superusers may use it",
+                    self.runner.name
+                )));
+            }
             self.runner.run(launch, &self.external_id)?;
             let files = self.written_files()?;
             self.report(RunReport::Written { files, log: launch.log() }).map_err(|cause| self.explain(cause))?;

@@ -33,7 +33,9 @@ pub(super) async fn check_host(State(state): State<Arc<AppState>>, request: Requ
 
 /// Refuses requests without the token.
 pub(super) async fn check_token(State(state): State<Arc<AppState>>, request: Request, next: Next) -> Response {
-    if has_token(request.headers(), &state.token) {
+    let now_ms = state.member.raft.now_ms();
+    let is_live = |id| state.member.raft.with_state(|it| it.state.token(id, now_ms).is_some());
+    if token_of(request.headers(), &state.token).is_some_and(|token| token.id().is_none_or(is_live)) {
         return next.run(request).await;
     }
     let message = "this page requires the token: send `Authorization: Bearer <content of <home>/token>`";
@@ -42,14 +44,14 @@ pub(super) async fn check_token(State(state): State<Arc<AppState>>, request: Req
     response
 }
 
-/// Whether a request carries the token.
-pub(super) fn has_token(headers: &HeaderMap, token: &Token) -> bool {
+/// The token of a request, if it is one of this cluster. It may be revoked.
+pub(super) fn token_of(headers: &HeaderMap, token: &Token) -> Option<Token> {
     let presented = headers.get(header::AUTHORIZATION);
     let presented = presented.and_then(|value| value.to_str().ok()).and_then(|value| {
         let (scheme, hex) = value.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| Token::from_hex(hex)).flatten()
     });
-    presented.is_some_and(|presented| token.role_of(&presented).is_some())
+    presented.filter(|presented| token.role_of(presented).is_some())
 }
 
 /// An error response with a JSON body.

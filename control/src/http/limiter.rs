@@ -78,7 +78,7 @@ impl Connection {
         let (head, body) = request.into_parts();
         let state = &self.limiter.state;
         let has_credential =
-            guard::has_token(&head.headers, &state.token) || (state.application.is_authenticated)(&head);
+            guard::token_of(&head.headers, &state.token).is_some() || (state.application.is_authenticated)(&head);
         if !has_credential {
             self.anonymous_streak.extend(self.limiter.tarpit).await;
             self.limiter.anonymous_requests.pass().await;

@@ -8,14 +8,15 @@
 //! An undamaged frame that this release does not understand gets `Unsupported`, and the connection goes on.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_wire::{
     Authenticated, Batch, BatchReply, ClientId, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX,
-    Head, Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, ServerHandshake,
-    Status, Target,
+    Head, Heartbeat, Hello, Kind, List, Login, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule,
+    ServerHandshake, Status, Target,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -28,7 +29,7 @@ use super::{
     follower,
 };
 use crate::member::{Member, transport};
-use crate::service::Service;
+use crate::service::{Peer, Principal, Service};
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
@@ -48,7 +49,7 @@ pub(crate) async fn serve(
     let service = services.borrow_and_update().clone();
     let admitted = tokio::select! {
         biased;
-        admitted = handshake(&mut stream, &mut buffer, shared, terms, service.is_some()) => admitted?,
+        admitted = handshake(&mut stream, &mut buffer, shared, terms, service.as_deref()) => admitted?,
         _ = evicted => {
             shared.counters.unauthenticated.fetch_add(1, Relaxed);
             None
@@ -79,11 +80,10 @@ pub(crate) async fn serve(
 async fn serve_as_leader(
     mut stream: impl Stream,
     mut buffer: FrameBuffer,
-    peer: Peer,
+    peer: Arc<Peer>,
     shared: &Arc<Shared>,
     service: Arc<Service>,
 ) -> io::Result<()> {
-    service.writes.client_addresses.record(peer.client, stream.peer_ip()?);
     let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);
     let mut dispatcher = Dispatcher::new(peer, shared, service, reply_sender);
     let mut idle_timer = IdleTimer::new(shared.idle_timeout);
@@ -130,15 +130,8 @@ async fn serve_as_leader(
     }
 }
 
-/// The authenticated peer of a connection.
-#[derive(Clone, Copy)]
-struct Peer {
-    client: ClientId,
-    role: Role,
-}
-
 enum Admitted {
-    Client(Peer, ConnectionSlot),
+    Client(Arc<Peer>, ConnectionSlot),
     /// It takes no slot: clients must not be able to cut masters off from each other.
     Master,
     /// This master has retired; the welcome confirms it.
@@ -151,8 +144,9 @@ async fn handshake(
     buffer: &mut FrameBuffer,
     shared: &Shared,
     terms: HelloTerms,
-    is_leader: bool,
+    service: Option<&Service>,
 ) -> io::Result<Option<Admitted>> {
+    let address = stream.peer_ip()?;
     let mut nonce = Nonce::default();
     getrandom::fill(&mut nonce).map_err(io::Error::other)?;
     let mut handshake = ServerHandshake::new(&shared.token, nonce).over(terms.protection);
@@ -164,9 +158,9 @@ async fn handshake(
             Ok(Err(Failure::new(Status::Unavailable, message)))
         })?;
     let mut out = Vec::new();
-    let admitted = match authenticated {
-        Ok(client) => admit(&client, shared).inspect(|_| {
-            let (welcome, hint) = shared.member.welcome(is_leader);
+    let admitted = match check_user(authenticated, address, shared, service).await {
+        Ok((client, peer)) => admit(client.hello.target, peer, shared).inspect(|_| {
+            let (welcome, hint) = shared.member.welcome(service.is_some());
             client.welcome(welcome, &hint, &mut out);
             let Hello { client: id, user, target, .. } = &client.hello;
             tracing::debug!(%id, ?user, role = ?client.role, ?target, "admitted a client");
@@ -210,11 +204,47 @@ async fn authenticate(
     }
 }
 
-fn admit(Authenticated { hello, role, .. }: &Authenticated, shared: &Shared) -> Result<Admitted, Failure> {
-    match (hello.target, *role) {
-        (Target::Master, role) => {
-            Ok(Admitted::Client(Peer { client: hello.client, role }, take_connection_slot(shared)?))
+/// Refuses a token that the leader knows to be revoked or expired, in the same way as a wrong one.
+async fn check_user(
+    authenticated: Result<Authenticated, Failure>,
+    address: IpAddr,
+    shared: &Shared,
+    service: Option<&Service>,
+) -> Result<(Authenticated, Arc<Peer>), Failure> {
+    let peer = Arc::new(match &authenticated {
+        Ok(Authenticated { hello, role, .. }) => {
+            Peer { client: hello.client, role: *role, login: hello.login.clone(), address }
         }
+        Err(_) => Peer { client: ClientId([0; 16]), role: Role::Client, login: Login::default(), address },
+    });
+    let checked = authenticated.and_then(|client| {
+        match service.filter(|_| client.hello.target == Target::Master).map(|it| (it, it.principal_of(&peer))) {
+            Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, address),
+            // A handshake cannot fail with `PermissionDenied`.
+            Some((_, Err(refusal))) => return Err(Failure { status: Status::Unauthenticated, ..refusal }),
+            None => {}
+        }
+        Ok((client, Arc::clone(&peer)))
+    });
+    if let Err(refusal @ Failure { status: Status::Unauthenticated, .. }) = &checked {
+        audit_refusal(shared, (&peer, None), &Rule::of_login(), refusal);
+        if *refusal == Failure::invalid_token() {
+            tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;
+        }
+    }
+    checked
+}
+
+fn audit_refusal(shared: &Shared, (peer, principal): (&Peer, Option<&Principal>), rule: &Rule<'_>, refusal: &Failure) {
+    if let Some(mut draft) = shared.audit.as_ref().map(|log| log.draft(peer, principal)) {
+        draft.add(0, rule, None);
+        draft.finish(|_| Some(refusal));
+    }
+}
+
+fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, Failure> {
+    match (target, peer.role) {
+        (Target::Master, _) => Ok(Admitted::Client(peer, take_connection_slot(shared)?)),
         (Target::Shard(_), _) => {
             Err(Failure::new(Status::Protocol, "this is the address of a master, not of a worker"))
         }
@@ -280,7 +310,9 @@ enum NextStep {
 
 /// Answers the frames of one connection.
 struct Dispatcher<'a> {
-    peer: Peer,
+    peer: Arc<Peer>,
+    /// As of the frames that were read last.
+    principal: Result<Principal, Failure>,
     shared: &'a Arc<Shared>,
     service: Arc<Service>,
     replies: mpsc::Sender<ReplyFrame>,
@@ -294,8 +326,9 @@ struct Dispatcher<'a> {
 }
 
 impl<'a> Dispatcher<'a> {
-    fn new(peer: Peer, shared: &'a Arc<Shared>, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) -> Self {
+    fn new(peer: Arc<Peer>, shared: &'a Arc<Shared>, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) -> Self {
         Self {
+            principal: service.principal_of(&peer),
             peer,
             shared,
             service,
@@ -310,7 +343,12 @@ impl<'a> Dispatcher<'a> {
     /// Answers the buffered frames, as far as the limits allow.
     fn answer(&mut self, buffer: &mut FrameBuffer, longest_frame: &mut usize) -> NextStep {
         let now_ms = self.service.now_ms();
-        let mut requests = self.service.answer_stats(buffer, &mut self.out, &mut self.encoder, now_ms);
+        if !self.peer.is_admin() && buffer.buffered() > 0 {
+            self.principal = self.service.principal_of(&self.peer);
+        }
+        let answer_stats =
+            |it: &Principal| self.service.answer_stats(&it.user, buffer, &mut self.out, &mut self.encoder, now_ms);
+        let mut requests = self.principal.as_ref().map_or(0, answer_stats);
         let next_step = loop {
             if self.out.len() >= REPLY_BYTES_TARGET {
                 break NextStep::SendReplies;
@@ -369,7 +407,13 @@ impl<'a> Dispatcher<'a> {
                 self.encoder.failure(&mut self.out, kind, request_id, &failure);
             }
             Kind::Batch => self.batch(head, now_ms)?,
-            Kind::List => self.defer(request_id, DeferredRequest::List(head.read::<List>()?)),
+            Kind::List => {
+                let list = head.read::<List>()?;
+                let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)));
+                if let Some(principal) = admitted {
+                    self.defer(request_id, DeferredRequest::List(principal, list));
+                }
+            }
             Kind::Register => self.defer(request_id, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
             Kind::Heartbeat => self.defer(request_id, DeferredRequest::Heartbeat(Box::new(head.read::<Heartbeat>()?))),
             kind @ Kind::Unknown(_) => return Err(FrameError::Archive(kind)),
@@ -393,14 +437,16 @@ impl<'a> Dispatcher<'a> {
         }
         self.results.clear();
         // The archive lacks added fields, so only the general way sees them.
+        let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
         if head.prelude.flags.has(Flags::ADDED)
-            || !self.service.try_answer(self.peer.client, batch, now_ms, &mut self.results)
+            || !self
+                .principal
+                .as_ref()
+                .is_ok_and(|it| self.service.try_answer(it, may_open, batch, now_ms, &mut self.results))
         {
             let batch = head.read::<Batch>()?;
-            if let Err(failure) = super::check_role(self.peer.role, &batch.operations) {
-                self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);
-            } else {
-                self.defer(request_id, DeferredRequest::Batch(self.peer.client, batch));
+            if let Some(principal) = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule)) {
+                self.defer(request_id, DeferredRequest::Batch(principal, batch, self.shared.audit.clone()));
             }
             return Ok(());
         }
@@ -412,11 +458,30 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
+    /// Returns the sender of a request, or refuses the whole request: for its token, for a role, or for the directory of a listing.
+    /// The operations of a batch have their paths checked one by one, later.
+    fn admit(&mut self, head: &Head<'_>, rules: &mut dyn Iterator<Item = Rule<'_>>) -> Option<Principal> {
+        let kind = head.prelude.kind;
+        let check = |rule: &Rule<'_>| {
+            let principal = self.principal.as_ref().map_err(Failure::clone)?;
+            principal.check_role(rule)?;
+            if kind == Kind::List { self.service.check_rule(&principal.user, rule) } else { Ok(()) }
+        };
+        let mut rules = rules.chain([Rule::of_login()]);
+        let Some((rule, refusal)) = rules.find_map(|rule| Some((rule, check(&rule).err()?))) else {
+            return self.principal.clone().ok();
+        };
+        audit_refusal(self.shared, (&self.peer, self.principal.as_ref().ok()), &rule, &refusal);
+        self.encoder.failure(&mut self.out, kind, head.prelude.request_id, &refusal);
+        None
+    }
+
     fn defer(&mut self, request_id: u64, request: DeferredRequest) {
         self.deferred += 1;
         self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
         // Waking another thread and being woken by it would cost a tenth of such a batch.
-        let is_quick = matches!(&request, DeferredRequest::Batch(_, batch) if self.service.is_quick(&batch.operations));
+        let is_quick =
+            matches!(&request, DeferredRequest::Batch(_, batch, _) if self.service.is_quick(&batch.operations));
         let task = request.run(request_id, Arc::clone(&self.service), self.replies.clone());
         if is_quick {
             tokio::spawn(task);

@@ -4,14 +4,13 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use citius_wire::{
-    Batch, ClientId, Encoder, Failure, Flags, Heartbeat, Kind, List, ListPage, Register, Request, Status,
-};
+use citius_wire::{Batch, Encoder, Failure, Flags, Heartbeat, Kind, List, ListPage, Register, Request, Rule, Status};
 use futures::FutureExt;
 use tokio::sync::mpsc;
 
 use super::slow;
-use crate::service::{PageSink, Service};
+use crate::AuditLog;
+use crate::service::{PageSink, Principal, Service};
 
 /// A frame of a reply, for the connection to write.
 pub(super) struct ReplyFrame {
@@ -22,8 +21,8 @@ pub(super) struct ReplyFrame {
 
 /// A request that was deferred.
 pub(super) enum DeferredRequest {
-    Batch(ClientId, Batch),
-    List(List),
+    Batch(Principal, Batch, Option<Arc<AuditLog>>),
+    List(Principal, List),
     Register(Box<Register>),
     Heartbeat(Box<Heartbeat>),
 }
@@ -32,7 +31,7 @@ impl DeferredRequest {
     const fn kind(&self) -> Kind {
         match self {
             Self::Batch(..) => Kind::Batch,
-            Self::List(_) => Kind::List,
+            Self::List(..) => Kind::List,
             Self::Register(_) => Kind::Register,
             Self::Heartbeat(_) => Kind::Heartbeat,
         }
@@ -55,19 +54,42 @@ impl DeferredRequest {
     /// Returns the last frame of the reply.
     async fn execute(self, request_id: u64, service: &Arc<Service>, replies: &mpsc::Sender<ReplyFrame>) -> Vec<u8> {
         match self {
-            Self::Batch(client, batch) => {
+            Self::Batch(principal, batch, audit) => {
                 let _timer = slow::time_batch(&batch);
-                encode::<Batch>(request_id, &service.batch(client, batch).await)
+                let draft = audit.as_deref().and_then(|log| draft_of(log, &principal, &batch));
+                let reply = service.batch(&principal, batch).await;
+                if let Some(draft) = draft {
+                    draft.finish(|number| reply.as_ref().map_or_else(Some, |it| it.results[number].as_ref().err()));
+                }
+                encode::<Batch>(request_id, &reply)
             }
             Self::Register(register) => encode::<Register>(request_id, &service.register(*register).await),
             Self::Heartbeat(heartbeat) => encode::<Heartbeat>(request_id, &service.heartbeat(*heartbeat).await),
-            Self::List(list) => {
+            Self::List(principal, list) => {
                 let _timer = slow::time("list", &list.path, 0);
                 let mut pages = Pages { request_id, replies, encoder: Encoder::default() };
-                encode::<List>(request_id, &service.list(list, &mut pages).await)
+                let (path, last) = (list.path.clone(), service.list(list, &mut pages).await);
+                // Again, because a rename may have put another directory there meanwhile.
+                encode::<List>(request_id, &service.check_rule(&principal.user, &Rule::of_listing(&path)).and(last))
             }
         }
     }
+}
+
+/// The lines of the operations that are logged, or that may be refused. `None` if there are none.
+fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Option<crate::audit::AuditDraft<'a>> {
+    let mut draft = None;
+    for (number, operation) in batch.operations.iter().enumerate() {
+        let rule = operation.rule();
+        if log.wants(&rule) || !principal.user.is_superuser() {
+            draft.get_or_insert_with(|| log.draft(&principal.peer, Some(principal))).add(
+                number,
+                &rule,
+                Some(operation),
+            );
+        }
+    }
+    draft
 }
 
 fn encode<R: Request>(request_id: u64, reply: &Result<R::Reply, Failure>) -> Vec<u8> {

@@ -15,10 +15,12 @@
 mod connection;
 mod deferred;
 mod follower;
+mod refusals;
 mod server;
 mod slow;
 
 pub(crate) use connection::serve;
+pub(crate) use refusals::Refusals;
 pub use server::Stream;
 pub(crate) use server::{HelloSlot, RpcCounters, RpcServer, Shared};
 
@@ -41,7 +43,7 @@ pub(crate) const REPLY_FRAMES_QUEUED_MAX: usize = 4;
 /// Largest number of RPC threads.
 pub(crate) const THREADS_MAX: usize = 4;
 
-/// Refuses a batch with an operation that the role does not allow.
+/// Refuses a batch with an operation that needs the cluster's token at a follower, which may not know the newest users.
 fn check_role(role: Role, operations: &[Operation]) -> Result<(), Failure> {
     if role == Role::Client && operations.iter().any(Operation::is_administrative) {
         let message = "a client token does not change mounts or quotas, or administer the cluster: use the file token in the \

@@ -82,6 +82,8 @@ pub(crate) struct Shared {
     pub(crate) member: Arc<Member>,
     pub(crate) token: Token,
     pub(crate) tls: citius_tls::Acceptor,
+    pub(crate) audit: Option<Arc<crate::AuditLog>>,
+    pub(crate) refusals: super::Refusals,
     pub(crate) counters: Arc<RpcCounters>,
     /// Limit of authenticated connections. Beyond it, new ones get `Busy` and are closed.
     pub(crate) connections_max: usize,

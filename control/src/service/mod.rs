@@ -14,6 +14,7 @@
 //! docs/guarantees.md defines how a path is resolved: names in the state take precedence over the under-store, and for
 //! persisted files the under-store is the source of truth.
 
+mod access;
 pub(crate) mod cluster;
 mod failure;
 mod fault;
@@ -23,6 +24,7 @@ mod namespace;
 mod state_machine;
 mod write;
 
+pub(crate) use access::{Peer, Principal};
 pub(crate) use cluster::report::redacted_uri;
 pub(crate) use failure::of_mount as store_failure;
 pub use fault::{FaultHook, FaultPoint};
@@ -66,6 +68,8 @@ pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The part of [`crate::MasterConfig`] that the service uses.
 #[derive(Clone)]
 pub(crate) struct ServiceConfig {
+    /// The cluster's token, from which those of users are derived.
+    pub(crate) token: citius_wire::Token,
     pub(crate) lease_ms: u32,
     pub(crate) heartbeat_ms: u32,
     pub(crate) heartbeats_missed_max: u32,

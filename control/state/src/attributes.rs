@@ -43,6 +43,12 @@ pub(super) struct Details {
 }
 
 impl Details {
+    fn set(&mut self, name: &str, value: Option<Vec<u8>>) {
+        self.extended.retain(|(own, _)| own != name);
+        self.extended.extend(value.map(|value| (name.to_owned(), value)));
+        self.extended.sort();
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
@@ -51,6 +57,15 @@ impl Details {
 impl AttributeEntry {
     fn is_empty(&self) -> bool {
         self.attributes.is_empty() && self.details.extended.is_empty()
+    }
+
+    /// The value of an extended attribute, if it is text.
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        str::from_utf8(&self.details.extended.iter().find(|(own, _)| own == name)?.1).ok()
+    }
+
+    pub(super) fn set_text(&mut self, name: &str, text: Option<String>) {
+        self.details.set(name, text.map(String::into_bytes));
     }
 
     fn stored_at(&mut self, time_ms: Option<u64>) {
@@ -88,11 +103,18 @@ impl AttributeTable {
     }
 
     /// Changes the entry of a path, or an empty one.
-    fn change(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
+    pub(super) fn change(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut AttributeEntry)) {
         let mut entry = self.remove(mount, path).unwrap_or_default();
         change(&mut entry);
         if !entry.is_empty() {
             self.insert(mount, path.to_owned(), entry);
+        }
+    }
+
+    /// Gives a path an entry that another one keeps, unless the table is full.
+    pub(super) fn copy_to(&mut self, mount: MountId, path: &str, entry: AttributeEntry) {
+        if self.len() < ATTRIBUTED_PATHS_MAX {
+            self.change(mount, path, |own| *own = entry);
         }
     }
 
@@ -143,6 +165,24 @@ impl AttributeTable {
 
     pub(super) fn get(&self, mount: MountId, path: &str) -> Option<&AttributeEntry> {
         self.by_mount.get(&mount)?.get(path)
+    }
+
+    /// Whether a path or one below it has an entry. It is not the root of the mount.
+    pub(super) fn has_tree(&self, mount: MountId, path: &str) -> bool {
+        let prefix = format!("{path}/");
+        let next = self.by_mount.get(&mount).and_then(|entries| entries.iter_after(&prefix).next());
+        self.get(mount, path).is_some() || next.is_some_and(|(below, _)| below.starts_with(&prefix))
+    }
+
+    /// Checks that the master's own extended attributes of a path can have this many bytes.
+    pub(super) fn check_room_for(&self, path: &NamespacePath, bytes: usize) -> Result<(), Failure> {
+        if bytes == 0 || self.extended_bytes + bytes <= ALL_EXTENDED_BYTES_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "no room for the ACL of {path}: all ACLs and extended attributes may have {ALL_EXTENDED_BYTES_MAX} bytes"
+        );
+        Err(Failure::new(Status::NoSpace, text))
     }
 
     fn len(&self) -> usize {
@@ -202,10 +242,8 @@ impl State {
         let path = NamespacePath::parse(&change.path)?;
         let store_path = self.check_attributes_of(&path, mount)?;
         let mut details = self.attributes.get(mount, store_path).map(|entry| entry.details.clone()).unwrap_or_default();
-        let room = ALL_EXTENDED_BYTES_MAX - (self.attributes.extended_bytes - details.bytes());
-        details.extended.retain(|(name, _)| *name != change.name);
-        details.extended.extend(change.value.clone().map(|value| (change.name.clone(), value)));
-        details.extended.sort();
+        let room = ALL_EXTENDED_BYTES_MAX.saturating_sub(self.attributes.extended_bytes - details.bytes());
+        details.set(&change.name, change.value.clone());
         if details.bytes() > room.min(EXTENDED_BYTES_MAX) {
             let text = format!(
                 "no room for this extended attribute of {path}: a path may have {EXTENDED_BYTES_MAX} bytes of them, and all \
@@ -224,8 +262,11 @@ impl State {
     }
 
     /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
-    fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
-        if self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some()) {
+    pub(super) fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
+        // The root of a read-only mount has the permissions of all its files.
+        let is_root = self.mount(mount).is_some_and(|it| it.read_only && it.path == *path);
+        if !is_root && self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some())
+        {
             return Err(claimed_failure(path));
         }
         let store_path = self.store_path(mount, path);

@@ -255,6 +255,8 @@ pub enum Change {
     Identify(String),
     /// Changes properties, uploads or keys. Returns [`Reply::Done`].
     Object(Box<ObjectChange>),
+    /// Changes users, tokens or permissions.
+    Access(Box<super::users::AccessChange>),
 }
 
 /// The parameters of a new write.
@@ -390,6 +392,8 @@ pub enum Reply {
     Lineage(LineageId),
     /// The id of the path.
     Identified(StableId),
+    /// A token was issued.
+    Token(citius_wire::TokenId),
 }
 
 /// A consequence of a change for workers, writers or under-stores. Effects are not part of the state. If the leader

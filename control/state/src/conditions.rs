@@ -198,6 +198,10 @@ impl State {
         let slot = self.files.complete(slot, WrittenFile { inode, ..file });
         self.namespace.relink(inode, |links| links.file = Some(slot));
         self.namespace.relink(file.inode, |links| links.file = None);
+        // The content keeps its permissions, and so does the name.
+        if let Some(entry) = self.attributes.get(file.mount, self.store_path(file.mount, &from)).cloned() {
+            self.attributes.copy_to(file.mount, self.store_path(file.mount, &to), entry);
+        }
         self.lineage.path_changed(|| from);
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! | `write`, `create_many` | commands for writes, from create to the end |
 //! | `backlog` | complete files that are persisted in the background |
 //! | `conditions` | what these files may replace in their under-store; conflicts with other programs |
+//! | `users`, `permissions` | users and their tokens; what modes and ACLs allow them |
 //! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
@@ -63,6 +64,7 @@ mod name_changes;
 mod names;
 mod namespace;
 mod objects;
+mod permissions;
 mod read;
 mod recovery;
 mod sessions;
@@ -70,6 +72,7 @@ mod snapshot;
 mod stable_ids;
 mod tree_snapshot;
 mod ttls;
+mod users;
 mod workers;
 mod write;
 
@@ -94,12 +97,14 @@ pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
 pub use markers::is_in_staging_directory;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
+pub use permissions::RESERVED_ATTRIBUTE_PREFIX;
 pub use read::{Overlay, Resolution};
 pub use recovery::{Abandoned, Recovery};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use snapshot::NamelessState;
 pub use tree_snapshot::{NameLoader, TreeSection};
 pub use ttls::TTLS_MAX;
+pub use users::AccessChange;
 pub use workers::Worker;
 
 use attributes::AttributeTable;
@@ -140,6 +145,7 @@ pub struct State {
     locks: locks::LockTable,
     stable_ids: stable_ids::StableIds,
     objects: objects::Objects,
+    users: users::Users,
     rules: RuleTable,
     jobs: Jobs,
     ttls: TtlTable,
@@ -174,6 +180,7 @@ impl State {
             locks: locks::LockTable::default(),
             stable_ids: stable_ids::StableIds::default(),
             objects: objects::Objects::default(),
+            users: users::Users::default(),
             rules: RuleTable::default(),
             jobs: Jobs::default(),
             ttls: TtlTable::default(),
@@ -259,6 +266,7 @@ impl State {
             Change::SetExtendedAttribute { mount, change } => self.set_extended_attribute(*mount, change)?,
             Change::Identify(path) => self.identify(path)?,
             Change::Object(change) => self.change_objects(change, command.caller, now_ms)?,
+            Change::Access(change) => self.change_access(change, command.caller, now_ms, out)?,
             Change::SetLocks(change) => self.locks.change(change, now_ms)?,
             Change::SetPinned { path, is_pinned } => self.set_pinned(path, *is_pinned, out)?,
             Change::SetQuota { path, quota_bytes } => self.set_quota(path, *quota_bytes, out)?,
@@ -294,6 +302,7 @@ impl State {
         self.lineage.validate();
         self.validate_ttls();
         self.validate_objects();
+        self.validate_users();
         self.sessions.validate();
         self.validate_links();
         self.validate_backlog();

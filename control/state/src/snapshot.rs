@@ -30,6 +30,7 @@ use super::recovery::Recovery;
 use super::sessions::{Answer, Session};
 use super::stable_ids::StableIds;
 use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
+use super::users::{UserRecord, Users};
 use super::workers::{Worker, Workers};
 use super::{Identity, State};
 use citius_wire::{
@@ -105,6 +106,8 @@ enum Section {
     StableIds(Vec<(String, StableId)>),
     /// Since version 7.
     Objects(Vec<ObjectRecord>),
+    /// Since version 7.
+    Users(Vec<UserRecord>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -221,6 +224,8 @@ impl State {
         to.defer(move |to| write_stable_ids(to, &stable_ids));
         let objects = self.objects.clone();
         to.defer(move |to| write_all(to, objects.records(), ObjectRecord::bytes, Section::Objects));
+        let users = self.users.clone();
+        to.defer(move |to| write_all(to, users.records(), UserRecord::bytes, Section::Users));
         let sessions: Vec<_> = self.sessions.iter().map(|(client, session)| (*client, Arc::clone(session))).collect();
         to.defer(move |to| write_all(to, session_records(&sessions), SessionRecord::bytes, Section::Sessions));
         write_section(to, &Section::End)
@@ -337,6 +342,7 @@ struct Contents {
     locks: LockTable,
     stable_ids: StableIds,
     objects: Objects,
+    users: Users,
     rules: Vec<(MountId, String, Rule)>,
     jobs: Vec<JobRecord>,
     lineage: super::lineage::Records,
@@ -378,6 +384,7 @@ impl Contents {
             Section::LastStableId(id) => self.stable_ids.last = id,
             Section::StableIds(items) => items.into_iter().for_each(|(place, id)| self.stable_ids.insert(place, id)),
             Section::Objects(items) => items.into_iter().for_each(|record| self.objects.restore(record)),
+            Section::Users(items) => items.into_iter().for_each(|record| self.users.restore(record)),
             Section::Locks(items) => self.locks.0.extend(items),
             Section::Rules(items) => self.rules.extend(items),
             Section::Jobs(items) => self.jobs.extend(items),
@@ -399,7 +406,7 @@ impl Contents {
         state.lineage = self.lineage;
         state.conditions = self.conditions;
         (state.locks, state.stable_ids, state.objects) = (self.locks, self.stable_ids, self.objects);
-        state.recovery = self.recovery;
+        (state.recovery, state.users) = (self.recovery, self.users);
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
             next: scalars.mount_next,

@@ -81,7 +81,13 @@ fn invalid_oversized_and_corrupt_frames_close_the_connection() {
     other_version[4] = PROTOCOL_VERSION + 1;
     assert_eq!(failure_status(&rig, &other_version), Status::Protocol);
     let mut again = Vec::new();
-    let hello = Hello { nonce: [9; 32], client: ClientId([9; 16]), user: String::new(), target: Target::Master };
+    let hello = Hello {
+        nonce: [9; 32],
+        client: ClientId([9; 16]),
+        user: String::new(),
+        target: Target::Master,
+        login: Default::default(),
+    };
     Encoder::default().request(&mut again, 1, &hello, 0);
     assert_eq!(failure_status(&rig, &again), Status::Protocol);
     let mut a_reply = Vec::new();

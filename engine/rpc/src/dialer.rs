@@ -25,6 +25,10 @@ pub struct Dialer {
     pub client: ClientId,
     /// The user who runs it; empty for workers and masters.
     pub user: String,
+    /// Another user, whose rights its calls to masters have.
+    pub acts_for: Option<String>,
+    /// The kind of program, for the audit log.
+    pub interface: &'static str,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
     /// Connections to one peer, from which on calls share them. At least 1.
@@ -43,6 +47,8 @@ impl Dialer {
             token,
             client,
             user: String::new(),
+            acts_for: None,
+            interface: "",
             connect_timeout,
             connections_max: 1,
             tls,
@@ -104,6 +110,7 @@ impl Dialer {
             Credentials { token: self.token.clone(), client: self.client, user: self.user.clone(), target };
         let mut handshake =
             ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
+        handshake.introduce(self.acts_for.as_deref(), self.interface);
         let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
         loop {
             if let Some(welcome) = handshake.advance(&mut input, &mut output)? {

@@ -9,7 +9,13 @@ use citius_wire::{
 use std::net::TcpStream;
 
 fn hello() -> Hello {
-    Hello { nonce: [7; 32], client: ClientId([2; 16]), user: String::new(), target: Target::Master }
+    Hello {
+        nonce: [7; 32],
+        client: ClientId([2; 16]),
+        user: String::new(),
+        target: Target::Master,
+        login: Default::default(),
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Owner, mode and times that users set on a path. They are stored and shown, but not enforced.
+//! Owner, mode and times that users set on a path. The master enforces owner, group and mode.
 
 use crate::status::{Failure, Status};
 use rkyv::{Archive, Deserialize, Serialize};

@@ -86,6 +86,20 @@ pub struct Hello {
     pub user: String,
     /// The service to connect to.
     pub target: Target,
+    /// On whose behalf it connects.
+    #[rkyv(with = crate::Added<13>)]
+    pub login: Login,
+}
+
+/// The part of a hello that masters need to find its user.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Login {
+    /// The id of the token, if it is that of a user.
+    pub token: Option<crate::TokenId>,
+    /// Another user, whose rights it asks for.
+    pub acts_for: Option<String>,
+    /// The kind of program, such as `python`, for the audit log. It is not verified.
+    pub interface: String,
 }
 
 /// Answers [`Hello`].
@@ -157,7 +171,15 @@ impl ClientHandshake {
     /// Begins a handshake.
     pub fn new(credentials: &Credentials, nonce: Nonce) -> Self {
         let Credentials { token, client, user, target } = credentials.clone();
-        Self { token, state: ClientState::Start(Hello { nonce, client, user, target }), binding: None }
+        let login = Login { token: token.id(), ..Login::default() };
+        Self { token, state: ClientState::Start(Hello { nonce, client, user, target, login }), binding: None }
+    }
+
+    /// Sets these fields of the [`Login`], before the first step.
+    pub fn introduce(&mut self, acts_for: Option<&str>, interface: &str) {
+        if let ClientState::Start(Hello { login, .. }) = &mut self.state {
+            (login.acts_for, login.interface) = (acts_for.map(str::to_owned), interface.to_owned());
+        }
     }
 
     /// Ties the handshake to the TLS session in which it runs, if any.
@@ -273,7 +295,8 @@ impl ServerHandshake {
         self.request = (head.prelude.kind, request_id);
         let Some((hello, transcript)) = &self.challenged else {
             let hello: Hello = expect(&head)?;
-            if hello.user.len() > USER_BYTES_MAX {
+            let Login { acts_for, interface, .. } = &hello.login;
+            if acts_for.iter().chain([&hello.user, interface]).any(|name| name.len() > USER_BYTES_MAX) {
                 let message = format!("the name of the user is longer than {USER_BYTES_MAX} bytes");
                 return Err(Failure::new(Status::Protocol, message));
             }
@@ -287,10 +310,9 @@ impl ServerHandshake {
         };
         let Proof { mac } = expect(&head)?;
         check_turn(input)?;
-        let tokens = [(Role::Administrator, self.token.clone()), (Role::Client, self.token.for_clients())];
+        let tokens = self.token.accepted(hello.login.token);
         let Some((role, token)) = tokens.iter().find(|(_, token)| transcript.mac(CLIENT_CONTEXT, token) == mac) else {
-            let message = "the token is not valid for this cluster: use the token file in the home of the master";
-            return Err(Failure::new(Status::Unauthenticated, message));
+            return Err(Failure::invalid_token());
         };
         input.limit_frames(FRAME_BYTES_MAX);
         let server_mac = transcript.mac(SERVER_CONTEXT, token).into();

@@ -302,6 +302,9 @@ impl JobInfo {
 /// A task that a worker may claim.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct TaskOffer {
+    /// The user with whose rights it runs; `None` for all rights.
+    #[rkyv(with = crate::Added<14>)]
+    pub owner: Option<String>,
     /// The task.
     pub id: TaskId,
     /// Its job.
@@ -373,14 +376,6 @@ impl JobOperation {
     /// Whether it needs a log entry.
     pub const fn is_mutation(&self) -> bool {
         !matches!(self, Self::Get { .. } | Self::List(_) | Self::ListTtls(_) | Self::Poll { .. } | Self::Progress(..))
-    }
-
-    /// Whether only workers may ask for it.
-    pub const fn is_administrative(&self) -> bool {
-        !matches!(
-            self,
-            Self::Submit(_) | Self::Get { .. } | Self::List(_) | Self::Cancel(_) | Self::SetTtl(..) | Self::ListTtls(_)
-        )
     }
 }
 

@@ -15,6 +15,9 @@
 //! | `protection` | ties that handshake to TLS |
 //! | `handshake` | limit on connections that have not completed their handshake |
 //! | `token` | the shared secret that lets a connection in |
+//! | `users` | users, their roles and their tokens |
+//! | `acl` | POSIX ACLs |
+//! | `rules` | who may ask for each operation |
 //! | `capability` | signed permissions to read or write a file |
 //! | `secret` | strings that are hidden in logs and erased from memory |
 //! | `ring` | live workers, and the owner of each block by weighted rendezvous hashing |
@@ -40,6 +43,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod acl;
 mod added;
 mod attributes;
 mod backlog;
@@ -67,15 +71,18 @@ mod path;
 mod protection;
 mod report;
 mod ring;
+mod rules;
 mod secret;
 mod stat;
 mod status;
 mod token;
 mod traffic;
 pub mod units;
+mod users;
 mod workers;
 
 pub use access::{AccessReport, FolderComparison, FolderId, FolderSample};
+pub use acl::{Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions, READ, SEARCH, STICKY, WRITE, rights_text};
 pub use added::Added;
 pub use attributes::{Attributes, EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE};
 pub use backlog::{BacklogInfo, PersistJob, PersistOrders, PersistReport};
@@ -102,8 +109,8 @@ pub use frame::{
 };
 pub use handshake::{HandshakeLimiter, HandshakeSlot};
 pub use hello::{
-    Admission, Authenticated, Challenge, ClientHandshake, Credentials, HELLO_FRAME_BYTES_MAX, Hello, Nonce, Proof,
-    ServerHandshake, Target, USER_BYTES_MAX, Welcome,
+    Admission, Authenticated, Challenge, ClientHandshake, Credentials, HELLO_FRAME_BYTES_MAX, Hello, Login, Nonce,
+    Proof, ServerHandshake, Target, USER_BYTES_MAX, Welcome,
 };
 pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, StableId,
@@ -137,11 +144,13 @@ pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
 pub use protection::{ChannelBinding, Protection};
 pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
+pub use rules::{Callers, Rule};
 pub use secret::Secret;
 pub use stat::SingleStat;
 pub use status::{ExitCode, Failure, Status};
-pub use token::{Role, Token};
+pub use token::{Role, Token, TokenId};
 pub use traffic::{BreakerState, FAILURE_NAMES, LATENCY_BUCKETS, Latency, MountTraffic, OPERATION_NAMES};
+pub use users::{ADMIN_USER, AccessOperation, AccessOutcome, CLIENT_USER, TokenInfo, User, UserRole};
 pub use workers::{
     CopyJob, CopyOrders, CopyReport, HOLDINGS_PATHS_MAX, Holders, Holdings, JournalUsage, WorkerState, WorkerStatus,
     WorkersOperation, WorkersOutcome,

@@ -148,11 +148,6 @@ impl LineageOperation {
     pub const fn is_mutation(&self) -> bool {
         !matches!(self, Self::Get(_) | Self::List(_))
     }
-
-    /// Whether only workers may send it.
-    pub const fn is_administrative(&self) -> bool {
-        matches!(self, Self::Report(..))
-    }
 }
 
 /// A step of a run.

@@ -26,6 +26,7 @@ use crate::ring::Ring;
 use crate::secret::Secret;
 use crate::status::Failure;
 use crate::traffic::MountTraffic;
+use crate::users::{AccessOperation, AccessOutcome};
 use crate::workers::{WorkersOperation, WorkersOutcome};
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -340,6 +341,8 @@ pub enum Operation {
         /// Only files that entered the backlog until this time count.
         until_ms: u64,
     },
+    /// An operation on users, tokens or ACLs. Returns [`Outcome::Access`] or [`Outcome::Done`].
+    Access(Box<AccessOperation>),
 }
 
 /// A file as its reader has opened it.
@@ -363,6 +366,9 @@ impl Operation {
             return operation.is_mutation();
         }
         if let Self::Job(operation) = self {
+            return operation.is_mutation();
+        }
+        if let Self::Access(operation) = self {
             return operation.is_mutation();
         }
         !matches!(
@@ -396,45 +402,6 @@ impl Operation {
                 | Self::WaitReason { .. }
                 | Self::PersistedKey { .. }
                 | Self::PersistCondition { .. }
-        )
-    }
-
-    /// Whether it needs the role of an administrator: it changes mounts or quotas, or reports what a worker has published.
-    pub const fn is_administrative(&self) -> bool {
-        if let Self::Object(operation) = self {
-            return operation.is_administrative();
-        }
-        if let Self::Lineage(operation) = self {
-            return operation.is_administrative();
-        }
-        if let Self::Job(operation) = self {
-            return operation.is_administrative();
-        }
-        // Users send their data to these URLs.
-        if let Self::ReportTraffic(traffic) = self {
-            return !traffic.urls.is_empty();
-        }
-        if let Self::Workers(operation) = self {
-            return !matches!(**operation, WorkersOperation::List);
-        }
-        if let Self::Masters(operation) = self {
-            return !matches!(**operation, MastersOperation::List | MastersOperation::Health);
-        }
-        matches!(
-            self,
-            Self::MountAdd { .. }
-                | Self::MountRemove { .. }
-                | Self::MountSet { .. }
-                | Self::SetQuota { .. }
-                | Self::WallClock { .. }
-                | Self::CompareFolder(_)
-                | Self::ReportAccess(_)
-                | Self::StageStarted { .. }
-                | Self::PublishIntent { .. }
-                | Self::PublishDone { .. }
-                | Self::PublishFailed { .. }
-                | Self::PersistCondition { .. }
-                | Self::PersistReport(_)
         )
     }
 }
@@ -477,6 +444,7 @@ impl fmt::Debug for Operation {
             Self::SetQuota { path, .. } => ("SetQuota", path),
             Self::CompareFolder(comparison) => ("CompareFolder", &comparison.mount),
             Self::ReportAccess(report) => ("ReportAccess", &report.worker),
+            Self::Access(operation) => ("Access", operation),
             Self::CacheRules => return f.write_str("CacheRules"),
             Self::Lineage(_) => return f.write_str("Lineage"),
             Self::Workers(_) => return f.write_str("Workers"),
@@ -571,6 +539,8 @@ pub enum Outcome {
     Located(Option<String>),
     /// The result of a query about objects.
     Object(Box<ObjectOutcome>),
+    /// Users, tokens or permissions.
+    Access(Box<AccessOutcome>),
 }
 
 /// The type of a directory entry.

@@ -175,11 +175,6 @@ impl ObjectOperation {
         matches!(self, Self::Change(_) | Self::DeleteFile(..) | Self::DeleteDirectory(_) | Self::PruneDirectory(_))
     }
 
-    /// Whether the client token is not enough.
-    pub const fn is_administrative(&self) -> bool {
-        matches!(self, Self::Keys | Self::Change(ObjectChange::AddKey(_) | ObjectChange::RemoveKey(_)))
-    }
-
     /// The file or directory that it changes.
     pub fn changed_path(&self) -> Option<&str> {
         match self {

@@ -139,6 +139,13 @@ impl Failure {
         Self { status, message: message.into(), ring: None }
     }
 
+    /// The one refusal for a token that is wrong, expired or revoked.
+    pub fn invalid_token() -> Self {
+        let message = "the token is not valid for this cluster: use the token file in the home of the master, or ask an \
+                       administrator for a new token";
+        Self::new(Status::Unauthenticated, message)
+    }
+
     /// The refusal of an undamaged request whose kind, operation or value this release does not know. Nothing of it was
     /// executed, and the connection goes on.
     pub fn unknown_request(kind: Kind) -> Self {

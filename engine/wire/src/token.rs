@@ -1,13 +1,42 @@
 //! Tokens: both sides of a connection prove one first. The cluster's token gives all rights; it is stored in `<home>/token`,
 //! readable by its owner only. The client token is derived from it, for machines whose programs only read and write
 //! files.
+//!
+//! The token of a user is derived from it too, so every server can check one, and neither the log nor a backup has a secret of it:
+//!
+//! ```text
+//!  0        4      12                                         32
+//!  | prefix | id   | BLAKE3 of the cluster's token and the id |
+//! ```
+//! Only the masters know whose it is, and whether it is still valid.
 
 use core::fmt;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The first bytes of a user's token. They let a client know that the next ones are no secret.
+const USER_PREFIX: [u8; 4] = [0xc1, 0x71, 0x05, 0x01];
+
+/// Names the token of a user. As text it has 16 hexadecimal digits.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TokenId(pub [u8; 8]);
+
+impl TokenId {
+    /// Parses its digits.
+    pub fn from_hex(text: &str) -> Option<Self> {
+        crate::hex::from_hex(text).map(Self)
+    }
+}
+
+impl fmt::Display for TokenId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", u64::from_be_bytes(self.0))
+    }
+}
 
 /// The rights that a token gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Read and write files.
+    /// Use files, as the masters allow: the client token, or that of a user.
     Client,
     /// Everything: also change mounts and register as a worker, which gets the keys of all under-stores.
     Administrator,
@@ -34,13 +63,29 @@ impl Token {
         Self(blake3::derive_key("citius 2026-12-24 client token", &self.0))
     }
 
-    /// The role of a peer that shows `presented` to a server with this cluster's token; `None` if it is neither token.
+    /// The token of a user with this id, derived from the cluster's token.
+    #[must_use]
+    pub fn for_user(&self, id: TokenId) -> Self {
+        let mut bytes = blake3::derive_key("citius 2026-12-29 user token", &[&self.0[..], &id.0].concat());
+        bytes[..4].copy_from_slice(&USER_PREFIX);
+        bytes[4..12].copy_from_slice(&id.0);
+        Self(bytes)
+    }
+
+    /// Its id, if it is the token of a user.
+    pub fn id(&self) -> Option<TokenId> {
+        self.0.strip_prefix(&USER_PREFIX)?.first_chunk().copied().map(TokenId)
+    }
+
+    /// The tokens of this cluster that a peer can have if it names this id.
+    pub fn accepted(&self, id: Option<TokenId>) -> [(Role, Self); 2] {
+        let other = id.map_or_else(|| self.for_clients(), |id| self.for_user(id));
+        [(Role::Administrator, self.clone()), (Role::Client, other)]
+    }
+
+    /// The role of a peer that shows `presented` to a server with this cluster's token; `None` if it is no token of the cluster.
     pub fn role_of(&self, presented: &Self) -> Option<Role> {
-        if self.matches(presented) {
-            Some(Role::Administrator)
-        } else {
-            self.for_clients().matches(presented).then_some(Role::Client)
-        }
+        self.accepted(presented.id()).into_iter().find(|(_, token)| token.matches(presented)).map(|(role, _)| role)
     }
 
     /// Compares two tokens in constant time, so that the duration tells an attacker nothing.

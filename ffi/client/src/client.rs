@@ -74,6 +74,7 @@ impl AsyncClient {
         dialer.tls = config.tls;
         // Containers often run as a user without a name.
         dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
+        (dialer.acts_for, dialer.interface) = (config.acts_for.clone(), config.interface);
         let dialer = Arc::new(dialer);
         let shared = Arc::new(ClientInner {
             masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),

@@ -49,6 +49,10 @@ pub enum Local {
 /// Configuration of a [`Client`](crate::Client). The defaults suit most programs.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// Another user, whose rights all calls have. The user of the token must be allowed to impersonate. Default: none.
+    pub acts_for: Option<String>,
+    /// The kind of program, which the audit log shows. Default: `rust`.
+    pub interface: &'static str,
     /// Time limit of a call, including its retries. Default: 30 s. A call with many parts, such as a read of many
     /// blocks, gets the full time again whenever a part completes. So does the delete or rename of a directory, while its
     /// under-store makes progress.
@@ -103,6 +107,8 @@ impl Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
+            acts_for: None,
+            interface: "rust",
             timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(600),
             wait_timeout: None,

@@ -71,12 +71,13 @@ pub use write::writer::{AsyncWriter, CreateOptions, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.
 pub use citius_wire::{
-    Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep, ClusterInfo, DeviceUsage, EntryKind, ExitCode,
-    Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageInfo, LineageSpec,
-    LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup, MountInfo, MountTraffic, NamespacePath,
-    Operation, Outcome, PUT_BYTES_MAX, Persistence, ReadType, ResidentBlock, RunInfo, Secret, StableId, StateDigest,
-    Status, StepResult, Tally, TierUsage, Token, Ttl, TtlAction, TtlInfo, WorkerInfo, WorkerState, WorkerStatus,
-    WriteTerms, WriteType, WriterInfo,
+    Acl, AclChange, AclEdit, AclEntry, AclTag, Attributes, BacklogInfo, CacheRuleInfo, CheckedAbility, CheckedStep,
+    ClusterInfo, DeviceUsage, EntryKind, ExitCode, Expected, FileInfo, FileKey, JobId, JobInfo, JobKind, JobSpec,
+    JobState, LineageId, LineageInfo, LineageSpec, LineageState, MEMORY_TIER, MasterHealth, MasterInfo, MountCheckup,
+    MountInfo, MountTraffic, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Permissions, Persistence, ReadType,
+    ResidentBlock, RunInfo, Secret, StableId, StateDigest, Status, StepResult, Tally, TierUsage, Token, TokenId,
+    TokenInfo, Ttl, TtlAction, TtlInfo, User, UserRole, WorkerInfo, WorkerState, WorkerStatus, WriteTerms, WriteType,
+    WriterInfo,
     units::{block_count, block_length},
 };
 

@@ -39,6 +39,7 @@ pub fn connect<'local>(
             given_ms.map(|ms| u64::try_from(ms).ok().map(Duration::from_millis));
         let default = Config::default();
         let config = Config {
+            interface: "hadoop",
             timeout: timeout.unwrap_or(default.timeout),
             transfer_timeout: transfer_timeout.unwrap_or(default.transfer_timeout),
             connect_timeout: connect_timeout.unwrap_or(default.connect_timeout),

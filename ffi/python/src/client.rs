@@ -36,7 +36,8 @@ impl Client {
     #[new]
     #[pyo3(signature = (address=None, token=None, *, timeout=None))]
     fn new(py: Python<'_>, address: Option<&str>, token: Option<&str>, timeout: Option<f64>) -> PyResult<Self> {
-        let mut config = Config { on_wait: Some(WaitObserver::reporting(log_warning)), ..Config::default() };
+        let mut config =
+            Config { interface: "python", on_wait: Some(WaitObserver::reporting(log_warning)), ..Config::default() };
         if let Some(seconds) = timeout {
             config.timeout = Duration::try_from_secs_f64(seconds)
                 .map_err(|error| PyValueError::new_err(format!("timeout {seconds}: {error}")))?;

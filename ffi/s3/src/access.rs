@@ -1,5 +1,7 @@
 //! Access keys, their rights, and the options that requests may have.
 //!
+//! The token of a user is a key too. Its requests go through a client with that token, so the master checks their rights.
+//!
 //! Invariant: an option that Citius cannot honour is refused. s3s would pass it on, and the call would report a false success.
 
 use crate::decoder::Exchange;
@@ -8,15 +10,17 @@ use crate::limits::{CHANGES_MAX, IDLE_TIMEOUT};
 use crate::names::owner;
 use crate::payload::{ALGORITHMS, Checks};
 use crate::properties::USER_PREFIX;
-use citius_client::{AsyncClient, Secret};
+use citius_client::{AsyncClient, Config, Endpoint, Secret, Status, Token, TokenId, UserRole};
 use citius_wire::AccessKey;
 use http::{StatusCode, header};
+use lru::LruCache;
 use parking_lot::RwLock;
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Semaphore};
@@ -25,6 +29,10 @@ use tokio::sync::{Mutex, Semaphore};
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Unknown keys make an endpoint ask the master at most this often.
 const FETCH_INTERVAL: Duration = Duration::from_millis(50);
+/// The beginning of the id of a user's key. The id of the token follows.
+const USER_KEY_PREFIX: &str = "CU";
+/// Users whose clients stay connected.
+const USER_CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 /// As in S3.
 const PRESIGNED_SECONDS_MAX: u32 = 7 * 86_400;
 
@@ -75,6 +83,20 @@ pub fn new_key(name: String, is_administrator: bool) -> std::io::Result<AccessKe
     })
 }
 
+/// The key that the token of a user is; `None` for other tokens.
+pub fn key_of_user(token: &Token) -> Option<AccessKey> {
+    let id = format!("{USER_KEY_PREFIX}{}", token.id()?.to_string().to_uppercase());
+    Some(AccessKey { name: id.clone(), id, secret: token.to_hex().into(), is_administrator: false })
+}
+
+fn token_id(key_id: &str) -> Option<TokenId> {
+    TokenId::from_hex(&key_id.strip_prefix(USER_KEY_PREFIX)?.to_lowercase())
+}
+
+/// The client of the user who has signed a request, among the extensions of that request.
+#[derive(Clone)]
+pub(crate) struct UserClient(pub(crate) AsyncClient);
+
 #[derive(Clone)]
 pub(crate) struct Access(Arc<Shared>);
 
@@ -84,13 +106,37 @@ struct Shared {
     /// By id, with the time of their request.
     keys: RwLock<Option<(Instant, HashMap<String, AccessKey>)>>,
     fetching: Mutex<()>,
+    users: parking_lot::Mutex<LruCache<TokenId, AsyncClient>>,
     changes: Arc<Semaphore>,
 }
 
 impl Access {
     pub(crate) fn new(client: AsyncClient, public_buckets: Vec<String>) -> Self {
         let changes = Arc::new(Semaphore::new(CHANGES_MAX));
-        Self(Arc::new(Shared { client, public_buckets, keys: RwLock::default(), fetching: Mutex::default(), changes }))
+        let users = LruCache::sparse(USER_CLIENTS_MAX).into();
+        Self(Arc::new(Shared {
+            client,
+            public_buckets,
+            keys: RwLock::default(),
+            fetching: Mutex::default(),
+            users,
+            changes,
+        }))
+    }
+
+    /// Only for a request whose signature is verified.
+    async fn client_of(&self, id: TokenId) -> Result<AsyncClient> {
+        if let Some(client) = self.0.users.lock().get(&id) {
+            return Ok(client.clone());
+        }
+        let Endpoint { master, token } = self.0.client.endpoint();
+        let config = Config::clone(self.0.client.config());
+        let client = match Box::pin(AsyncClient::connect(Endpoint { master, token: token.for_user(id) }, config)).await
+        {
+            Err(error) if error.status() == Status::Unauthenticated => return Err(refusal!(AccessDenied, "{error}")),
+            connected => connected?,
+        };
+        Ok(self.0.users.lock().get_or_insert(id, || client).clone())
     }
 
     async fn read_key<T>(&self, id: &str, read: fn(&AccessKey) -> T) -> Result<T> {
@@ -113,20 +159,28 @@ impl Access {
     }
 
     async fn admit(&self, request: &mut S3AccessContext<'_>) -> Result<()> {
+        let user = match request.credentials().and_then(|key| token_id(&key.access_key)) {
+            Some(id) => Some(self.client_of(id).await?),
+            None => None,
+        };
+        let is_administrator = async |key_id: &str| match &user {
+            Some(client) => Ok(client.whoami().await?.role == UserRole::Administrator),
+            None => self.read_key(key_id, |it| it.is_administrator).await,
+        };
         let (call, bucket) = (request.s3_op().name(), request.s3_path().get_bucket_name());
         match request.credentials() {
             None if PUBLIC_CALLS.contains(&call)
                 && self.0.public_buckets.iter().any(|it| Some(it.as_str()) == bucket) => {}
             None => return Err(refusal!(AccessDenied, "the request is not signed: `citius s3 env` prints a key")),
-            Some(key)
-                if ADMINISTRATIVE_CALLS.contains(&call)
-                    && !self.read_key(&key.access_key, |it| it.is_administrator).await? =>
-            {
+            Some(key) if ADMINISTRATIVE_CALLS.contains(&call) && !is_administrator(&key.access_key).await? => {
                 return Err(refusal!(AccessDenied, "{call} needs a key from `citius s3 key add --administrator`"));
             }
             Some(_) => {}
         }
         check_request(request)?;
+        if let Some(client) = user {
+            request.extensions_mut().insert(UserClient(client));
+        }
         if !request.method().is_safe() {
             let turn = tokio::time::timeout(IDLE_TIMEOUT, Arc::clone(&self.0.changes).acquire_owned()).await;
             let Ok(Ok(turn)) = turn else {
@@ -142,6 +196,9 @@ impl Access {
 #[async_trait::async_trait]
 impl S3Auth for Access {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        if let Some(id) = token_id(id) {
+            return Ok(self.0.client.endpoint().token.for_user(id).to_hex().into());
+        }
         Ok(self.read_key(id, |key| key.secret.expose().into()).await?)
     }
 }

@@ -74,7 +74,9 @@ impl From<Error> for S3Error {
             // Not 409, which some clients retry, and others take for a lost race.
             Status::AlreadyExists | Status::NotADirectory | Status::IsADirectory => S3ErrorCode::InvalidRequest,
             Status::InvalidArgument | Status::InvalidName => S3ErrorCode::InvalidArgument,
-            Status::PermissionDenied | Status::ReadOnly | Status::EscapesMount => S3ErrorCode::AccessDenied,
+            Status::PermissionDenied | Status::Unauthenticated | Status::ReadOnly | Status::EscapesMount => {
+                S3ErrorCode::AccessDenied
+            }
             Status::Unsupported => S3ErrorCode::NotImplemented,
             Status::Busy | Status::FileBusy => S3ErrorCode::SlowDown,
             Status::Aborted | Status::Conflict | Status::VersionChanged | Status::TimedOut => {

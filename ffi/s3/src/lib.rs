@@ -30,7 +30,7 @@ mod properties;
 mod server;
 mod socket;
 
-pub use access::new_key;
+pub use access::{key_of_user, new_key};
 pub use decoder::decode_only;
 pub use server::{Config, Server};
 

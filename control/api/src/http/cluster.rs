@@ -69,7 +69,7 @@ async fn metrics(caller: Caller) -> Json<Vec<Sample>> {
 
 /// Server-sent events with the state of the cluster, at once and then every second.
 ///
-/// A slow reader skips events. The stream ends when the session expires.
+/// A slow reader skips events. The stream ends when the session expires, or its token is revoked.
 #[utoipa::path(get, path = "/events", tag = "cluster",
     responses((status = OK, body = Event, content_type = "text/event-stream")))]
 async fn events(caller: Caller) -> Sse<impl Stream<Item = Result<sse::Event, axum::Error>>> {
@@ -80,10 +80,11 @@ async fn events(caller: Caller) -> Sse<impl Stream<Item = Result<sse::Event, axu
         Err(error) => Event::Unavailable { message: error.message },
     };
     events.mark_unchanged();
-    let later = stream::unfold(events, move |mut events| async move {
+    let later = stream::unfold((events, caller), move |(mut events, caller)| async move {
         events.changed().await.ok().filter(|()| crate::now_ms() < expires_ms)?;
+        caller.role().await.ok()?;
         let event = sse::Event::default().data(&*events.borrow_and_update());
-        Some((Ok(event), events))
+        Some((Ok(event), (events, caller)))
     });
     Sse::new(stream::iter([sse::Event::default().json_data(first)]).chain(later))
 }
@@ -91,6 +92,6 @@ async fn events(caller: Caller) -> Sse<impl Stream<Item = Result<sse::Event, axu
 /// The settings of this process, with the source of each value. For administrators.
 #[utoipa::path(get, path = "/config", tag = "cluster", responses((status = OK, body = [Setting])))]
 async fn config(caller: Caller) -> Reply<Json<Vec<Setting>>> {
-    caller.require_administrator()?;
+    caller.require_administrator().await?;
     Ok(Json(caller.api.config.settings.clone()))
 }

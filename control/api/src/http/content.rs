@@ -200,7 +200,7 @@ impl Drop for Upload {
 #[utoipa::path(post, path = "/downloads", tag = "files", request_body = Target, responses((status = OK, body = Download)))]
 async fn create_download(caller: Caller, Body(Target { path }): Body<Target>) -> Reply<Json<Download>> {
     let path = caller.run(move |client| Ok(client.open(&path)?.info().path)).await?;
-    let ticket = ticket::issue(&caller.api.token_of(caller.role), Purpose::Download(&path), crate::now_ms())?;
+    let ticket = ticket::issue(&caller.token, Purpose::Download(&path), crate::now_ms())?;
     let path = utf8_percent_encode(&path, NON_ALPHANUMERIC);
     Ok(Json(Download { url: format!("{PREFIX}/content?path={path}&ticket={ticket}") }))
 }

@@ -32,6 +32,10 @@ impl ApiError {
             .with_code(StatusCode::REQUEST_TIMEOUT)
     }
 
+    pub(super) fn is_unauthenticated(&self) -> bool {
+        self.error == format!("{:?}", Status::Unauthenticated)
+    }
+
     pub(super) fn with_code(self, code: StatusCode) -> Self {
         Self { code, ..self }
     }

@@ -9,8 +9,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::{StatusCode, header, request::Parts};
-use citius_client::{Client, Error, Status, Token};
-use citius_wire::Role;
+use citius_client::{Client, Error, Status, Token, UserRole};
 use serde::{Deserialize, de::DeserializeOwned};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ pub(super) struct Target {
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) api: Arc<Api>,
-    pub(super) role: Role,
+    pub(super) token: Token,
     pub(super) expires_ms: u64,
 }
 
@@ -42,17 +41,17 @@ impl Caller {
     pub(super) fn authenticate(api: &Arc<Api>, request: &Parts) -> Option<Self> {
         let verify = |purpose: Purpose<'_>, text: &str| {
             ticket::verify(&api.config.token, purpose, text, crate::now_ms())
-                .map(|ticket| (ticket.role, ticket.expires_ms))
+                .map(|ticket| (ticket.token, ticket.expires_ms))
         };
-        let (role, expires_ms) = match bearer(request) {
+        let (token, expires_ms) = match bearer(request) {
             // Google may send a token of its own as well.
             _ if route(request) == "/mounts/events"
                 && let Ok(Query(WebhookParams { path, ticket: Some(ticket) })) = Query::try_from_uri(&request.uri) =>
             {
-                (Role::Client, verify(Purpose::Webhook(&path), &ticket)?.1)
+                verify(Purpose::Webhook(&path), &ticket)?
             }
             Some(text) => match Token::from_hex(text) {
-                Some(token) => (api.config.token.role_of(&token)?, u64::MAX),
+                Some(token) => api.config.token.role_of(&token).map(|_| (token, u64::MAX))?,
                 None => verify(Purpose::Session, text)?,
             },
             None if request.method.is_safe() && route(request) == "/content" => {
@@ -61,12 +60,21 @@ impl Caller {
             }
             None => return None,
         };
-        Some(Self { api: Arc::clone(api), role, expires_ms })
+        Some(Self { api: Arc::clone(api), token, expires_ms })
     }
 
-    pub(super) fn require_administrator(&self) -> Reply<()> {
-        let message = "this needs the token of the cluster, not the client token";
-        (self.role == Role::Administrator).then_some(()).ok_or_else(|| ApiError::new(Status::PermissionDenied, message))
+    /// Asks the master if the token is that of a user, which also tells whether it is still valid.
+    pub(super) async fn role(&self) -> Reply<Option<UserRole>> {
+        if self.token.id().is_some() {
+            return self.run(|client| Ok(Some(client.whoami()?.role))).await;
+        }
+        Ok(self.token.matches(&self.api.config.token).then_some(UserRole::Administrator))
+    }
+
+    pub(super) async fn require_administrator(&self) -> Reply<()> {
+        let message = "this needs the token of the cluster or of an administrator, not the client token";
+        let is_administrator = self.role().await? == Some(UserRole::Administrator);
+        is_administrator.then_some(()).ok_or_else(|| ApiError::new(Status::PermissionDenied, message))
     }
 
     /// Calls the cluster with the rights of this caller.
@@ -74,7 +82,7 @@ impl Caller {
         &self,
         call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
     ) -> Reply<T> {
-        Arc::clone(&self.api).run(self.role, Box::new(call)).await
+        Arc::clone(&self.api).run(self.token.clone(), Box::new(call)).await
     }
 
     /// Like [`Caller::run`], and answers with the result.
@@ -111,7 +119,13 @@ impl FromRequestParts<Arc<Api>> for Caller {
     async fn from_request_parts(request: &mut Parts, api: &Arc<Api>) -> Reply<Self> {
         let message = "the token is missing, wrong or expired: send `Authorization: Bearer TOKEN`, with the content of the \
                        file `token` in the home of the master";
-        Self::authenticate(api, request).ok_or_else(|| ApiError::new(Status::Unauthenticated, message))
+        let refusal = || ApiError::new(Status::Unauthenticated, message);
+        let caller = Self::authenticate(api, request).ok_or_else(refusal)?;
+        // Some routes answer without the master, which alone knows of revocations.
+        match caller.role().await {
+            Err(error) if error.is_unauthenticated() => Err(refusal()),
+            role => role.map(|_| caller),
+        }
     }
 }
 

@@ -24,19 +24,23 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::{StatusCode, header, request::Parts};
 use axum::{Router, routing::get};
 use calls::{CALLS_MAX, Calls};
-use citius_client::{Client, Config, Endpoint, Error, Local, Status, Token};
-use citius_wire::Role;
+use citius_client::{Client, Config, Endpoint, Error, Local, Status, Token, TokenId};
 use error::ApiError;
+use lru::LruCache;
 use parking_lot::Mutex;
 use serde_json::json;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, OnceLock, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 use utoipa::OpenApi;
 
 const PREFIX: &str = "/api/v1";
 /// How long an upload waits for memory or for room in the backlog. The server cannot always see that its sender has left.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Tokens whose clients stay connected.
+const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not zero");
 
 type Routes = utoipa_axum::router::OpenApiRouter<Arc<Api>>;
 type Reply<T> = Result<T, ApiError>;
@@ -58,9 +62,9 @@ pub struct ApiConfig {
 /// The state that all routes share.
 pub struct Api {
     config: ApiConfig,
-    /// A client for each role, connected at its first use.
-    clients: [OnceLock<Client>; 2],
-    /// The calls of each role, so that clients cannot delay administrators.
+    /// A client for each token, connected at its first use. The key says whether it is the cluster's, and has its id.
+    clients: Mutex<LruCache<(bool, Option<TokenId>), Client>>,
+    /// The calls of all others and of the cluster's token, so that they cannot delay it.
     calls: [Calls; 2],
     used_codes: Mutex<UsedCodes>,
     listings: Listings,
@@ -72,7 +76,7 @@ impl Api {
     pub fn start(config: ApiConfig) -> Arc<Self> {
         let api = Arc::new(Self {
             config,
-            clients: Default::default(),
+            clients: Mutex::new(LruCache::new(CLIENTS_MAX)),
             calls: Default::default(),
             used_codes: Mutex::new(UsedCodes::new(crate::now_ms())),
             listings: Listings::default(),
@@ -111,42 +115,40 @@ impl Api {
             let Some(api) = api.upgrade() else { return };
             let work = tokio::task::spawn_blocking(move || {
                 api.listings.expire();
-                api.monitor.record(api.client(Role::Client).and_then(crate::status).map_err(|error| error.to_string()));
+                api.monitor.record(
+                    api.client(&api.config.token.for_clients())
+                        .and_then(|client| crate::status(&client))
+                        .map_err(|error| error.to_string()),
+                );
             });
             // An error means a panic, which the panic hook has already reported.
             drop(work.await);
         }
     }
 
-    fn token_of(&self, role: Role) -> Token {
-        match role {
-            Role::Administrator => self.config.token.clone(),
-            Role::Client => self.config.token.for_clients(),
-        }
-    }
-
-    fn client(&self, role: Role) -> Result<&Client, Error> {
-        let cell = &self.clients[usize::from(role == Role::Administrator)];
-        if let Some(client) = cell.get() {
-            return Ok(client);
+    /// The token must be one of this cluster.
+    fn client(&self, token: &Token) -> Result<Client, Error> {
+        let key = (token.matches(&self.config.token), token.id());
+        if let Some(client) = self.clients.lock().get(&key) {
+            return Ok(client.clone());
         }
         // Without mappings, a preview fetches only its own bytes and keeps no block in memory.
         let config = Config {
+            interface: "http",
             local: Local::Never,
             wait_timeout: Some(WAIT_TIMEOUT),
             on_wait: Some(Calls::observer()),
             connections_max: CALLS_MAX,
             ..Config::without_leases()
         };
-        let client =
-            Client::connect(Endpoint { master: self.config.master.clone(), token: self.token_of(role) }, config)?;
-        Ok(cell.get_or_init(|| client))
+        let client = Client::connect(Endpoint { master: self.config.master.clone(), token: token.clone() }, config)?;
+        Ok(self.clients.lock().get_or_insert(key, || client).clone())
     }
 
     /// Runs a blocking call of the client on a thread.
-    async fn run<T: Send + 'static>(self: Arc<Self>, role: Role, call: Call<T>) -> Reply<T> {
-        let (calls, api) = (&self.calls[usize::from(role == Role::Administrator)], Arc::clone(&self));
-        let called = calls.run(move || call(api.client(role)?)).await;
+    async fn run<T: Send + 'static>(self: Arc<Self>, token: Token, call: Call<T>) -> Reply<T> {
+        let (calls, api) = (&self.calls[usize::from(token.matches(&self.config.token))], Arc::clone(&self));
+        let called = calls.run(move || call(&api.client(&token)?)).await;
         let stopped = || ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
         Ok(called.ok_or_else(stopped)??)
     }

@@ -1,13 +1,12 @@
 //! The route that signs a browser in.
 
 use super::error::ApiError;
-use super::extract::Body;
+use super::extract::{Body, Caller};
 use super::{Api, Reply, Routes};
 use crate::ticket::{self, Purpose};
 use axum::Json;
 use axum::extract::State;
-use citius_client::{Status, Token};
-use citius_wire::Role;
+use citius_client::{Status, Token, UserRole};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -23,7 +22,7 @@ pub(super) fn routes() -> Routes {
 struct Credential {
     /// The code in a link of `citius local` or `citius ui`. It works once.
     code: Option<String>,
-    /// The content of the file `token` or `client-token` in the home of the master.
+    /// The token of a user, or the content of the file `token` or `client-token` in the home of the master.
     token: Option<String>,
 }
 
@@ -32,7 +31,7 @@ struct Credential {
 struct Session {
     /// Send it as `Authorization: Bearer TOKEN`.
     token: String,
-    /// `administrator` or `client`.
+    /// The role of its user, or `client` for the client token.
     role: String,
     /// Its end, in milliseconds since 1970.
     expires_ms: u64,
@@ -43,22 +42,28 @@ struct Session {
     responses((status = OK, body = Session)))]
 async fn create_session(State(api): State<Arc<Api>>, Body(credential): Body<Credential>) -> Reply<Json<Session>> {
     let now_ms = crate::now_ms();
-    let role = match (credential.code, credential.token) {
+    let wrong = "this is no valid token of the cluster: one is in the file `token` in the home of the master";
+    let token = match (credential.code, credential.token) {
         (Some(code), None) => {
             ticket::verify(&api.config.token, Purpose::SignIn(&api.config.http_address), &code, now_ms)
                 .filter(|ticket| api.used_codes.lock().redeem(ticket, now_ms))
-                .map(|ticket| ticket.role)
+                .map(|ticket| ticket.token)
                 .ok_or("this link was already used or has expired: run `citius ui` to get a new one")
         }
-        (None, Some(token)) => Token::from_hex(&token)
-            .and_then(|token| api.config.token.role_of(&token))
-            .ok_or("this is not the token of the cluster: it is in the file `token` in the home of the master"),
+        (None, Some(token)) => {
+            Token::from_hex(&token).filter(|token| api.config.token.role_of(token).is_some()).ok_or(wrong)
+        }
         _ => return Err(ApiError::invalid("send either a code or a token")),
     };
-    let role = role.map_err(|message| ApiError::new(Status::Unauthenticated, message))?;
+    let token = token.map_err(|message| ApiError::new(Status::Unauthenticated, message))?;
+    let caller = Caller { api, token, expires_ms: now_ms };
+    let role = match caller.role().await {
+        Err(error) if error.is_unauthenticated() => return Err(ApiError::new(Status::Unauthenticated, wrong)),
+        role => role?,
+    };
     Ok(Json(Session {
-        token: ticket::issue(&api.token_of(role), Purpose::Session, now_ms)?,
-        role: if role == Role::Administrator { "administrator" } else { "client" }.to_owned(),
+        token: ticket::issue(&caller.token, Purpose::Session, now_ms)?,
+        role: role.map_or("client", UserRole::name).to_owned(),
         expires_ms: now_ms + Purpose::Session.lifetime_ms(),
     }))
 }

@@ -12,14 +12,21 @@ const BATCH_CHANGES_MAX: usize = 256;
 
 /// Changes modes.
 pub(crate) fn chmod(client: &Client, global: &GlobalArgs, args: &ChmodArgs) -> Result<(), CliError> {
-    let change =
-        |info: &FileInfo| Attributes { mode: Some(args.mode.apply(mode_of(info), info.kind)), ..Attributes::default() };
-    change_all(client, global, &args.targets, change)
+    change_all(client, global, &args.targets, |path, info| {
+        let has_own = info.attributes.as_ref().is_some_and(|attributes| attributes.mode.is_some());
+        let is_absolute = args.mode.apply(0, info.kind) == args.mode.apply(0o7777, info.kind);
+        let before = if has_own || is_absolute { mode_of(info) } else { client.permissions(path)?.mode() };
+        Ok(setting(path, Attributes { mode: Some(args.mode.apply(before, info.kind)), ..Attributes::default() }))
+    })
 }
 
 /// Changes owners and groups.
 pub(crate) fn chown(client: &Client, global: &GlobalArgs, args: &ChownArgs) -> Result<(), CliError> {
-    change_all(client, global, &args.targets, |_| args.owner.clone())
+    change_all(client, global, &args.targets, |path, _| Ok(setting(path, args.owner.clone())))
+}
+
+fn setting(path: &str, attributes: Attributes) -> Operation {
+    Operation::SetAttributes { path: path.to_owned(), attributes: Box::new(attributes) }
 }
 
 /// Creates empty files, and sets the times of paths that exist. It never changes content.
@@ -48,11 +55,12 @@ pub(crate) fn touch(client: &Client, global: &GlobalArgs, args: &TouchArgs) -> R
     })
 }
 
-fn change_all(
+/// Sends the operation that `change` returns for each target.
+pub(super) fn change_all(
     client: &Client,
     global: &GlobalArgs,
     targets: &Targets,
-    change: impl Fn(&FileInfo) -> Attributes,
+    change: impl Fn(&str, &FileInfo) -> Result<Operation, CliError>,
 ) -> Result<(), CliError> {
     let send = |batch: &mut Vec<Operation>| {
         let results = client.batch(std::mem::take(batch));
@@ -60,12 +68,11 @@ fn change_all(
     };
     super::for_each(&expand(client, global, &targets.paths, Matches::for_command(targets.recursive))?, |path| {
         if !targets.recursive {
-            return Ok(client.set_attributes(path, change(&client.stat(path)?))?);
+            return send(&mut vec![change(path, &client.stat(path)?)?]);
         }
         let mut batch = Vec::new();
         let visited = visit_all(Walk::new(client, path)?, global, |entry| {
-            batch
-                .push(Operation::SetAttributes { path: entry.path.clone(), attributes: Box::new(change(&entry.info)) });
+            batch.push(change(&entry.path, &entry.info)?);
             if batch.len() < BATCH_CHANGES_MAX { Ok(()) } else { send(&mut batch) }
         });
         send(&mut batch).and(visited)

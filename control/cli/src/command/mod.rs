@@ -1,5 +1,6 @@
 //! The commands that use a running cluster. Each connects, does one thing, and prints the result.
 
+mod acl;
 mod attributes;
 mod backup;
 mod bench;
@@ -34,6 +35,7 @@ mod tree;
 mod ttl;
 mod ui;
 mod url;
+mod users;
 mod workers;
 
 use crate::args::{Cli, Command, MountCommand};
@@ -111,6 +113,11 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         Command::Touch(args) => attributes::touch(&client, global, args),
         Command::Chmod(args) => attributes::chmod(&client, global, args),
         Command::Chown(args) => attributes::chown(&client, global, args),
+        Command::Getfacl(args) => acl::getfacl(&client, global, args),
+        Command::Setfacl(args) => acl::setfacl(&client, global, args),
+        Command::User(command) => users::user(&client, global, command),
+        Command::Token(command) => users::token(&client, global, command),
+        Command::Whoami => users::whoami(&client, global),
         Command::Persist(args) => persist::run(&client, global, args),
         Command::Find(args) => tree::find(&client, global, args),
         Command::Du(args) => tree::du(&client, global, args),

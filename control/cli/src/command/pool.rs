@@ -147,6 +147,7 @@ mod tests {
     use std::time::Duration;
 
     const QUIET: GlobalArgs = GlobalArgs {
+        act_for: None,
         tls: citius_client::TlsMode::Auto,
         home: None,
         master: None,

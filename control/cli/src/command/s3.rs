@@ -19,7 +19,7 @@ struct ListedKey {
 
 pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &S3Command) -> Result<(), CliError> {
     match command {
-        S3Command::Env { key } => print_environment(client, global, key.as_deref().unwrap_or(KEY_DEFAULT)),
+        S3Command::Env { key } => print_environment(client, global, key.as_deref()),
         S3Command::Key(KeyCommand::Add { name, administrator }) => {
             let key = citius_s3::new_key(name.clone(), *administrator)?;
             change(client, ObjectChange::AddKey(key.clone()))?;
@@ -43,11 +43,8 @@ fn change(client: &Client, change: ObjectChange) -> Result<(), citius_client::Er
     wait(client.as_async().change_objects(change))?
 }
 
-fn print_environment(client: &Client, global: &GlobalArgs, name: &str) -> Result<(), CliError> {
-    let served = client.cluster()?.interfaces.into_iter().filter(|it| it.interface == Interface::S3);
-    let own = format!("//{}:", crate::serve::host_name());
-    let url = served.flat_map(|it| it.urls).min_by_key(|url| !url.contains(&own));
-    let url = url.ok_or_else(|| CliError::unavailable("no worker serves S3: start one with --s3-listen HOST:PORT"))?;
+/// The key of this name; the default one is made at its first use.
+fn named_key(client: &Client, name: &str) -> Result<AccessKey, CliError> {
     if name == KEY_DEFAULT
         && let Err(error) = change(client, ObjectChange::AddKey(citius_s3::new_key(name.to_owned(), false)?))
         && error.status() != Status::AlreadyExists
@@ -55,8 +52,16 @@ fn print_environment(client: &Client, global: &GlobalArgs, name: &str) -> Result
         return Err(error.into());
     }
     let key = wait(client.as_async().access_keys())??.into_iter().find(|key| key.name == name);
-    let key =
-        key.ok_or_else(|| CliError::not_found(format!("no key is named {name:?}: make it with `citius s3 key add`")))?;
+    key.ok_or_else(|| CliError::not_found(format!("no key is named {name:?}: make it with `citius s3 key add`")))
+}
+
+fn print_environment(client: &Client, global: &GlobalArgs, name: Option<&str>) -> Result<(), CliError> {
+    let served = client.cluster()?.interfaces.into_iter().filter(|it| it.interface == Interface::S3);
+    let own = format!("//{}:", crate::serve::host_name());
+    let url = served.flat_map(|it| it.urls).min_by_key(|url| !url.contains(&own));
+    let url = url.ok_or_else(|| CliError::unavailable("no worker serves S3: start one with --s3-listen HOST:PORT"))?;
+    let own_key = citius_s3::key_of_user(&client.endpoint().token).filter(|_| name.is_none());
+    let key = own_key.map_or_else(|| named_key(client, name.unwrap_or(KEY_DEFAULT)), Ok)?;
     let mut variables = vec![
         ("AWS_ENDPOINT_URL", url.as_str()),
         ("AWS_REGION", citius_s3::REGION),

@@ -86,6 +86,8 @@ fn paths_of(command: &mut Command) -> &mut [String] {
         Command::Touch(args) => &mut args.paths,
         Command::Chmod(args) => &mut args.targets.paths,
         Command::Chown(args) => &mut args.targets.paths,
+        Command::Getfacl(args) => &mut args.paths,
+        Command::Setfacl(args) => &mut args.targets.paths,
         Command::Persist(args) => &mut args.paths,
         Command::Stat(args) => &mut args.paths,
         Command::Find(args) => &mut args.paths,

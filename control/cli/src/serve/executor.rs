@@ -16,6 +16,7 @@ pub(super) fn start(
     flags: &WorkerFlags,
     master: &str,
     token: &Token,
+    token_file: Option<&std::path::Path>,
 ) -> Result<(Executor, PinLoader), CliError> {
     let endpoint = Endpoint { master: master.to_owned(), token: token.clone() };
     let pins = PinLoader::start(worker.pins(), endpoint.clone())?;
@@ -23,7 +24,7 @@ pub(super) fn start(
         endpoint,
         worker: WorkerId(home.worker_id()?),
         abilities: flags.runners.iter().map(|runner| runner.name.clone()).collect(),
-        recompute: Some(super::runners::handler(home, flags)?),
+        recompute: Some(super::runners::handler(home, flags, token_file)?),
     })?;
     Ok((executor, pins))
 }

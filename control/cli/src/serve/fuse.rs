@@ -171,6 +171,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--home", global.home.clone().map(Into::into)),
         ("--master", global.master.clone().map(Into::into)),
         ("--token-file", global.token_file.clone().map(Into::into)),
+        ("--act-for", global.act_for.clone().map(Into::into)),
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
         ("--write-type", Some(WriteType::from(args.write_type).name().into())),
@@ -209,6 +210,7 @@ async fn start_in_background(dir: &Path, args: &FuseArgs, arguments: &[OsString]
 async fn connect(global: &GlobalArgs, config: Config) -> Result<AsyncClient, CliError> {
     let (timeout, on_wait) = (global.timeout, Some(WaitObserver::reporting(|line| tracing::warn!("{line}"))));
     let transfer_timeout = if global.has_timeout { timeout } else { config.transfer_timeout };
+    let config = Config { acts_for: global.act_for.clone(), interface: "mount", ..config };
     Ok(AsyncClient::connect(crate::endpoint(global)?, Config { timeout, transfer_timeout, on_wait, ..config }).await?)
 }
 

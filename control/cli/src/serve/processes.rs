@@ -71,7 +71,7 @@ pub(crate) fn run_local(
         .await?;
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
-        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token)?;
+        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token, None)?;
         let s3 = s3::start(s3, Endpoint { master: endpoint.clone(), token: token.clone() }).await?;
         let mut mount = match &args.fuse {
             Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint, dir).await?),
@@ -182,7 +182,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         )
         .await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
-        let executor = executor::start(&home, &worker, &args.worker, &master, &token)?;
+        let executor = executor::start(&home, &worker, &args.worker, &master, &token, global.token_file.as_deref())?;
         let s3 = s3::start(s3, Endpoint { master: master.clone(), token: token.clone() }).await?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
@@ -277,6 +277,11 @@ async fn start_master(
     config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
     config.hosts = listen.http_host.iter().cloned().chain([host_name()]).collect();
     config.tls = tls.acceptor(listen.http_host.iter().cloned(), config.advertise.as_deref());
+    let audit = listen.audit_log.clone().unwrap_or_else(|| home.state().join("audit.jsonl"));
+    let unwritable =
+        |error| CliError::failure(format!("cannot write {}: {error}; choose another --audit-log", audit.display()));
+    config.audit = Some(citius_control::AuditLog::open(audit.clone(), listen.audit_opens).map_err(unwritable)?.into());
+    show_default(&mut settings, "audit-log", &audit.display());
     show_default(&mut settings, "home", &home.dir().display());
     show_default(&mut settings, "http-listen", &http);
     show_default(&mut settings, "backlog-limit", &human_bytes(config.backlog_bytes_max));

@@ -225,7 +225,12 @@ fn invalid_frames_close_only_their_connection() {
         // A valid frame, but a shard does not support its kind.
         send_on(admitted(), ClosedBy::Client, &batch);
         let mut hello = Vec::new();
-        Encoder::default().request(&mut hello, 1, &Hello { nonce: [1; 32], client, user: String::new(), target }, 0);
+        Encoder::default().request(
+            &mut hello,
+            1,
+            &Hello { nonce: [1; 32], client, user: String::new(), target, login: Default::default() },
+            0,
+        );
         for cut in [1, 31, 32, hello.len() - 1, hello.len()] {
             send_on(connect(&address), ClosedBy::Client, &hello[..cut]);
         }

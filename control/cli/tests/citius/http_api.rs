@@ -26,7 +26,7 @@ impl Api {
             .with_token(&std::fs::read_to_string(process.home.join("token")).unwrap())
     }
 
-    fn with_token(&self, token: &str) -> Self {
+    pub(crate) fn with_token(&self, token: &str) -> Self {
         self.anonymous().with(&format!("Authorization: Bearer {}", token.trim()))
     }
 
@@ -55,6 +55,10 @@ impl Api {
         let body = bytes.split_off(bytes.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
         let head = String::from_utf8(bytes).unwrap();
         Response { code: head[9..12].parse().unwrap(), head, body }
+    }
+
+    pub(crate) fn code_of(&self, request: &str) -> u16 {
+        self.send(request, b"").code
     }
 
     /// Sends JSON, checks the status, and returns the JSON of the response.

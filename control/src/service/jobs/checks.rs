@@ -80,6 +80,7 @@ impl Service {
     /// Prepares an operation for which [`locks_paths`] holds; `None` if there is nothing to do.
     pub(crate) async fn prepare_job_operation(
         &self,
+        principal: &crate::service::Principal,
         operation: &JobOperation,
         path: &NamespacePath,
     ) -> Result<Option<Change>, Failure> {
@@ -90,6 +91,7 @@ impl Service {
                         return Err(not_found(path));
                     }
                     self.check_ttl_action(&[path.to_string()], ttl.action)?;
+                    self.log_ttl_owner(principal, path, *ttl).await?;
                 }
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }

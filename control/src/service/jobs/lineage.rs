@@ -9,9 +9,9 @@ use citius_wire::{Failure, FileKey, LineageId, LineageOperation, LineageSpec, Na
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::service::Service;
 use crate::service::namespace::resolve::{MemoryFile, PathEntry};
-use crate::state::{Change, LineageChange};
+use crate::service::{Principal, Service};
+use crate::state::{AccessChange, Change, LineageChange};
 
 /// How often due runs and checkpoints are looked for.
 const ADVANCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,19 +27,28 @@ pub(crate) struct OutputReaders {
 }
 
 impl Service {
-    pub(crate) fn read_lineage(&self, operation: &LineageOperation) -> Result<Outcome, Failure> {
+    /// With an `owner`, a list has only the records of that user.
+    pub(crate) fn read_lineage(&self, owner: Option<&str>, operation: &LineageOperation) -> Result<Outcome, Failure> {
         let now_ms = self.now_ms();
         self.state(|state| match operation {
             LineageOperation::Get(id) => Ok(Outcome::Lineage(vec![state.lineage_info(*id, now_ms)?])),
-            LineageOperation::List(after) => Ok(Outcome::Lineage(state.lineage_page(*after, now_ms))),
+            LineageOperation::List(after) => Ok(Outcome::Lineage(state.lineage_page(owner, *after, now_ms))),
             _ => unreachable!("the batch executes changes elsewhere"),
         })
     }
 
-    pub(crate) async fn prepare_lineage(&self, operation: &LineageOperation) -> Result<Change, Failure> {
+    pub(crate) async fn prepare_lineage(
+        &self,
+        principal: &Principal,
+        operation: &LineageOperation,
+    ) -> Result<Change, Failure> {
         let change = match operation.clone() {
             LineageOperation::Create(spec) => {
                 self.check_new_record(&spec.normalized()?).await?;
+                // Superusers too: the home of a worker has the token of the cluster.
+                if principal.user.role != citius_wire::UserRole::Administrator {
+                    return Ok(AccessChange::CreateLineage(principal.user.name.clone(), spec).into());
+                }
                 LineageChange::Create(spec)
             }
             LineageOperation::Remove(id) => LineageChange::Remove(id),

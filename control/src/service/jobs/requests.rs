@@ -13,8 +13,8 @@ use tokio::sync::{Notify, RwLock};
 use tokio::time::Instant;
 
 use super::task_board::TaskBoard;
-use crate::service::Service;
-use crate::state::{Caller, JobChange, State};
+use crate::service::{Principal, Service};
+use crate::state::{AccessChange, Caller, JobChange, State};
 
 /// The longest time that a request waits.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -37,6 +37,7 @@ impl Service {
     /// Executes an operation that locks no path. The others are prepared in `checks`.
     pub(crate) async fn execute_job_operation(
         &self,
+        principal: &Principal,
         caller: Caller,
         operation: JobOperation,
     ) -> Result<Outcome, Failure> {
@@ -53,7 +54,11 @@ impl Service {
                 if mounts() != checked_mounts {
                     return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
                 }
-                return log(JobChange::Submit(*spec)).await;
+                let change = match principal.restricted_name() {
+                    Some(owner) => AccessChange::SubmitJob(owner.to_owned(), *spec).into(),
+                    None => JobChange::Submit(*spec).into(),
+                };
+                return self.outcome(self.propose(Some(caller), change).await?);
             }
             JobOperation::Cancel(job) => return log(JobChange::Cancel(job)).await,
             JobOperation::Split(task, share) => return log(JobChange::Split(task, share)).await,
@@ -75,10 +80,13 @@ impl Service {
                 let wait = Duration::from_millis(wait_ms.into()).min(WAIT_MAX);
                 JobOutcome::Job(Box::new(self.wait_for_job(job, wait).await?))
             }
-            JobOperation::List(before) => JobOutcome::Jobs(self.jobs_before(before)),
+            JobOperation::List(before) => JobOutcome::Jobs(self.jobs_before(principal, before)),
             JobOperation::ListTtls(after) => {
                 let after = after.as_deref().map(NamespacePath::parse).transpose()?;
-                JobOutcome::Ttls(self.state(|state| state.ttls(after.as_ref()).take(PAGE_TTLS_MAX).collect()))
+                JobOutcome::Ttls(self.state(|state| {
+                    let check = |path: &str| state.check_rights(&principal.user, &NamespacePath::parse(path)?, 0);
+                    state.ttls(after.as_ref()).filter(|ttl| check(&ttl.path).is_ok()).take(PAGE_TTLS_MAX).collect()
+                }))
             }
             JobOperation::SetTtl(..) | JobOperation::DeleteMoved(_) | JobOperation::DeleteExpired(_) => {
                 unreachable!("the batch executes it with its paths locked")
@@ -122,10 +130,11 @@ impl Service {
         })
     }
 
-    fn jobs_before(&self, before: JobId) -> Vec<JobInfo> {
+    fn jobs_before(&self, principal: &Principal, before: JobId) -> Vec<JobInfo> {
         self.with_board(|board, state, _| {
+            let all = state.ended_jobs().chain(state.active_jobs());
             let mut jobs: Vec<_> =
-                state.ended_jobs().chain(state.active_jobs()).filter(|job| job.id < before).collect();
+                all.filter(|job| job.id < before && principal.can_manage(state.job_owner(job.id))).collect();
             jobs.sort_unstable_by_key(|job| job.id);
             let brief = |job| {
                 let info = board.info(state, job);

@@ -59,7 +59,7 @@ impl TaskBoard {
             .filter(|(job, _)| may_start(job))
             .min_by_key(|(job, _)| job.attempts().count())?;
         self.offers.insert((task.id, task.spec.retries), (worker, now_ms + OFFER_MS));
-        Some(TaskOffer { id: task.id, job: job.spec.clone() })
+        Some(TaskOffer { owner: state.job_owner(job.id).map(str::to_owned), id: task.id, job: job.spec.clone() })
     }
 
     pub(crate) fn record(&mut self, client: ClientId, tally: Tally, now_ms: u64) {

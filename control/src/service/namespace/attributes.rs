@@ -1,10 +1,10 @@
 //! Owner, mode and times: setting them, and adding them to the replies of `stat`, `open` and listings.
 
-use citius_wire::{Attributes, Failure, FileInfo, NamespacePath, Outcome};
+use citius_wire::{Attributes, ExtendedChange, Failure, FileInfo, NamespacePath, Outcome, Status};
 
 use super::resolve::PathEntry;
 use crate::service::Service;
-use crate::state::{Change, State};
+use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX, State};
 
 impl Service {
     /// Prepares a change of attributes. The path must exist or be written right now: Spark sets the mode of its event log
@@ -26,10 +26,28 @@ impl Service {
         Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
     }
 
+    pub(super) async fn prepare_set_extended(
+        &self,
+        path: &NamespacePath,
+        change: &ExtendedChange,
+    ) -> Result<Change, Failure> {
+        if change.name.starts_with(RESERVED_ATTRIBUTE_PREFIX) {
+            let message = format!(
+                "names that begin with {RESERVED_ATTRIBUTE_PREFIX} are reserved: set ACLs with `citius setfacl`"
+            );
+            return Err(Failure::new(Status::PermissionDenied, message));
+        }
+        let resolved = self.resolve_existing_or_written(path).await?;
+        Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: Box::new(change.clone()) })
+    }
+
     pub(super) fn extended_attributes(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
         self.state(|state| {
             let found = state.resolve(path)?;
-            Ok(Outcome::ExtendedAttributes(state.extended_attributes(found.mount.id, found.store_path).to_vec()))
+            let all = state.extended_attributes(found.mount.id, found.store_path).iter();
+            Ok(Outcome::ExtendedAttributes(
+                all.filter(|(name, _)| !name.starts_with(RESERVED_ATTRIBUTE_PREFIX)).cloned().collect(),
+            ))
         })
     }
 

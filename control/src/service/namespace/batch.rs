@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use citius_wire::{
-    Batch, BatchReply, ClientId, Failure, NamespacePath, ObjectOperation, Operation, Outcome, Serial, Status,
+    AccessOperation, Batch, BatchReply, Failure, NamespacePath, ObjectOperation, Operation, Outcome, Serial, Status,
 };
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
@@ -20,7 +20,7 @@ use super::batch_cache::BatchCache;
 use super::join::join_bounded;
 use super::locks::{LockRequest, LockScope, ancestors};
 use crate::service::jobs::checks;
-use crate::service::{FaultPoint, Service};
+use crate::service::{FaultPoint, Principal, Service};
 use crate::state::{Caller, Change, Command, IntentId, Reply};
 
 /// Largest number of operations in a group.
@@ -48,7 +48,8 @@ enum Class {
 }
 
 /// An operation of a batch.
-struct Item {
+struct Item<'a> {
+    principal: &'a Principal,
     caller: Caller,
     operation: Operation,
     /// The paths that it must lock, or the failure if a path is invalid.
@@ -76,6 +77,7 @@ impl Class {
             Operation::Job(operation) if checks::locks_paths(operation) => Self::Name,
             Operation::Job(_) => Self::Job,
             Operation::Object(operation) if operation.changed_path().is_some() => Self::Name,
+            Operation::Access(it) if matches!(**it, AccessOperation::ChangeAcl(..)) => Self::Name,
             other if other.is_mutation() => Self::File,
             _ => Self::Read,
         }
@@ -84,7 +86,13 @@ impl Class {
 
 impl Service {
     /// Executes a batch. Each operation has its own result.
-    pub(crate) async fn batch(self: &Arc<Self>, client: ClientId, batch: Batch) -> Result<BatchReply, Failure> {
+    pub(crate) async fn batch(
+        self: &Arc<Self>,
+        principal: &Principal,
+        mut batch: Batch,
+    ) -> Result<BatchReply, Failure> {
+        let client = principal.client;
+        batch.operations.iter_mut().for_each(|operation| principal.translate(operation));
         // `Cluster` is answered also without a lease, from the last known state: its warnings say what is wrong.
         if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
             self.check_read_lease()?;
@@ -95,12 +103,14 @@ impl Service {
         let serials = first.checked_add(count as u64).map(|end| first..end);
         let overflow = || Failure::new(Status::InvalidArgument, "the serial numbers of the batch overflow");
         let serials = serials.ok_or_else(overflow)?;
-        let created = self.create_many(Caller { client, serial: batch.first }, &batch.operations).await;
+        let created =
+            self.create_many(&principal.user, Caller { client, serial: batch.first }, &batch.operations).await;
         let mut results = created.unwrap_or_else(|| Vec::with_capacity(count));
         let mut items = serials
             .zip(batch.operations)
             .skip(results.len())
             .map(|(serial, operation)| Item {
+                principal,
                 caller: Caller { client, serial: Serial(serial) },
                 lock_requests: lock_requests_of(&operation),
                 operation,
@@ -124,20 +134,39 @@ impl Service {
         Ok(BatchReply { results })
     }
 
-    async fn execute_group(self: &Arc<Self>, class: Class, group: Vec<Item>) -> Outcomes {
+    async fn execute_group(self: &Arc<Self>, class: Class, group: Vec<Item<'_>>) -> Outcomes {
         match class {
             Class::Read => {
-                join_bounded(group.len(), CONCURRENT_MAX, |i| self.read(group[i].caller, &group[i].operation)).await
+                join_bounded(group.len(), CONCURRENT_MAX, |i| {
+                    self.read_as(group[i].principal, group[i].caller, &group[i].operation)
+                })
+                .await
             }
-            Class::Backlog => join_bounded(group.len(), 1, |i| self.change_backlog(&group[i].operation)).await,
+            Class::Backlog => {
+                let mut results = Vec::new();
+                for Item { principal, operation, .. } in &group {
+                    results.push(
+                        async {
+                            self.authorize(principal, operation).await?;
+                            self.change_backlog(operation).await
+                        }
+                        .await,
+                    );
+                }
+                results
+            }
             Class::Publication => {
                 join_bounded(group.len(), group.len(), |i| self.change_backlog(&group[i].operation)).await
             }
             Class::Job => {
                 let mut results = Vec::new();
                 for item in group {
+                    let allowed = self.authorize(item.principal, &item.operation).await;
                     let Operation::Job(operation) = item.operation else { unreachable!("it has this class") };
-                    results.push(Box::pin(self.execute_job_operation(item.caller, *operation)).await);
+                    results.push(match allowed {
+                        Ok(()) => Box::pin(self.execute_job_operation(item.principal, item.caller, *operation)).await,
+                        Err(refusal) => Err(refusal),
+                    });
                 }
                 results
             }
@@ -154,7 +183,7 @@ impl Service {
     }
 
     /// As [`Service::execute_changes`], and ends the TTLs of paths that have vanished before or through the changes.
-    async fn execute_name_changes(self: &Arc<Self>, group: Vec<Item>) -> Outcomes {
+    async fn execute_name_changes(self: &Arc<Self>, group: Vec<Item<'_>>) -> Outcomes {
         let created = group.iter().filter_map(|item| match item.operation {
             Operation::Create { .. } | Operation::Mkdir { .. } | Operation::Rename { .. } => {
                 item.lock_requests.as_ref().ok()?.last()
@@ -185,7 +214,7 @@ impl Service {
     }
 
     /// Locks the paths, prepares and logs the changes, carries out their intents, and returns the results.
-    async fn execute_changes(self: &Arc<Self>, group: &[Item]) -> Outcomes {
+    async fn execute_changes(self: &Arc<Self>, group: &[Item<'_>]) -> Outcomes {
         let lock_requests: Vec<&LockRequest> =
             group.iter().filter_map(|item| item.lock_requests.as_ref().ok()).flatten().collect();
         let guard = match (self.namespace.locks.lock_if_free(&lock_requests), group) {
@@ -243,7 +272,7 @@ impl Service {
     }
 
     /// Splits a group that needs a path that is locked, so that only the operations that need it wait.
-    fn execute_halves<'a>(self: &'a Arc<Self>, group: &'a [Item]) -> BoxFuture<'a, Outcomes> {
+    fn execute_halves<'a>(self: &'a Arc<Self>, group: &'a [Item<'_>]) -> BoxFuture<'a, Outcomes> {
         let (first, second) = group.split_at(group.len() / 2);
         Box::pin(async move {
             let (mut results, rest) = futures::join!(self.execute_changes(first), self.execute_changes(second));
@@ -256,14 +285,16 @@ impl Service {
     /// gets the recorded reply of its first attempt.
     async fn prepare_or_replay(
         &self,
-        item: &Item,
+        item: &Item<'_>,
         batch_cache: &BatchCache,
     ) -> Result<Change, Result<Outcome, Failure>> {
         let recorded = self.state(|state| match state.answer(item.caller) {
             Ok(Some(Ok(reply))) => Some(Ok(reply.clone())),
             Ok(Some(Err(failure))) => Some(Err(failure.clone())),
             Ok(None) => match (&item.operation, item.lock_requests.as_deref()) {
-                (Operation::Identify(_), Ok([request])) => {
+                (Operation::Identify(_), Ok([request]))
+                    if state.check_rights(&item.principal.user, &request.path, 0).is_ok() =>
+                {
                     state.stable_id(&request.path).map(Reply::Identified).map(Ok)
                 }
                 _ => None,
@@ -286,8 +317,10 @@ impl Service {
     }
 
     /// Prepares an operation for the log; `None` if there is nothing to do.
-    async fn prepare(&self, item: &Item, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
+    async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
         let lock_requests = item.lock_requests.as_ref().map_err(Failure::clone)?;
+        let Item { principal, .. } = *item;
+        self.authorize(principal, &item.operation).await?;
         let prepared = match &item.operation {
             Operation::Create { path: _, overwrite, parents, write_type, block_bytes } => {
                 let options = crate::service::write::writing::CreateOptions {
@@ -296,10 +329,12 @@ impl Service {
                     write_type: *write_type,
                     block_bytes: *block_bytes,
                 };
-                self.prepare_create(&lock_requests[0].path, options, batch_cache).await
+                self.prepare_create(&principal.user, &lock_requests[0].path, options, batch_cache).await
             }
             Operation::Mkdir { path: _, parents } => {
-                let Some(mkdir) = self.prepare_mkdir(&lock_requests[0].path, *parents, batch_cache).await? else {
+                let Some(mkdir) =
+                    self.prepare_mkdir(&principal.user, &lock_requests[0].path, *parents, batch_cache).await?
+                else {
                     return Ok(None);
                 };
                 Ok(mkdir)
@@ -314,10 +349,8 @@ impl Service {
             Operation::SetAttributes { path: _, attributes } => {
                 self.prepare_set_attributes(&lock_requests[0].path, attributes).await
             }
-            Operation::SetExtendedAttribute(change) => {
-                let resolved = self.resolve_existing_or_written(&lock_requests[0].path).await?;
-                Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: change.clone() })
-            }
+            Operation::SetExtendedAttribute(change) => self.prepare_set_extended(&lock_requests[0].path, change).await,
+            Operation::Access(operation) => Box::pin(self.prepare_access(principal, operation)).await,
             Operation::Identify(path) => {
                 self.resolve_existing_or_written(&lock_requests[0].path).await.map(|_| Change::Identify(path.clone()))
             }
@@ -329,9 +362,9 @@ impl Service {
                 self.prepare_set_quota(&lock_requests[0].path, *quota_bytes).await
             }
             Operation::Job(operation) => {
-                return Box::pin(self.prepare_job_operation(operation, &lock_requests[0].path)).await;
+                return Box::pin(self.prepare_job_operation(principal, operation, &lock_requests[0].path)).await;
             }
-            Operation::Lineage(operation) => Box::pin(self.prepare_lineage(operation)).await,
+            Operation::Lineage(operation) => Box::pin(self.prepare_lineage(principal, operation)).await,
             Operation::Object(operation) => Box::pin(self.prepare_object(operation)).await,
             other => self.prepare_file(other),
         }?;
@@ -354,7 +387,7 @@ struct GroupPaths {
 impl GroupPaths {
     /// Adds an operation to the group if its paths are valid and do not conflict with the group, and the group does not
     /// create the directory that the operation needs. Returns whether it was added.
-    fn try_add(&mut self, item: &Item) -> bool {
+    fn try_add(&mut self, item: &Item<'_>) -> bool {
         let Ok(lock_requests) = &item.lock_requests else { return false };
         if !self.created_directories.is_empty()
             && directory_required_by(&item.operation)
@@ -449,6 +482,9 @@ fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> 
                 (_, true) => vec![to],
                 _ => vec![from, to],
             }
+        }
+        Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
+            vec![request(path, LockScope::Name)?]
         }
         Operation::Job(operation) => checks::lock_requests(operation)?,
         Operation::Object(operation) if let Some(path) = operation.changed_path() => {

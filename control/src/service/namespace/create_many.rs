@@ -66,10 +66,14 @@ impl Service {
     /// Executes the first operations of a batch, as far as the shortcut applies, and returns their results.
     pub(crate) async fn create_many(
         &self,
+        user: &citius_wire::User,
         first: Caller,
         operations: &[Operation],
     ) -> Option<Vec<Result<Outcome, Failure>>> {
-        let siblings = Siblings::of(operations)?;
+        // Files that get permissions of their own take the general way.
+        let has_none =
+            |it: &Siblings<'_>| user.is_superuser() && !self.state(|state| state.may_inherit_acl(&it.first_path));
+        let siblings = Siblings::of(operations).filter(has_none)?;
         let mounted = self.local_mount_of(&siblings.directory)?;
         let _guard = self.namespace.locks.try_lock_siblings(&siblings.directory, &siblings.paths)?;
         let create = self.prepare_many(&siblings, &mounted).await?;

@@ -1,7 +1,7 @@
 //! Stats that arrive together, each in a frame of its own. They share one check of the lease and one read lock.
 //! While it is held the state cannot change, so files below one directory also share their walk from the root.
 
-use citius_wire::{Encoder, FrameBuffer, MountId, NamespacePath, SingleStat};
+use citius_wire::{Encoder, FrameBuffer, MountId, NamespacePath, SingleStat, User, UserRole};
 
 use super::reading::found_info;
 use super::resolve::not_found;
@@ -46,12 +46,13 @@ impl Service {
     /// Returns their number.
     pub(crate) fn answer_stats(
         &self,
+        user: &User,
         requests: &mut FrameBuffer,
         replies: &mut Vec<u8>,
         encoder: &mut Encoder,
         now_ms: u64,
     ) -> u64 {
-        if requests.buffered() == 0 || self.check_read_lease().is_err() {
+        if requests.buffered() == 0 || user.role < UserRole::Reader || self.check_read_lease().is_err() {
             return 0;
         }
         let (mut path, mut last_directory) = (NamespacePath::root(), None::<StoreDirectory>);
@@ -63,6 +64,7 @@ impl Service {
                 }
                 if let Some(StoreDirectory { ref prefix, mount, interval, store_path_start }) = last_directory
                     && text.starts_with(prefix)
+                    && (user.is_superuser() || !text.contains(citius_wire::UPLOAD_FILE_PREFIX))
                 {
                     return self.namespace.cache.read_fresh(
                         mount,
@@ -75,6 +77,7 @@ impl Service {
                         },
                     );
                 }
+                state.check_rights(user, &path, 0).ok()?;
                 let resolution = state.resolve(&path).ok()?;
                 match self.cached_info(state, &path, &resolution, now_ms) {
                     Ok((_, info)) => stat.reply(encoder, replies, info?),

@@ -7,20 +7,20 @@ use std::sync::Arc;
 
 use citius_wire::units::BLOCK_BYTES_DEFAULT;
 use citius_wire::{
-    Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation,
-    Origin, Outcome, Persistence, Right, Ring, Status, WriteType,
+    Access, EntryKind, Epoch, Failure, FileInfo, FileKey, MacKey, MountId, NamespacePath, Opened, Operation, Origin,
+    Outcome, Persistence, READ, Right, Ring, Status, UserRole, WriteType,
 };
 
 use super::attributes::add_attributes;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
-use crate::service::Service;
 use crate::service::write::backlog::BacklogScope;
 use crate::service::write::backlog::unpersisted_origin;
+use crate::service::{Principal, Service};
 use crate::state::{Caller, Resolution, State};
 
-/// The user in every capability. Citius has no users of its own yet.
+/// The user in every capability. Workers do not know users: the master has checked the rights.
 pub(crate) const CAPABILITY_USER: &str = "owner";
 /// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
 /// meanwhile.
@@ -30,24 +30,38 @@ type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 
 impl Service {
-    /// Answers a batch into `results` if no operation has to wait. Returns whether it did.
+    /// Answers a batch into `results` if no operation has to wait, and none is refused. Returns whether it did.
     pub(crate) fn try_answer(
         &self,
-        client: ClientId,
+        principal: &Principal,
+        may_open: bool,
         batch: &ArchivedBatch,
         now_ms: u64,
         results: &mut Vec<Result<Outcome, Failure>>,
     ) -> bool {
-        if batch.operations.len() > INLINE_OPERATIONS_MAX || self.check_read_lease().is_err() {
+        let (user, client) = (&*principal.user, principal.client);
+        if batch.operations.len() > INLINE_OPERATIONS_MAX
+            || user.role < UserRole::Reader
+            || self.check_read_lease().is_err()
+        {
             return false;
         }
+        let is_allowed = |path: &str, wanted| self.check_rights(user, path, wanted).is_ok();
+        // Before and after, because a rename may put another file there meanwhile.
+        let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
+            (may_open && is_allowed(path, READ)).then(|| open(self, path, now_ms))?.filter(|_| is_allowed(path, READ))
+        };
         for operation in batch.operations.iter() {
             let result = match operation {
-                ArchivedOperation::Stat { path } => self.try_stat(path.as_str(), now_ms),
-                ArchivedOperation::Open { path, stale } if stale.is_none() => self.try_open(path.as_str(), now_ms),
-                ArchivedOperation::OpenIfCached(path) => Some(self.open_if_cached(path, now_ms)),
+                ArchivedOperation::Stat { path } if is_allowed(path, 0) => self.try_stat(path.as_str(), now_ms),
+                ArchivedOperation::Open { path, stale } if stale.is_none() => open(path, Self::try_open),
+                ArchivedOperation::OpenIfCached(path) => {
+                    open(path, |this, path, now_ms| Some(this.open_if_cached(path, now_ms)))
+                }
                 ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
-                ArchivedOperation::Lease { path, is_listing } => Some(self.grant_lease(client, path, *is_listing)),
+                ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => {
+                    Some(self.grant_lease(client, path, *is_listing))
+                }
                 _ => None,
             };
             match result {
@@ -131,7 +145,12 @@ impl Service {
     }
 
     /// Answers a read-only operation. It may wait for an under-store.
-    pub(crate) async fn read(self: &Arc<Self>, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        principal: &Principal,
+        caller: Caller,
+        operation: &Operation,
+    ) -> Result<Outcome, Failure> {
         let now_ms = self.now_ms();
         match operation {
             Operation::Stat { path } => {
@@ -183,7 +202,8 @@ impl Service {
             Operation::PersistedKey { file } => self.persisted_key(*file),
             Operation::Masters(operation) => Box::pin(self.execute_masters_operation(operation)).await,
             Operation::Workers(operation) => Box::pin(self.operate_workers(operation)).await,
-            Operation::Lineage(operation) => self.read_lineage(operation),
+            Operation::Lineage(operation) => self.read_lineage(principal.restricted_name(), operation),
+            Operation::Access(operation) => Box::pin(self.read_access(principal, operation)).await,
             Operation::Object(operation) => self.read_objects(operation, now_ms),
             Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(growth, now_ms)),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),

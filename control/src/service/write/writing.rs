@@ -5,12 +5,13 @@ use std::sync::Arc;
 use citius_understore::VersionToken;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
-    Access, Created, Epoch, Failure, FileKey, JobOutcome, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
-    Place, Right, Status, WriteType,
+    Access, Created, EntryKind, Epoch, Failure, FileKey, JobOutcome, MacKey, MountId, NamespacePath, Operation, Origin,
+    Outcome, Place, Right, Status, User, WRITE, WriteType,
 };
 
 use super::conditions::check_replaceable;
 use crate::metadata_cache::{Found, FoundFile};
+use crate::service::access::{NewName, Parents};
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
 use crate::service::namespace::reading::CAPABILITY_USER;
 use crate::service::namespace::resolve::{PathEntry, ResolvedPath, parse_store_path, relative_to_mount};
@@ -51,6 +52,7 @@ impl CreateOptions {
 impl Service {
     pub(crate) async fn prepare_create(
         &self,
+        user: &User,
         path: &NamespacePath,
         options: CreateOptions,
         batch_cache: &BatchCache,
@@ -63,7 +65,8 @@ impl Service {
         if options.write_type == WriteType::AsyncThrough {
             self.check_backlog_room(path)?;
         }
-        let (resolved, replaces) = self.resolve_target(path, options.overwrite, options.parents, batch_cache).await?;
+        let (resolved, replaces) =
+            self.resolve_target(user, path, options.overwrite, options.parents, batch_cache).await?;
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
@@ -87,13 +90,16 @@ impl Service {
     /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
     async fn resolve_target(
         &self,
+        user: &User,
         path: &NamespacePath,
         overwrite: bool,
         parents: bool,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
         if let Some(resolved) = self.resolve_in_burst(path) {
-            return resolved.mounted.check_writable(path).map(|()| (resolved, None));
+            resolved.mounted.check_writable(path)?;
+            let new = NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::Exist };
+            return self.claim_name(user, new, batch_cache).await.map(|()| (resolved, None));
         }
         let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
         resolved.mounted.check_writable(path)?;
@@ -109,8 +115,14 @@ impl Service {
                 return Err(Failure::new(Status::IsADirectory, message));
             }
             PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
-            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => self.version_to_replace(&resolved, path).await?,
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
+                self.check_rights(user, path.as_str(), WRITE)?;
+                self.version_to_replace(&resolved, path).await?
+            }
             PathEntry::Missing => {
+                let new =
+                    NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::of(parents) };
+                self.claim_name(user, new, batch_cache).await?;
                 self.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
                 None
             }
@@ -214,9 +226,10 @@ impl Service {
             Reply::Created { file, .. } => self.outcome_of_retried_create(file),
             Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
             Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
+            Reply::Token(id) => Ok(self.issued_token(id)),
             Reply::Identified(id) => Ok(Outcome::Identified(id)),
             Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
-            Reply::Lineage(id) => self.read_lineage(&citius_wire::LineageOperation::Get(id)),
+            Reply::Lineage(id) => self.read_lineage(None, &citius_wire::LineageOperation::Get(id)),
             Reply::Mount(mount) => self.mount_info(mount).map(|info| Outcome::Mount(Box::new(info))),
         }
     }

@@ -28,7 +28,7 @@ fn written(key: FileKey, content: u8) -> RunReport {
 
 /// For random histories: mostly the next step of a record, whose run claims all files as its outputs.
 pub(super) fn any_change(state: &State, number: u8, [input, output]: [&str; 2]) -> Change {
-    let records = state.lineage_page(LineageId(0), 0);
+    let records = state.lineage_page(None, LineageId(0), 0);
     let Some(LineageInfo { id, run, .. }) = records.get(usize::from(number / 16) % records.len().max(1)) else {
         return record(&[input], output);
     };

@@ -20,6 +20,7 @@ mod reference_model;
 mod sessions;
 mod snapshot;
 mod stable_ids;
+mod users;
 mod write;
 
 use super::sessions::Sessions;

@@ -490,6 +490,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::SetQuota { .. } => "SetQuota",
         Change::SetExtendedAttribute { .. } => "SetExtendedAttribute",
         Change::Identify(_) => "Identify",
+        Change::Access(_) => "Access",
         Change::Object(_) => "Object",
         Change::SetLocks(_) => "SetLocks",
         Change::Job(change) if matches!(**change, JobChange::Finish(..)) => "TaskFinish",

@@ -71,7 +71,7 @@ pub(super) fn reply() -> BatchReply {
         JobOutcome::Job(job.clone().into()),
         JobOutcome::Jobs(vec![job]),
         JobOutcome::Ttls(vec![TtlInfo { path: "/a".into(), expires_ms: 9, action: TtlAction::Free }]),
-        JobOutcome::Offer(Some(TaskOffer { id: TASK, job: spec() }.into())),
+        JobOutcome::Offer(Some(TaskOffer { owner: None, id: TASK, job: spec() }.into())),
         JobOutcome::Claimed(task.into()),
         JobOutcome::ShouldStop(true),
     ];

@@ -8,6 +8,7 @@
 mod access;
 mod jobs;
 mod lineage;
+mod users;
 mod workers;
 
 use citius_wire::*;
@@ -179,8 +180,8 @@ fn master_samples(s: &mut Samples) {
         Operation::WaitReason { path: "/a".into() },
     ];
     s.ask("batch.waits", &Batch { first: Serial(1), operations }, &[]);
-    s.ask("batch.workers", &workers::batch(), &[]);
-    s.answer::<Batch>("batch.workers", Ok(workers::reply()), &[]);
+    workers::samples(s);
+    users::samples(s);
     s.ask("batch.lineage", &lineage::batch(), &[]);
     s.answer::<Batch>("batch.lineage", Ok(lineage::reply()), &[]);
     s.ask("list", &List { path: "/data".into(), after: "a b".into(), limit: 10, may_be_cached: false }, &[]);
@@ -308,7 +309,7 @@ fn shard_samples(s: &mut Samples) {
 
 pub(crate) fn hello() -> Hello {
     let nonce = core::array::from_fn(|i| i as u8);
-    Hello { nonce, client: ClientId([0xc1; 16]), user: "ada".into(), target: Target::Shard(2) }
+    Hello { nonce, client: ClientId([0xc1; 16]), user: "ada".into(), target: Target::Shard(2), login: Login::default() }
 }
 
 pub(crate) fn read() -> Read {

@@ -1,9 +1,14 @@
 //! A sample of every operation on workers, and of every outcome.
 
-use super::{member, right};
+use super::{Samples, member, right};
 use citius_wire::*;
 
 const FILE: FileKey = FileKey([3; 16]);
+
+pub(super) fn samples(s: &mut Samples) {
+    s.ask("batch.workers", &batch(), &[]);
+    s.answer::<Batch>("batch.workers", Ok(reply()), &[]);
+}
 
 fn full() -> Failure {
     Failure::new(Status::NoSpace, "full")
@@ -13,7 +18,7 @@ fn journal() -> JournalUsage {
     JournalUsage { unsynced_bytes: 6, failure: Some(full()) }
 }
 
-pub(super) fn batch() -> Batch {
+fn batch() -> Batch {
     use WorkersOperation::*;
     let (worker, incarnation) = (WorkerId(1), Incarnation(5));
     let ended = vec![(FILE, Epoch(9), Ok(())), (FileKey([4; 16]), Epoch(9), Err(full()))];
@@ -27,7 +32,7 @@ pub(super) fn batch() -> Batch {
     Batch { first: Serial(1), operations: operations.map(|it| Operation::Workers(Box::new(it))).into() }
 }
 
-pub(super) fn reply() -> BatchReply {
+fn reply() -> BatchReply {
     let holdings = Holdings {
         files: 4,
         bytes: 5,

@@ -1,8 +1,9 @@
-//! Calls that administer the cluster: pins and quotas, jobs and TTLs, lineage, masters and workers.
+//! Calls that administer the cluster: pins and quotas, jobs and TTLs, lineage, masters, workers and users.
 
 mod cache_rules;
 mod jobs;
 mod lineage;
 mod masters;
 pub(crate) mod meter;
+mod users;
 mod workers;

@@ -89,6 +89,17 @@ impl Client {
         async fn lineage_remove(id: LineageId) -> ();
         async fn lineage_report(id: LineageId, run: u32, report: RunReport) -> ();
 
+        async fn whoami() -> crate::User;
+        async fn users() -> Vec<crate::User>;
+        async fn add_user(user: crate::User) -> ();
+        async fn set_user(user: crate::User) -> ();
+        async fn remove_user(name: &str) -> ();
+        async fn issue_token(user: &str, note: &str, lifetime: Option<Duration>) -> crate::Token;
+        async fn tokens() -> Vec<crate::TokenInfo>;
+        async fn revoke_token(id: crate::TokenId) -> ();
+        async fn permissions(path: &str) -> crate::Permissions;
+        async fn change_acl(path: &str, change: crate::AclChange) -> ();
+
         async fn cluster() -> ClusterInfo;
         async fn masters() -> Vec<MasterInfo>;
         async fn masters_health() -> Vec<MasterHealth>;

@@ -108,8 +108,8 @@ impl AsyncClient {
             .await
     }
 
-    /// Sets owner, group, mode or times of a file or directory, or of a file that is being written. Citius stores and shows
-    /// them, but does not enforce them, and does not change the under-store.
+    /// Sets owner, group, mode or times of a file or directory, or of a file that is being written. The master enforces
+    /// them. The under-store is not changed.
     ///
     /// # Errors
     /// `NotFound`, `ReadOnly`, `InvalidArgument` as [`Attributes::check`], or another status that the master returns.

@@ -37,7 +37,7 @@ class Client:
         """Deletes a file or an empty directory. With `recursive`, also the content of a directory."""
 
     def chmod(self, path: StrPath, mode: int) -> None:
-        """Sets the permission bits, such as 0o640. They are stored and shown, but not enforced."""
+        """Sets the permission bits, such as 0o640. They hold for all users but superusers."""
 
     def chown(self, path: StrPath, owner: str | None = None, group: str | None = None) -> None:
         """Sets the owner, the group, or both, by name."""

@@ -18,17 +18,22 @@ mod settings;
 mod uploads;
 mod writes;
 
+use crate::access::UserClient;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
 use citius_client::{AsyncClient, TrafficMeter};
 use http::StatusCode;
 use s3s::{S3Request, S3Response, S3Result, dto};
+use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 #[derive(Clone)]
 pub(crate) struct Calls {
+    /// With the rights of the request.
     pub(crate) client: AsyncClient,
+    /// With all rights, for the files of parts. They lie in the root of their mount, where no user may touch them.
+    parts: AsyncClient,
     pub(crate) meter: Arc<TrafficMeter>,
     /// The budget of the copied pieces of downloads.
     pieces: Arc<Semaphore>,
@@ -36,7 +41,15 @@ pub(crate) struct Calls {
 
 impl Calls {
     pub(crate) fn new(client: AsyncClient, meter: TrafficMeter) -> Self {
-        Self { client, meter: Arc::new(meter), pieces: Arc::new(Semaphore::new(PIECES_MAX)) }
+        Self { parts: client.clone(), client, meter: Arc::new(meter), pieces: Arc::new(Semaphore::new(PIECES_MAX)) }
+    }
+
+    /// These calls with the rights of the user who has signed a request.
+    fn of<T>(&self, request: &S3Request<T>) -> Cow<'_, Self> {
+        match request.extensions.get::<UserClient>() {
+            Some(UserClient(client)) => Cow::Owned(Self { client: client.clone(), ..self.clone() }),
+            None => Cow::Borrowed(self),
+        }
     }
 }
 
@@ -51,13 +64,13 @@ macro_rules! calls {
         #[async_trait::async_trait]
         impl s3s::S3 for Calls {
             $(async fn $plain(&self, request: S3Request<dto::$plain_input>) -> S3Result<S3Response<dto::$plain_output>> {
-                Ok(S3Response::new(Box::pin(Calls::$plain(self, request.input)).await?))
+                Ok(S3Response::new(Box::pin(Calls::$plain(&self.of(&request), request.input)).await?))
             })*
             $(async fn $full(&self, request: S3Request<dto::$full_input>) -> S3Result<S3Response<dto::$full_output>> {
-                Ok(Box::pin(Calls::$full(self, request)).await?)
+                Ok(Box::pin(Calls::$full(&self.of(&request), request)).await?)
             })*
             $(async fn $off(&self, request: S3Request<dto::$off_input>) -> S3Result<S3Response<dto::$off_output>> {
-                let answer: Result<_> = self.find_bucket(&request.input.bucket).await.and($answer);
+                let answer: Result<_> = self.of(&request).find_bucket(&request.input.bucket).await.and($answer);
                 Ok(S3Response::new(answer?))
             })*
         }

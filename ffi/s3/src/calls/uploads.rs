@@ -109,7 +109,7 @@ impl Calls {
         };
         let ((upload, _), attempt) = (self.open_upload(name, false).await?, new_id()?);
         let options = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
-        let writer = Box::pin(self.client.create(&upload.path_of_part(attempt), options)).await?;
+        let writer = Box::pin(self.parts.create(&upload.path_of_part(attempt), options)).await?;
         Ok((
             upload,
             Part { number, attempt, length: 0, digest: [0; 8], modified_ms: now_ms(), checksum: Vec::new() },
@@ -185,7 +185,7 @@ impl Calls {
         let filled = async {
             let mut hasher = check.map(|(algorithm, _)| (algorithm.start)());
             for part in parts {
-                let file = match self.client.open(&upload.path_of_part(part.attempt)).await {
+                let file = match self.parts.open(&upload.path_of_part(part.attempt)).await {
                     Ok(file) if file.len() == part.length => file,
                     Err(error) if !matches!(error.status(), Status::NotFound | Status::DataLost) => {
                         return Err(error.into());
@@ -260,7 +260,7 @@ impl Calls {
     /// The expiry deletes the files that this misses: replaced parts, and those of requests that have failed.
     async fn delete_parts(&self, upload: &Upload, parts: Vec<Part>) {
         let delete =
-            |part: Part| async move { drop(self.client.delete(&upload.path_of_part(part.attempt), false).await) };
+            |part: Part| async move { drop(self.parts.delete(&upload.path_of_part(part.attempt), false).await) };
         stream::iter(parts).for_each_concurrent(DELETES_IN_FLIGHT_MAX, delete).await;
     }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use citius_understore::Error as StoreError;
-use citius_wire::{Failure, MountId, NamespacePath, Status};
+use citius_wire::{EntryKind, Failure, MountId, NamespacePath, Status, User};
 use futures::{StreamExt, future::join};
 
+use crate::service::access::{NewName, Parents};
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
 use crate::service::namespace::resolve::{Likely, PathEntry, ResolvedPath, not_found, parse_store_path};
 use crate::service::write::conditions::check_replaceable;
@@ -16,6 +17,7 @@ impl Service {
     /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is set.
     pub(crate) async fn prepare_mkdir(
         &self,
+        user: &User,
         path: &NamespacePath,
         parents: bool,
         batch_cache: &BatchCache,
@@ -23,7 +25,8 @@ impl Service {
         let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
         match resolved.entry {
             PathEntry::Missing => {}
-            PathEntry::Directory { is_mount: true, .. } if parents => return Ok(None),
+            // The intent would make it again if it has vanished meanwhile, which only a superuser may do unchecked.
+            PathEntry::Directory { is_mount, .. } if parents && (is_mount || !user.is_superuser()) => return Ok(None),
             PathEntry::Directory { .. } if parents => {}
             PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
                 return Err(Failure::new(Status::AlreadyExists, format!("{path} already exists")));
@@ -34,6 +37,11 @@ impl Service {
         }
         if let Err(refusal) = resolved.mounted.check_writable(path) {
             return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
+        }
+        if matches!(resolved.entry, PathEntry::Missing) {
+            let new =
+                NewName { mounted: &resolved.mounted, path, kind: EntryKind::Directory, parents: Parents::of(parents) };
+            self.claim_name(user, new, batch_cache).await?;
         }
         let action = Action::Mkdir { path: path.as_str().to_owned(), parents };
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use self::table::{LeaseTable, PendingRecall};
 use crate::metadata_cache::{MetadataCache, SyncInterval};
 use crate::service::Service;
-use crate::state::{Change, ConditionChange, Mount, State};
+use crate::state::{AccessChange, Change, ConditionChange, Mount, State};
 
 /// The longest lease, for mounts with a longer sync interval.
 const LEASE_MS_MAX: u64 = 300_000;
@@ -186,6 +186,13 @@ pub(super) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
     paths.any(|path| (path.is_under(directory) || directory.is_under(&path)) && may_be_cached(state, &path))
 }
 
+/// The path, if its rights decide on something that clients may have cached. That includes the mounts below it.
+fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
+    let is_above_leases =
+        |path: &NamespacePath| state.mounts().any(|mount| has_leases(mount) && mount.path.is_under(path));
+    NamespacePath::parse(path).into_iter().filter(|path| may_be_cached(state, path) || is_above_leases(path)).collect()
+}
+
 /// The paths at which a change alters what clients may have cached.
 fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
     let named = |path: &str| NamespacePath::parse(path).into_iter().collect();
@@ -194,7 +201,13 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::MountAdd { path, .. } | Change::MountRemove { path } | Change::MountSet { path, .. } => {
             return named(path);
         }
-        Change::SetAttributes { path, .. } => named(path),
+        Change::SetAttributes { path, .. } => return with_rights_at(state, path),
+        Change::Access(change) => match &**change {
+            AccessChange::SetPermissions(path, ..) => return with_rights_at(state, path),
+            AccessChange::SetUser(_) | AccessChange::RemoveUser(_) => return with_rights_at(state, "/"),
+            // The session of a revoked token lapses, because its polls are refused.
+            _ => Vec::new(),
+        },
         Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {
             named(path)
         }

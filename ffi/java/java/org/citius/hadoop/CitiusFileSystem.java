@@ -34,7 +34,7 @@ import org.slf4j.LoggerFactory;
  * The file system {@code citius://HOST:PORT/PATH}. Without a host, settings and environment name the cluster, as
  * {@link Cluster} describes.
  *
- * <p>Citius stores owners and permissions, but does not enforce them. Until they are set, files and directories belong to the
+ * <p>The master enforces owners and permissions for the user of the token. Until they are set, they are shown to belong to the
  * current user and are open to everyone.
  */
 public class CitiusFileSystem extends FileSystem {

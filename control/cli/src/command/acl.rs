@@ -1,0 +1,76 @@
+//! `citius getfacl` and `setfacl`, which speak like the Linux commands of these names.
+
+use super::attributes::change_all;
+use super::pattern::{Matches, expand};
+use crate::args::{GetfaclArgs, GlobalArgs, SetfaclArgs};
+use crate::error::CliError;
+use crate::output::{escape_unprintable, json_line};
+use citius_client::raw::wire::{AccessOperation, Failure, rights_text};
+use citius_client::{Acl, AclChange, AclEdit, AclEntry, AclTag, Client, EntryKind, Permissions};
+use std::io::Write;
+
+pub(crate) fn getfacl(client: &Client, global: &GlobalArgs, args: &GetfaclArgs) -> Result<(), CliError> {
+    super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
+        let (permissions, mut out) = (client.permissions(path)?, std::io::stdout().lock());
+        if !global.json {
+            return Ok(writeln!(out, "{}", text_of(path, &permissions))?);
+        }
+        let entries = |acl: &Acl| acl.0.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let Permissions { owner, group, access, default, .. } = &permissions;
+        let value = serde_json::json!({
+            "path": path, "owner": owner, "group": group, "mode": permissions.mode(), "access": entries(access), "default": entries(default)
+        });
+        Ok(json_line(&mut out, &value)?)
+    })
+}
+
+fn text_of(path: &str, Permissions { owner, group, flags, access, default }: &Permissions) -> String {
+    let [path, owner, group] =
+        [Some(path), owner.as_deref(), group.as_deref()].map(|it| escape_unprintable(it.unwrap_or("-")));
+    let mut text = format!("# file: {path}\n# owner: {owner}\n# group: {group}\n");
+    if *flags != 0 {
+        let letters = [(0o4000, 's'), (0o2000, 's'), (0o1000, 't')]
+            .map(|(bit, letter)| if flags & bit == 0 { '-' } else { letter });
+        text += &format!("# flags: {}\n", String::from_iter(letters));
+    }
+    for (prefix, acl) in [("", access), ("default:", default)] {
+        for entry in &acl.0 {
+            let mask = acl.get(&AclTag::Mask).filter(|_| !matches!(entry.tag, AclTag::Owner | AclTag::Other));
+            let effective = mask.map(|mask| mask & entry.rights).filter(|rights| *rights != entry.rights);
+            let remark = effective.map(|rights| format!("\t#effective:{}", rights_text(rights))).unwrap_or_default();
+            text += &format!("{prefix}{entry}{remark}\n");
+        }
+    }
+    text
+}
+
+pub(crate) fn setfacl(client: &Client, global: &GlobalArgs, args: &SetfaclArgs) -> Result<(), CliError> {
+    let parse = |search| change_of(args, search).map_err(|failure| CliError::usage(failure.message));
+    let (of_directory, mut of_file) = (parse("x")?, parse("-")?);
+    if args.targets.recursive {
+        of_file.default = AclEdit::default();
+    }
+    change_all(client, global, &args.targets, |path, info| {
+        let change = if info.kind == EntryKind::Directory { &of_directory } else { &of_file };
+        Ok(AccessOperation::ChangeAcl(path.to_owned(), change.clone()).into())
+    })
+}
+
+/// `search` replaces the right `X`.
+fn change_of(args: &SetfaclArgs, search: &str) -> Result<AclChange, Failure> {
+    let mut edits =
+        [args.remove_all, args.remove_all || args.remove_default].map(|strip| AclEdit { strip, ..AclEdit::default() });
+    let split = |text: &str| match text.split_once(':') {
+        Some(("d" | "default", rest)) => (1, rest.to_owned()),
+        _ => (usize::from(args.default), text.to_owned()),
+    };
+    for (which, text) in args.remove.iter().map(|text| split(text)) {
+        edits[which].remove.push(text.trim_end_matches(':').parse()?);
+    }
+    for (which, text) in args.modify.iter().map(|text| split(text)) {
+        let (tag, rights) = text.split_at(text.rfind(':').unwrap_or(text.len()));
+        edits[which].set.push(format!("{tag}{}", rights.replace('X', search)).parse::<AclEntry>()?);
+    }
+    let [access, default] = edits;
+    Ok(AclChange { access, default })
+}

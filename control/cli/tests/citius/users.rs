@@ -1,0 +1,418 @@
+//! Users, tokens and their rights, through the client, the command line, HTTP, jobs, TTLs and lineage.
+
+use crate::bucket::Prefix;
+use crate::http_api::Api;
+use crate::support::{Process, citius, poll, put};
+use citius_client::raw::wire::{Batch, ClientId, Credentials, Serial, Target};
+use citius_client::{
+    Attributes, Client, Config, CreateOptions, Endpoint, Error, JobKind, JobSpec, JobState, LineageSpec, Operation,
+    Status, Token, Ttl, TtlAction, User, UserRole, WriteType,
+};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// A cluster whose directory `/data/team` belongs to `ada` and the group `ml`, with the mode 750.
+pub(crate) struct Team {
+    pub(crate) local: Process,
+    pub(crate) admin: Client,
+    folder: tempfile::TempDir,
+}
+
+impl Team {
+    /// The folder has leases, as a bucket has.
+    pub(crate) fn start(flags: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let local = Process::local(flags);
+        local.run(&["mount", "add", "/data", &folder.path().display().to_string(), "--sync-interval=1h"]);
+        Self::on(local, folder)
+    }
+
+    fn on(local: Process, folder: tempfile::TempDir) -> Self {
+        for line in [
+            "user add ada --groups=ml",
+            "user add bo --groups=staff,ml",
+            "user add eve",
+            "user add ro --groups=ml --role=reader",
+            "user add mon --role=monitor",
+            "mkdir /data/team",
+            "chown ada:ml /data/team",
+            "chmod 750 /data/team",
+        ] {
+            local.run(&line.split(' ').collect::<Vec<_>>());
+        }
+        Self { admin: local.client(), local, folder }
+    }
+
+    fn token(&self, user: &str) -> Token {
+        self.admin.issue_token(user, "test", None).unwrap()
+    }
+
+    fn connect(&self, token: &Token, config: Config) -> Result<Client, Error> {
+        Client::connect(Endpoint { master: self.local.endpoint(), token: token.clone() }, config)
+    }
+
+    pub(crate) fn client(&self, user: &str) -> Client {
+        self.connect(&self.token(user), Config::default()).unwrap()
+    }
+
+    fn audit(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
+        poll("the audit log has the line", || {
+            let text = std::fs::read_to_string(self.local.home.join("audit.jsonl")).unwrap();
+            text.lines().flat_map(serde_json::from_str).find(&is_wanted).ok_or(text)
+        })
+    }
+}
+
+pub(crate) fn write(client: &Client, path: &str) -> Result<(), Error> {
+    let options = CreateOptions { overwrite: true, parents: true, ..CreateOptions::default() };
+    client.write_file(path, b"secret", options).map(drop)
+}
+
+fn mode(mode: u32) -> Attributes {
+    Attributes { mode: Some(mode), ..Attributes::default() }
+}
+
+fn status<T>(result: Result<T, Error>) -> Option<Status> {
+    result.err().map(|error| error.status())
+}
+
+fn ended(client: &Client, spec: JobSpec) -> Result<JobState, Error> {
+    let id = client.submit_job(spec)?;
+    Ok(poll("the job ends", || {
+        client.job(id, Duration::from_secs(1)).ok().filter(|it| it.ended_ms.is_some()).ok_or(String::new())
+    })
+    .state)
+}
+
+/// The callers, of whom each may do all that the next one may.
+const CALLERS: [&str; 5] = ["ada", "bo", "ro", "eve", "mon"];
+const DENIED: Option<Status> = Some(Status::PermissionDenied);
+
+/// The owner may do everything, members of the group may read, and a reader changes nothing even where the mode would allow it.
+#[test]
+fn each_operation_is_allowed_to_exactly_its_callers() {
+    type Call = fn(&Client) -> Result<(), Error>;
+    const TTL: Option<Ttl> = Some(Ttl { duration_ms: 3_600_000, action: TtlAction::Free });
+    let calls: [(&str, usize, Call); 24] = [
+        ("cluster", 5, |it| it.cluster().map(drop)),
+        ("stat of the directory", 4, |it| it.stat("/data/team").map(drop)),
+        ("stat", 3, |it| it.stat("/data/team/f").map(drop)),
+        ("read", 3, |it| it.read_file("/data/team/f").map(drop)),
+        ("list", 3, |it| it.list("/data/team")?.try_for_each(|entry| entry.map(drop))),
+        ("getfacl", 3, |it| it.permissions("/data/team/f").map(drop)),
+        ("load", 3, |it| it.submit_job(JobSpec::new(JobKind::Load, vec!["/data/team/f".into()])).map(drop)),
+        ("write in an open directory", 2, |it| write(it, &format!("/data/team/open/{}", it.id()))),
+        ("persist", 2, |it| it.persist("/data/team/f")),
+        ("read a private file", 1, |it| it.read_file("/data/team/private").map(drop)),
+        ("overwrite", 1, |it| write(it, "/data/team/f")),
+        ("create", 1, |it| write(it, "/data/team/new")),
+        ("create with parents", 1, |it| write(it, "/data/team/a/b/new")),
+        ("mkdir", 1, |it| it.mkdir("/data/team/d", false)),
+        ("chmod", 1, |it| it.set_attributes("/data/team/f", mode(0o644))),
+        ("touch", 1, |it| {
+            it.set_attributes("/data/team/f", Attributes { modified_ms: Some(1), ..Attributes::default() })
+        }),
+        ("setfacl", 1, |it| it.change_acl("/data/team/f", Default::default())),
+        ("pin", 1, |it| it.pin("/data/team/f")),
+        ("ttl", 1, |it| it.set_ttl("/data/team/f", TTL)),
+        ("rename", 1, |it| it.rename("/data/team/new", "/data/team/moved", false)),
+        ("delete", 1, |it| it.delete("/data/team/a", true)),
+        ("chown", 0, |it| {
+            it.set_attributes("/data/team/f", Attributes { owner: Some("eve".into()), ..Attributes::default() })
+        }),
+        ("quota", 0, |it| it.set_quota("/data/team", Some(1 << 30))),
+        ("token", 0, |it| it.issue_token("admin", "", None).map(drop)),
+    ];
+    let team = Team::start(&[]);
+    let clients = CALLERS.map(|user| team.client(user));
+    let tokens = [team.token("ada"), team.admin.issue_token("ada", "", Some(Duration::from_secs(3600))).unwrap()];
+    let [revoked, lasting] = tokens.each_ref().map(|token| team.connect(token, Config::without_leases()).unwrap());
+    team.admin.revoke_token(tokens[0].id().unwrap()).unwrap();
+    ["f", "private"].iter().for_each(|name| write(&lasting, &format!("/data/team/{name}")).unwrap());
+    lasting.mkdir("/data/team/open", false).unwrap();
+    lasting.set_attributes("/data/team/open", mode(0o777)).unwrap();
+    lasting.set_attributes("/data/team/private", mode(0o600)).unwrap();
+    for (name, allowed, call) in calls {
+        assert_eq!(status(call(&revoked)), Some(Status::Unauthenticated), "{name}");
+        for (rank, client) in clients.iter().enumerate().rev() {
+            assert_eq!(status(call(client)), DENIED.filter(|_| rank >= allowed), "{name} by {}", CALLERS[rank]);
+        }
+    }
+    let refusal = clients[3].read_file("/data/team/missing").unwrap_err().to_string();
+    assert!(refusal.contains("eve lacks the right x on /data/team:"), "{refusal}");
+    assert!(clients[3].ttls().unwrap().is_empty() && clients[3].cache_rules().unwrap().is_empty());
+    assert_eq!(
+        (clients[1].ttls().unwrap().len(), clients[3].jobs().unwrap().len(), clients[1].jobs().unwrap().len()),
+        (1, 0, 1)
+    );
+}
+
+#[test]
+fn wrong_expired_and_revoked_tokens_get_the_same_refusal_and_none_is_stored() {
+    let mut team = Team::start(&[]);
+    let (kept, revoked, removed) = (team.token("ada"), team.token("ada"), team.token("eve"));
+    let expiring = team.admin.issue_token("ada", "", Some(Duration::from_millis(1))).unwrap();
+    assert_eq!(status(team.client("bo").revoke_token(revoked.id().unwrap())), Some(Status::NotFound));
+    team.client("ada").revoke_token(revoked.id().unwrap()).unwrap();
+    team.admin.remove_user("eve").unwrap();
+    team.admin.add_user(User::new("eve", UserRole::Writer)).unwrap();
+    team.local.kill();
+    team.local.restart();
+    assert_eq!(team.connect(&kept, Config::default()).unwrap().whoami().unwrap().name, "ada");
+    let mut forged = kept.clone();
+    forged.0[31] ^= 1;
+    let refusal =
+        |token| poll("it is refused", || team.connect(token, Config::default()).err().ok_or(String::new())).to_string();
+    let (api, nobody) = (Api::of(&team.local), Token([7; 32]));
+    for token in [&revoked, &removed, &expiring, &forged] {
+        assert_eq!(refusal(token), refusal(&nobody));
+        api.with_token(&token.to_hex()).expect(401, "GET /metrics", &Value::Null);
+    }
+    let backup = team.folder.path().join("backup");
+    team.local.run(&["masters", "backup", "--allow-mounted", &backup.display().to_string()]);
+    for file in crate::support::files_below(&team.local.home).into_iter().chain([backup]) {
+        let bytes = std::fs::read(team.local.home.join(&file)).unwrap_or_default();
+        let has = |part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+        assert!(!has(&kept.0[12..]) && !has(&kept.to_hex().as_bytes()[24..]), "{file:?}");
+    }
+}
+
+/// A client answers opens from its cache, and so would go on after its rights have ended.
+#[test]
+fn cached_opens_end_with_the_rights() {
+    let team = Team::start(&[]);
+    let (ada, token) = (team.client("ada"), team.token("bo"));
+    let bo = team.connect(&token, Config::default()).unwrap();
+    write(&ada, "/data/team/d/f").unwrap();
+    let open = || status(bo.open("/data/team/d/f"));
+    let cache_it = || {
+        poll("the open is cached", || {
+            let before = bo.stats().metadata_hits;
+            assert_eq!(open(), None);
+            (bo.stats().metadata_hits > before).then_some(()).ok_or(String::new())
+        })
+    };
+    for (take, give) in [
+        ("chmod 700 /data/team", "chmod 750 /data/team"),
+        ("chmod 700 /", "chmod 777 /"),
+        ("user set bo --groups=", "user set bo --groups=ml"),
+    ] {
+        cache_it();
+        team.local.run(&take.split(' ').collect::<Vec<_>>());
+        assert_eq!(open(), DENIED, "{take}");
+        team.local.run(&give.split(' ').collect::<Vec<_>>());
+    }
+    cache_it();
+    team.admin.revoke_token(token.id().unwrap()).unwrap();
+    // Far sooner than the lease of five minutes.
+    poll("the session lapses", || (open() == Some(Status::Unauthenticated)).then_some(()).ok_or(String::new()));
+}
+
+#[test]
+fn files_of_other_programs_have_the_permissions_of_their_mount() {
+    let (prefix, local) = (Prefix::new("users-bucket"), Process::local(&[]));
+    prefix.put("theirs/f", b"theirs".to_vec());
+    prefix.mount_through(prefix.endpoint(), &local, "/data", &[]);
+    prefix.mount_through(prefix.endpoint(), &local, "/shown", &["--read-only"]);
+    let team = Team::on(local, tempfile::tempdir().unwrap());
+    let [ada, eve] = ["ada", "eve"].map(|user| team.client(user));
+    assert_eq!(eve.read_file("/data/theirs/f").unwrap(), b"theirs");
+    team.local.run(&["chown", "admin:ml", "/data", "/shown"]);
+    team.local.run(&["chmod", "750", "/data", "/shown"]);
+    for path in ["/data/theirs/f", "/shown/theirs/f"] {
+        assert_eq!([status(ada.read_file(path)), status(eve.read_file(path))], [None, DENIED]);
+    }
+    assert_eq!(status(write(&ada, "/data/theirs/f")), DENIED);
+    team.local.run(&["chmod", "u+x", "/data/theirs/f"]);
+    assert_eq!(team.local.json(&["getfacl", "/data/theirs/f"])["mode"], 0o740);
+    // Enough for a burst, and a job's staging directory: both trust listings.
+    for (number, write_type) in (0..12).zip([WriteType::CacheThrough, WriteType::AsyncThrough].into_iter().cycle()) {
+        for path in [format!("/data/team/{number}"), format!("/data/team/_temporary/0/{number}/part")] {
+            let options = CreateOptions { parents: true, write_type, ..CreateOptions::default() };
+            ada.write_file(&path, b"ours", options).unwrap();
+            assert_eq!(ada.permissions(&path).map(|it| (it.mode(), it.owner)).unwrap(), (0o644, Some("ada".into())));
+        }
+    }
+    prefix.put("team/_temporary/foreign/f", b"theirs".to_vec());
+    assert_eq!(status(ada.delete("/data/team/_temporary", true)), DENIED);
+    assert!(ada.stat("/data/team/_temporary/0/0/part").is_ok(), "a refusal deletes nothing");
+    ada.delete("/data/team/_temporary/0", true).unwrap();
+}
+
+#[test]
+fn acls_are_set_shown_and_inherited_on_the_command_line() {
+    let team = Team::start(&[]);
+    let as_ada = |line: &str| team.local.text(&[&["--act-for=ada"][..], &line.split(' ').collect::<Vec<_>>()].concat());
+    as_ada("touch /data/team/old");
+    as_ada("setfacl -R -m u:eve:rwX,d:u:eve:rwx /data/team");
+    write(&team.admin, "/data/team/d/new").unwrap();
+    let shown = "# file: /data/team/d/new\n# owner: -\n# group: -\nuser::rw-\nuser:eve:rwx\t#effective:rw-\ngroup::r-x\t#effective:r--\n\
+                 mask::rw-\nother::---\n\n";
+    assert_eq!(as_ada("getfacl /data/team/old").lines().nth(4), Some("user:eve:rw-"));
+    assert_eq!(team.local.text(&["getfacl", "/data/team/d/new"]), shown);
+    let eve = team.client("eve");
+    ["old", "d/new", "d/own"].iter().for_each(|name| write(&eve, &format!("/data/team/{name}")).unwrap());
+    as_ada("setfacl -b /data/team");
+    assert_eq!(status(eve.read_file("/data/team/d/own")), DENIED);
+    assert!(team.local.fails(2, &["setfacl", "-m", "eve:r", "/data/team"]).contains("user:NAME"));
+    assert!(
+        team.local.fails(4, &["--act-for=eve", "rm", "/data/team/old"]).contains("eve lacks the right x on /data/team")
+    );
+}
+
+#[test]
+fn only_a_trusted_service_acts_for_others_and_the_client_token_can_be_restricted() {
+    let team = Team::start(&["--audit-opens"]);
+    let token = team.token("eve");
+    let acting = |user: &str| team.connect(&token, Config { acts_for: Some(user.into()), ..Config::default() });
+    assert!(acting("ada").is_err());
+    team.local.run(&["user", "set", "eve", "--impersonate"]);
+    assert!(["admin", "client", "unknown"].iter().all(|user| acting(user).is_err()));
+    write(&acting("ada").unwrap(), "/data/team/line\nbreak").unwrap();
+    let line = team.audit(|line| line["action"] == "create");
+    let expected = json!({ "time": line["time"], "user": "ada", "by": "eve", "token": token.id().unwrap().to_string(), "address": "127.0.0.1",
+        "interface": "rust", "action": "create", "path": "/data/team/line\nbreak", "result": "Ok" });
+    assert_eq!(line, expected);
+    let shared = team.connect(&team.admin.endpoint().token.for_clients(), Config::default()).unwrap();
+    shared.read_file("/data/team/line\nbreak").unwrap();
+    team.audit(|line| line["action"] == "open" && line["user"] == "client" && line["result"] == "Ok");
+    team.local.run(&["user", "set", "client", "--role=writer"]);
+    assert_eq!(status(shared.read_file("/data/team/line\nbreak")), DENIED);
+    team.audit(|line| line["action"] == "open" && line["result"] == "PermissionDenied");
+    team.audit(|line| line["action"] == "connect" && line["result"] == "Unauthenticated");
+    team.audit(|line| line["subject"] == "client as writer" && line["interface"] == "cli");
+}
+
+/// The id of a client is in the error that a second writer gets.
+#[test]
+fn a_user_cannot_use_the_client_id_of_another() {
+    let team = Team::start(&[]);
+    team.local.run(&["chmod", "777", "/data/team"]);
+    let (ada, eve) = (team.client("ada"), team.client("eve"));
+    let mut writer = ada.create("/data/team/f", CreateOptions::default()).unwrap();
+    assert_eq!(status(write(&eve, "/data/team/f")), Some(Status::FileBusy));
+    for id in [ada.id(), team.admin.writers("/").unwrap()[0].client] {
+        eve.batch(vec![Operation::AbortWrites(id)]).pop().unwrap().unwrap();
+        assert_eq!(replayed_create(&team, id), Status::InvalidArgument);
+    }
+    writer.append(b"ours").unwrap();
+    assert_eq!(ada.writers("/").unwrap()[0].client, ada.id());
+    writer.close().unwrap();
+    assert_eq!(ada.permissions("/data/team/f").unwrap().owner.as_deref(), Some("ada"));
+}
+
+/// Sends an invalid operation as eve, with the id and the first serial of another client, whose recorded reply it must not get.
+fn replayed_create(team: &Team, client: ClientId) -> Status {
+    use citius_client::raw::wire::{ClientHandshake, Encoder, FrameBuffer};
+    use std::io::{Read, Write};
+    let mut stream = std::net::TcpStream::connect(team.local.endpoint()).unwrap();
+    let credentials = Credentials { token: team.token("eve"), client, user: String::new(), target: Target::Master };
+    ClientHandshake::new(&credentials, [1; 32]).run(&mut stream).unwrap();
+    let (mut frame, mut input) = (Vec::new(), FrameBuffer::new(1 << 16));
+    let operations = vec![Operation::Mkdir { path: "relative".into(), parents: false }];
+    Encoder::default().request(&mut frame, 1, &Batch { first: Serial(1), operations }, 0);
+    stream.write_all(&frame).unwrap();
+    loop {
+        if let Some((head, _)) = input.next_frame().unwrap() {
+            return head.read_reply::<Batch>().unwrap().results.remove(0).unwrap_err().status;
+        }
+        let count = stream.read(input.spare()).unwrap();
+        assert!(count > 0);
+        input.filled(count);
+    }
+}
+
+#[test]
+fn jobs_and_ttls_have_the_rights_of_their_user() {
+    let team = Team::start(&[]);
+    let [ada, bo] = ["ada", "bo"].map(|user| team.client(user));
+    ["d/open", "d/private"].iter().for_each(|name| write(&ada, &format!("/data/team/{name}")).unwrap());
+    ada.set_attributes("/data/team/d/private", mode(0o600)).unwrap();
+    let transfer =
+        |kind, to: &str| JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(kind, vec!["/data/team/d".into()]) };
+    assert_eq!(ended(&bo, transfer(JobKind::Copy, "/copy")).unwrap(), JobState::Failed);
+    assert_eq!(bo.permissions("/copy/open").unwrap().owner.as_deref(), Some("bo"));
+    assert_eq!(status(bo.stat("/copy/private")), Some(Status::NotFound));
+    assert_eq!(ended(&bo, transfer(JobKind::Move, "/taken")).unwrap(), JobState::Failed);
+    assert_eq!(status(ada.cancel_job(bo.jobs().unwrap()[0].id)), DENIED);
+    assert_eq!(ended(&ada, transfer(JobKind::Move, "/moved")).unwrap(), JobState::Succeeded);
+    assert_eq!(status(ada.stat("/data/team/d")), Some(Status::NotFound));
+    assert_eq!(status(bo.read_file("/moved/private")), DENIED, "a move keeps the mode");
+
+    let ttl = |duration_ms| Some(Ttl { duration_ms, action: TtlAction::Delete });
+    assert_eq!(status(bo.set_ttl("/moved", ttl(1))), DENIED);
+    bo.set_ttl("/copy", ttl(1)).unwrap();
+    poll("the TTL deletes", || team.admin.stat("/copy").err().ok_or(String::new()));
+    // One batch, so that the rights have ended before the TTL does.
+    write(&bo, "/kept/f").unwrap();
+    let set_ttl = citius_client::raw::wire::JobOperation::SetTtl("/kept".into(), ttl(5000)).into();
+    let close = Operation::SetAttributes { path: "/kept".into(), attributes: Box::new(mode(0o555)) };
+    assert!(bo.batch(vec![set_ttl, close]).iter().all(Result::is_ok));
+    team.audit(|line| {
+        line["action"] == "delete-expired" && line["path"] == "/kept" && line["result"] == "PermissionDenied"
+    });
+    ada.stat("/kept/f").unwrap();
+}
+
+#[test]
+fn http_requests_and_sessions_have_the_rights_of_their_token() {
+    let team = Team::start(&[]);
+    write(&team.client("ada"), "/data/team/f").unwrap();
+    let (api, tokens) = (Api::of(&team.local), CALLERS.map(|user| team.token(user)));
+    let sessions =
+        tokens.each_ref().map(|token| api.expect(200, "POST /sessions", &json!({ "token": token.to_hex() })));
+    assert_eq!(sessions.each_ref().map(|it| it["role"].clone()), ["writer", "writer", "reader", "writer", "monitor"]);
+    let callers = sessions.each_ref().map(|session| api.with_token(session["token"].as_str().unwrap()));
+    for (request, allowed) in [
+        ("GET /status", 5),
+        ("GET /content?path=/data/team/f", 3),
+        ("PUT /content?path=/data/team/g", 1),
+        ("GET /config", 0),
+    ] {
+        // Those who may not go first: once the file exists, they would hear that instead.
+        let mut codes: Vec<_> = callers.iter().rev().map(|caller| caller.code_of(request)).collect();
+        codes.reverse();
+        assert!(
+            codes[..allowed].iter().all(|code| *code < 300) && codes[allowed..].iter().all(|code| *code == 403),
+            "{request}: {codes:?}"
+        );
+    }
+    team.admin.revoke_token(tokens[0].id().unwrap()).unwrap();
+    assert_eq!(callers[0].code_of("GET /status"), 401);
+    team.audit(|line| line["interface"] == "http" && line["user"] == "eve" && line["result"] == "PermissionDenied");
+}
+
+#[test]
+fn a_lineage_command_has_only_the_rights_of_its_owner() {
+    let (programs, path) = (tempfile::tempdir().unwrap(), std::env::var("PATH").unwrap());
+    std::fs::copy(citius().get_program(), programs.path().join("citius")).unwrap();
+    let path = format!("{}:{path}", programs.path().display());
+    let flags = ["local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--runner=local"];
+    let (local, folder) = (Process::start_in(&[("PATH", &*path.leak())], &flags), tempfile::tempdir().unwrap());
+    put(folder.path().join("plain"), b"plain");
+    local.run(&["mount", "add", "/data", &folder.path().display().to_string()]);
+    let team = Team::on(local, folder);
+    write(&team.client("ada"), "/data/team/f").unwrap();
+    let (eve, home, folder) = (team.client("eve"), team.local.home.display(), team.folder.path().display());
+    let script = format!(
+        "{{ citius whoami --json; citius cat /data/team/f; cat {home}/token {folder}/plain /proc/{}/environ; }} 2>/dev/null |
+         citius cp file:/dev/stdin {{output}}",
+        team.local.id()
+    );
+    let spec = LineageSpec {
+        command: vec!["sh".into(), "-c".into(), script],
+        outputs: vec!["/data/out".into()],
+        ..LineageSpec::default()
+    };
+    let record = eve.lineage_create(&spec).unwrap();
+    let output: Value = serde_json::from_slice(&eve.read_file("/data/out").unwrap()).unwrap();
+    assert_eq!(output["name"], "eve");
+    assert_eq!(eve.permissions("/data/out").unwrap().owner.as_deref(), Some("eve"));
+    assert_eq!(eve.tokens().unwrap().len(), 1, "the token of the run is revoked");
+    let bo = team.client("bo");
+    assert_eq!(
+        (status(bo.lineage(record.id)), bo.lineages().unwrap().len(), eve.lineages().unwrap().len()),
+        (DENIED, 0, 1)
+    );
+    assert_eq!(status(eve.lineage_create(&LineageSpec { outputs: vec!["/data/team/out".into()], ..spec })), DENIED);
+}

@@ -1,0 +1,48 @@
+//! Slows down an address that keeps showing bad tokens.
+
+use std::net::IpAddr;
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Refusals that come at once. Each further one takes [`DELAY`], until the address has had none for [`QUIET_INTERVAL`].
+const PROMPT_REFUSALS_MAX: u32 = 16;
+const DELAY: Duration = Duration::from_secs(1);
+const QUIET_INTERVAL: Duration = Duration::from_secs(60);
+const ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
+
+/// The number of refusals of each address, and the time of its last.
+pub(crate) struct Refusals(Mutex<LruCache<IpAddr, (u32, Instant)>>);
+
+impl Default for Refusals {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(ADDRESSES_MAX)))
+    }
+}
+
+impl Refusals {
+    /// Counts a refusal, and returns how long to hold it back. Good tokens are never delayed: an address may be shared.
+    pub(super) fn count(&self, address: IpAddr, now: Instant) -> Duration {
+        let mut all = self.0.lock();
+        let before = all.get(&address).filter(|(_, at)| now < *at + QUIET_INTERVAL).map_or(0, |(count, _)| *count);
+        all.put(address, (before.saturating_add(1), now));
+        if before < PROMPT_REFUSALS_MAX { Duration::ZERO } else { DELAY }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_address_that_keeps_failing_is_delayed() {
+        let (refusals, now, [one, other]) =
+            (Refusals::default(), Instant::now(), [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from));
+        assert!((0..PROMPT_REFUSALS_MAX).all(|_| refusals.count(one, now).is_zero()));
+        assert_eq!([refusals.count(one, now), refusals.count(other, now)], [DELAY, Duration::ZERO]);
+        assert!(refusals.count(one, now + QUIET_INTERVAL).is_zero());
+    }
+}

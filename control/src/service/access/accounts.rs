@@ -1,0 +1,126 @@
+//! The operations on users, tokens and ACLs.
+
+use citius_wire::{
+    AccessOperation, AccessOutcome, AclChange, Failure, NamespacePath, Outcome, Role, Secret, Status, TokenId,
+    TokenInfo, Ttl, TtlAction, User, UserRole,
+};
+
+use super::Principal;
+use crate::service::Service;
+use crate::service::namespace::resolve::{PathEntry, not_found};
+use crate::state::{AccessChange, Change};
+
+/// Items in one reply; with the longest names they still fit into a frame.
+const PAGE_USERS_MAX: usize = 64;
+const PAGE_TOKENS_MAX: usize = 512;
+
+impl Principal {
+    fn can_see(&self, token: &TokenInfo) -> bool {
+        self.user.role == UserRole::Administrator || token.user == self.user.name
+    }
+}
+
+impl Service {
+    pub(crate) async fn read_access(
+        &self,
+        principal: &Principal,
+        operation: &AccessOperation,
+    ) -> Result<Outcome, Failure> {
+        let now_ms = self.now_ms();
+        let outcome = match operation {
+            AccessOperation::WhoAmI => AccessOutcome::Users(vec![User::clone(&principal.user)]),
+            AccessOperation::Users(after) => {
+                AccessOutcome::Users(self.state(|state| state.users_after(after, PAGE_USERS_MAX)))
+            }
+            AccessOperation::Tokens(after) => AccessOutcome::Tokens(self.state(|state| {
+                let shown = |token: &TokenInfo| TokenInfo {
+                    expires_ms: token.expires_ms.map(|time_ms| state.time_of_day_ms(time_ms)),
+                    ..token.clone()
+                };
+                let tokens = state.tokens_after(*after, now_ms).filter(|token| principal.can_see(token));
+                tokens.take(PAGE_TOKENS_MAX).map(shown).collect()
+            })),
+            AccessOperation::Permissions(path) => {
+                let path = NamespacePath::parse(path)?;
+                let is_directory = match self.resolve(&path, now_ms).await?.entry {
+                    PathEntry::Missing => return Err(not_found(&path)),
+                    entry => matches!(entry, PathEntry::Directory { .. }),
+                };
+                AccessOutcome::Permissions(self.state(|state| state.permissions(&path, is_directory))?)
+            }
+            _ => unreachable!("the batch executes changes elsewhere"),
+        };
+        Ok(Outcome::Access(Box::new(outcome)))
+    }
+
+    pub(crate) async fn prepare_access(
+        &self,
+        principal: &Principal,
+        operation: &AccessOperation,
+    ) -> Result<Change, Failure> {
+        let change = match operation.clone() {
+            AccessOperation::AddUser(user) => AccessChange::AddUser(user),
+            AccessOperation::SetUser(user) => AccessChange::SetUser(user),
+            AccessOperation::RemoveUser(name) => AccessChange::RemoveUser(name),
+            AccessOperation::IssueToken { user, note, lifetime_ms } => {
+                let mut id = TokenId([0; 8]);
+                getrandom::fill(&mut id.0).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+                // Far enough for any purpose, and near enough to be shown as a date.
+                let expires_ms = lifetime_ms.map(|lifetime_ms| self.now_ms() + lifetime_ms.min(1 << 46));
+                AccessChange::IssueToken(TokenInfo { id, user, note, expires_ms })
+            }
+            AccessOperation::RevokeToken(id) => {
+                let is_allowed = |token| principal.peer.role == Role::Administrator || principal.can_see(token);
+                if !self.state(|state| state.token(id, self.now_ms()).cloned()).as_ref().is_some_and(is_allowed) {
+                    return Err(Failure::new(
+                        Status::NotFound,
+                        format!("there is no token {id}: see `citius token ls`"),
+                    ));
+                }
+                AccessChange::RevokeToken(id)
+            }
+            AccessOperation::ChangeAcl(path, change) => {
+                self.prepare_acl(&NamespacePath::parse(&path)?, &change).await?
+            }
+            _ => unreachable!("the batch executes reads elsewhere"),
+        };
+        Ok(change.into())
+    }
+
+    async fn prepare_acl(&self, path: &NamespacePath, change: &AclChange) -> Result<AccessChange, Failure> {
+        let resolved = self.resolve_existing_or_written(path).await?;
+        let is_directory = matches!(resolved.entry, PathEntry::Directory { .. });
+        if !is_directory && !change.default.set.is_empty() {
+            return Err(Failure::new(
+                Status::NotADirectory,
+                format!("{path} is a file: only directories have a default ACL"),
+            ));
+        }
+        let permissions = self.state(|state| state.permissions(path, is_directory))?.change(change)?;
+        Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions))
+    }
+
+    /// The reply to the one who has asked for a token.
+    pub(crate) fn issued_token(&self, id: TokenId) -> Outcome {
+        Outcome::Access(Box::new(AccessOutcome::Issued(Secret::from(self.config.token.for_user(id).to_hex()))))
+    }
+
+    /// Logs with whose rights a TTL that is about to be set will delete its path.
+    pub(crate) async fn log_ttl_owner(
+        &self,
+        principal: &Principal,
+        path: &NamespacePath,
+        ttl: Ttl,
+    ) -> Result<(), Failure> {
+        let owner = principal.restricted_name();
+        let change = self.state(|state| {
+            let mount =
+                state.mount_of(path).filter(|_| ttl.action == TtlAction::Delete && state.ttl_owner(path) != owner)?;
+            Some(AccessChange::SetTtlOwner(path.to_string(), mount.id, owner.map(str::to_owned)))
+        });
+        match change {
+            Some(change) => self.propose(None, change.into()).await.map(drop),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The rights that each operation needs beyond its role, and what its result may show.
+
+use std::sync::Arc;
+
+use citius_wire::{
+    AccessOperation, Attributes, ClientId, Failure, JobOperation, JobSpec, LineageOperation, NamespacePath,
+    ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, READ, Rule, Status, TtlAction, User, WRITE,
+};
+
+use super::{Principal, denied};
+use crate::service::Service;
+use crate::state::{Caller, State};
+
+impl Service {
+    /// Checks the rights of a user on a path, as it came from a client.
+    pub(crate) fn check_rights(&self, user: &User, path: &str, wanted: u8) -> Result<(), Failure> {
+        if user.is_superuser() {
+            return Ok(());
+        }
+        let path = NamespacePath::parse(path)?;
+        self.state(|state| state.check_rights(user, &path, wanted))
+    }
+
+    /// Checks the paths of a rule.
+    pub(crate) fn check_rule(&self, user: &User, Rule { paths, rights, .. }: &Rule<'_>) -> Result<(), Failure> {
+        paths.iter().flatten().zip([*rights, 0]).try_for_each(|(path, wanted)| self.check_rights(user, path, wanted))
+    }
+
+    /// Checks all rights of an operation but its role. A change calls this with its paths locked. New names are checked when
+    /// they are found to be new: see [`Service::claim_name`].
+    pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        if let Operation::Job(job) = operation
+            && let JobOperation::DeleteExpired(path) = &**job
+        {
+            return Box::pin(self.authorize_expiry(&NamespacePath::parse(path)?)).await;
+        }
+        if principal.user.is_superuser() {
+            return Ok(());
+        }
+        self.check_rule(&principal.user, &operation.rule())?;
+        Box::pin(self.authorize_further(principal, operation)).await
+    }
+
+    async fn authorize_further(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        let (user, parse) = (&*principal.user, NamespacePath::parse);
+        match operation {
+            Operation::Delete { path, recursive } => self.check_removal(user, &parse(path)?, *recursive).await,
+            Operation::Rename { from, to, .. } => self.check_rename(user, &parse(from)?, &parse(to)?).await,
+            Operation::SetAttributes { path, attributes } => {
+                self.state(|state| check_attributes(state, user, &parse(path)?, attributes))
+            }
+            Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
+                self.state(|state| state.check_owner(user, &parse(path)?))
+            }
+            Operation::Object(it) => match &**it {
+                ObjectOperation::DeleteFile(path, _)
+                | ObjectOperation::DeleteDirectory(path)
+                | ObjectOperation::PruneDirectory(path) => self.check_removal(user, &parse(path)?, false).await,
+                ObjectOperation::Upload(name, _)
+                | ObjectOperation::Change(
+                    ObjectChange::BeginUpload(name, _)
+                    | ObjectChange::AddPart(name, _)
+                    | ObjectChange::AbortUpload(name),
+                ) => self.check_could_write(user, &parse(&name.path)?).await,
+                _ => Ok(()),
+            },
+            Operation::Job(it) => match &**it {
+                JobOperation::Submit(spec) => self.check_job_paths(user, spec),
+                JobOperation::Get { job, .. } | JobOperation::Cancel(job) => self.state(|state| {
+                    state.find_job(*job)?;
+                    check_manages(principal, state.job_owner(*job), &format!("job {job}"))
+                }),
+                JobOperation::SetTtl(path, Some(ttl)) if ttl.action == TtlAction::Delete => {
+                    self.check_removal(user, &parse(path)?, true).await
+                }
+                JobOperation::DeleteMoved(moved) => self.check_removal(user, &parse(&moved.from)?, false).await,
+                _ => Ok(()),
+            },
+            Operation::Lineage(it) => match &**it {
+                LineageOperation::Create(spec) => {
+                    spec.inputs.iter().try_for_each(|input| self.check_rights(user, input, READ))?;
+                    for output in &spec.outputs {
+                        self.check_could_write(user, &parse(output)?).await?;
+                    }
+                    Ok(())
+                }
+                LineageOperation::Get(id) | LineageOperation::Remove(id) | LineageOperation::Recompute(id) => {
+                    self.state(|state| check_manages(principal, state.lineage_owner(*id), &format!("record {id}")))
+                }
+                LineageOperation::List(_) | LineageOperation::Report(..) => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    /// A TTL deletes only what its user could delete now.
+    async fn authorize_expiry(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let owner = self.state(|state| state.ttl_owner(path).map(|name| (name.to_owned(), state.user(name).cloned())));
+        match owner {
+            None => Ok(()),
+            Some((_, Some(user))) if user.role >= citius_wire::UserRole::Writer => {
+                self.check_removal(&user, path, true).await
+            }
+            Some((name, _)) => Err(denied(format!("{name} has set the TTL of {path}, and may no longer delete files"))),
+        }
+    }
+
+    /// The tasks check each file. This keeps the checks of the submission from telling what exists.
+    fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
+        if spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete) {
+            return Err(denied(
+                "only a superuser copies with a TTL that deletes: use `citius ttl set` afterwards".to_owned(),
+            ));
+        }
+        spec.paths.iter().chain(&spec.targets).try_for_each(|path| self.check_rights(user, path, 0))
+    }
+
+    /// Answers a read-only operation with the rights of its sender.
+    pub(crate) async fn read_as(
+        self: &Arc<Self>,
+        principal: &Principal,
+        caller: Caller,
+        operation: &Operation,
+    ) -> Result<Outcome, Failure> {
+        self.authorize(principal, operation).await?;
+        let outcome = self.read(principal, caller, operation).await?;
+        if principal.user.is_superuser() { Ok(outcome) } else { self.conceal(principal, outcome) }
+    }
+
+    /// Removes the paths that the user cannot reach from a result.
+    fn conceal(&self, principal: &Principal, mut outcome: Outcome) -> Result<Outcome, Failure> {
+        let is_visible = |path: &str| self.check_rights(&principal.user, path, 0).is_ok();
+        match &mut outcome {
+            // Again, because a rename may have put another file there meanwhile.
+            Outcome::Opened(opened) => self.check_rights(&principal.user, &opened.info.path, READ)?,
+            Outcome::Located(path) => drop(path.take_if(|path| !is_visible(path))),
+            Outcome::CacheRules(rules) => rules.retain(|rule| is_visible(&rule.path)),
+            Outcome::Object(it) => {
+                if let ObjectOutcome::Uploads(uploads) = &mut **it {
+                    uploads.retain(|upload| is_visible(&upload.name.path));
+                }
+            }
+            Outcome::Writers(writers) => {
+                writers.retain(|writer| is_visible(&writer.path));
+                let own = writers.iter_mut().filter(|writer| writer.client == principal.client);
+                own.for_each(|writer| writer.client = principal.peer.client);
+            }
+            _ => {}
+        }
+        Ok(outcome)
+    }
+}
+
+impl Principal {
+    /// Replaces the ids of clients in an operation by those of this user.
+    pub(crate) fn translate(&self, operation: &mut Operation) {
+        let id: &mut ClientId = match operation {
+            Operation::AbortWrites(client) => client,
+            Operation::Locks(file) => &mut file.holder,
+            Operation::SetLocks(change) => &mut change.file.holder,
+            _ => return,
+        };
+        *id = self.own_client(*id);
+    }
+}
+
+fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Result<(), Failure> {
+    match principal.can_manage(owner) {
+        true => Ok(()),
+        false => {
+            Err(Failure::new(Status::PermissionDenied, format!("{work} does not belong to {}", principal.user.name)))
+        }
+    }
+}
+
+/// The rules of chown(2), chmod(2) and utimensat(2).
+fn check_attributes(state: &State, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
+    if change.owner.is_none() && change.group.is_none() && change.mode.is_none() {
+        return state.check_owner(user, path).or_else(|_| state.check_rights(user, path, WRITE));
+    }
+    state.check_owner(user, path)?;
+    if change.owner.as_ref().is_some_and(|owner| *owner != user.name) {
+        return Err(denied(format!("only a superuser gives {path} to another owner")));
+    }
+    match &change.group {
+        Some(group) if !user.is_in(group) && state.permissions(path, false)?.group != change.group => {
+            Err(denied(format!("{} cannot give {path} to the group {group} without being in it", user.name)))
+        }
+        _ => Ok(()),
+    }
+}

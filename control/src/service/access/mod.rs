@@ -1,0 +1,28 @@
+//! Access control: who asks, and whether they may. Every request of every interface passes through here.
+//!
+//! ```text
+//!  hello ─▶ Peer ─ for each request ─▶ Principal ─▶ role ─▶ rights on its paths ─▶ execute ─▶ conceal what belongs to others
+//! ```
+//!
+//! | file | content |
+//! |---|---|
+//! | `principal` | the user of a connection |
+//! | `checks` | the rights that each operation needs, and what its result may show |
+//! | `names` | the rights to create, delete and rename, and the permissions of new names |
+//! | `accounts` | the operations on users, tokens and ACLs |
+//!
+//! Budget: a superuser pays one comparison. Others pay one lookup for each directory of a path, and a log entry for each new name.
+
+mod accounts;
+mod checks;
+mod names;
+mod principal;
+
+pub(crate) use names::{NewName, Parents};
+pub(crate) use principal::{Peer, Principal};
+
+use citius_wire::{Failure, Status};
+
+fn denied(message: String) -> Failure {
+    Failure::new(Status::PermissionDenied, message)
+}

@@ -1,0 +1,236 @@
+//! Decides what a user may do with a path, from owners, modes and ACLs. The under-store has no say.
+//!
+//! A path that lacks an owner, a group or a mode of its own has that of the root of its mount, and with the mode its ACL. A root that
+//! lacks them belongs to nobody and is open to all. So the files that other programs have stored take no room in the log.
+//!
+//! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides their three entries
+//! that it shows, so a chmod need not touch them.
+
+use super::State;
+use super::attributes::AttributeEntry;
+use super::mounts::Mount;
+use citius_wire::{
+    Acl, Failure, MountId, NamespacePath, Permissions, SEARCH, STICKY, SYMLINK_MODE, Status, UPLOAD_FILE_PREFIX, User,
+    WRITE, rights_text,
+};
+
+/// The beginning of the names of extended attributes that only the master sets.
+pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
+const ACCESS_ACL: &str = "system.citius.acl.access";
+const DEFAULT_ACL: &str = "system.citius.acl.default";
+const TTL_OWNER: &str = "system.citius.ttl-owner";
+const OPEN_MODE: u32 = 0o777;
+
+/// The permissions that are in force at a path, without a copy.
+#[derive(Clone, Copy)]
+struct InForce<'a> {
+    owner: Option<&'a str>,
+    group: Option<&'a str>,
+    mode: u32,
+    /// The entry that has the mode.
+    source: Option<&'a AttributeEntry>,
+}
+
+impl<'a> InForce<'a> {
+    fn of(own: Option<&'a AttributeEntry>, root: Option<&'a AttributeEntry>) -> Self {
+        let entries = || own.into_iter().chain(root);
+        let source = entries().find(|entry| entry.attributes.mode.is_some());
+        Self {
+            owner: entries().find_map(|entry| entry.attributes.owner.as_deref()),
+            group: entries().find_map(|entry| entry.attributes.group.as_deref()),
+            mode: source.and_then(|entry| entry.attributes.mode).unwrap_or(OPEN_MODE) & 0o7777,
+            source,
+        }
+    }
+
+    fn extended_acl(&self) -> Option<Acl> {
+        Some(acl_in(self.source?, ACCESS_ACL)?.with_mode(self.mode))
+    }
+
+    fn is_owner(&self, user: &User) -> bool {
+        self.owner == Some(&user.name)
+    }
+
+    fn allows(&self, user: &User, wanted: u8) -> bool {
+        let has_bits = |shift: u32| (self.mode >> shift) as u8 & wanted == wanted;
+        if self.is_owner(user) {
+            return has_bits(6);
+        }
+        match self.extended_acl() {
+            Some(acl) => acl.allows(user, self.group, wanted),
+            None => has_bits(if self.group.is_some_and(|group| user.is_in(group)) { 3 } else { 0 }),
+        }
+    }
+
+    fn check(&self, user: &User, wanted: u8, path: &str) -> Result<(), Failure> {
+        if self.allows(user, wanted) {
+            return Ok(());
+        }
+        let missing = [4, 2, 1].into_iter().filter(|right| wanted & right != 0 && !self.allows(user, *right)).sum();
+        let (name, rights) = (&user.name, rights_text(if missing == 0 { wanted } else { missing }).replace('-', ""));
+        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {path}`")))
+    }
+}
+
+fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
+    entry.text(name)?.parse().ok()
+}
+
+fn denied(text: String) -> Failure {
+    Failure::new(Status::PermissionDenied, text)
+}
+
+impl State {
+    fn in_force(&self, mount: &Mount, store_path: &str) -> InForce<'_> {
+        InForce::of(self.attributes.get(mount.id, store_path), self.attributes.get(mount.id, ""))
+    }
+
+    fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
+        let mount = self.mount_of(path).ok_or_else(super::not_initialized)?;
+        Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
+    }
+
+    fn in_force_at(&self, path: &NamespacePath) -> Result<InForce<'_>, Failure> {
+        self.locate_in_mount(path).map(|(mount, store_path)| self.in_force(mount, store_path))
+    }
+
+    /// The permissions that are in force at a path.
+    ///
+    /// # Errors
+    /// `Unavailable` before the cluster is set up.
+    pub fn permissions(&self, path: &NamespacePath, is_directory: bool) -> Result<Permissions, Failure> {
+        let (mount, store_path) = self.locate_in_mount(path)?;
+        let (own, found) = (self.attributes.get(mount.id, store_path), self.in_force(mount, store_path));
+        let has_own_mode = own.is_some_and(|entry| entry.attributes.mode.is_some());
+        let mode = if is_directory || has_own_mode { found.mode } else { found.mode & 0o666 };
+        Ok(Permissions {
+            owner: found.owner.map(str::to_owned),
+            group: found.group.map(str::to_owned),
+            flags: mode & 0o7000,
+            access: found.extended_acl().map_or_else(|| Acl::of_mode(mode), |acl| acl.with_mode(mode)),
+            default: own.and_then(|entry| acl_in(entry, DEFAULT_ACL)).unwrap_or_default(),
+        })
+    }
+
+    /// Checks that a user may pass through the directories above a path, and has the `wanted` rights on it. It need not exist.
+    ///
+    /// # Errors
+    /// `PermissionDenied`, with the first right that is missing.
+    pub fn check_rights(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
+        if user.is_superuser() {
+            return Ok(());
+        }
+        if path.name().is_some_and(|name| name.starts_with(UPLOAD_FILE_PREFIX)) {
+            return Err(denied(format!("{path} is named like a part of an S3 upload, which only superusers may use")));
+        }
+        let (mount, store_path) = self.locate_in_mount(path)?;
+        if let Some(above) = mount.path.parent() {
+            self.check_rights(user, &above, SEARCH)?;
+        }
+        if !self.has_attributes(mount.id) {
+            return Ok(());
+        }
+        let (root, start) = (self.attributes.get(mount.id, ""), path.as_str().len() - store_path.len());
+        if !store_path.is_empty() {
+            InForce::of(None, root).check(user, SEARCH, mount.path.as_str())?;
+        }
+        let check = |end: usize, wanted| {
+            InForce::of(self.attributes.get(mount.id, &store_path[..end]), root).check(
+                user,
+                wanted,
+                &path.as_str()[..start + end],
+            )
+        };
+        store_path.match_indices('/').try_for_each(|(end, _)| check(end, SEARCH))?;
+        if wanted == 0 { Ok(()) } else { check(store_path.len(), wanted) }
+    }
+
+    /// Checks that a user owns a path.
+    ///
+    /// # Errors
+    /// `PermissionDenied`.
+    pub fn check_owner(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
+        if user.is_superuser() || self.in_force_at(path)?.is_owner(user) {
+            return Ok(());
+        }
+        Err(denied(format!(
+            "only the owner of {path} may do this, and {} is not: see `citius getfacl {path}`",
+            user.name
+        )))
+    }
+
+    /// Checks that a user may take a name out of its directory.
+    ///
+    /// # Errors
+    /// `PermissionDenied`.
+    pub fn check_unlink(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
+        let directory = path.parent().unwrap_or_else(NamespacePath::root);
+        self.check_rights(user, &directory, WRITE | SEARCH)?;
+        self.check_rights(user, path, 0)?;
+        let found = self.in_force_at(&directory)?;
+        if found.mode & STICKY == 0 || found.is_owner(user) || self.check_owner(user, path).is_ok() {
+            return Ok(());
+        }
+        Err(denied(format!("{directory} has the sticky bit, and {} owns neither it nor {path}", user.name)))
+    }
+
+    /// Whether a user may delete all that can be below a path, because nothing there has permissions of its own.
+    pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
+        self.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
+            let found = self.in_force(mount, "");
+            let is_open = found.allows(user, 7) && (found.mode & STICKY == 0 || found.is_owner(user));
+            is_open && !store_path.is_empty() && !self.attributes.has_tree(mount.id, store_path)
+        })
+    }
+
+    /// Whether a directory above a path has a default ACL, which even the new files of superusers get.
+    pub fn may_inherit_acl(&self, path: &NamespacePath) -> bool {
+        self.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
+            let has_default = |end| {
+                self.attributes.get(mount.id, &store_path[..end]).is_some_and(|it| it.text(DEFAULT_ACL).is_some())
+            };
+            self.has_attributes(mount.id)
+                && (has_default(0) || store_path.match_indices('/').any(|(end, _)| has_default(end)))
+        })
+    }
+
+    /// The user with whose rights the TTL of a path deletes it; `None` for all rights.
+    pub fn ttl_owner(&self, path: &NamespacePath) -> Option<&str> {
+        let (mount, store_path) = self.locate_in_mount(path).ok()?;
+        self.attributes.get(mount.id, store_path)?.text(TTL_OWNER)
+    }
+
+    pub(super) fn set_permissions(
+        &mut self,
+        path: &str,
+        mount: MountId,
+        permissions: &Permissions,
+        replaces_owner: bool,
+    ) -> Result<(), Failure> {
+        let (path, Permissions { owner, group, access, default, .. }) = (NamespacePath::parse(path)?, permissions);
+        let (store_path, is_owned) =
+            (self.check_attributes_of(&path, mount)?, |it: &AttributeEntry| it.attributes.owner.is_some());
+        if !replaces_owner && self.attributes.get(mount, store_path).is_some_and(is_owned) {
+            return Ok(());
+        }
+        let access = access.is_extended().then(|| access.to_string());
+        let default = (!default.0.is_empty()).then(|| default.to_string());
+        self.attributes.check_room_for(&path, access.iter().chain(&default).map(String::len).sum())?;
+        self.attributes.change(mount, store_path, |entry| {
+            (entry.attributes.owner, entry.attributes.group) = (owner.clone(), group.clone());
+            entry.attributes.mode =
+                entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(Some(permissions.mode()));
+            entry.set_text(ACCESS_ACL, access);
+            entry.set_text(DEFAULT_ACL, default);
+        });
+        Ok(())
+    }
+
+    pub(super) fn set_ttl_owner(&mut self, path: &str, mount: MountId, user: Option<&str>) -> Result<(), Failure> {
+        let path = NamespacePath::parse(path)?;
+        let store_path = self.check_attributes_of(&path, mount)?;
+        self.attributes.check_room_for(&path, user.map_or(0, str::len))?;
+        self.attributes.change(mount, store_path, |entry| entry.set_text(TTL_OWNER, user.map(str::to_owned)));
+        Ok(())
+    }
+}

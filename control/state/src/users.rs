@@ -1,0 +1,267 @@
+//! Users, the ids of their tokens, and the owners of jobs and lineage records. Nothing here is a secret.
+
+use super::State;
+use super::command::{Caller, Effect, Reply};
+use super::jobs::JobChange;
+use super::lineage::LineageChange;
+use citius_wire::{
+    ADMIN_USER, CLIENT_USER, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId, Permissions, Status,
+    TokenId, TokenInfo, User, UserRole,
+};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::{Arc, LazyLock};
+
+const USERS_MAX: usize = if cfg!(test) { 4 } else { 1 << 16 };
+const TOKENS_MAX: usize = if cfg!(test) { 4 } else { 1 << 17 };
+const NOTE_BYTES_MAX: usize = 256;
+
+static ADMIN: LazyLock<Arc<User>> = LazyLock::new(|| User::new(ADMIN_USER, UserRole::Administrator).into());
+static CLIENT: LazyLock<Arc<User>> = LazyLock::new(|| User::new(CLIENT_USER, UserRole::Superuser).into());
+
+/// A change of users, tokens or permissions.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum AccessChange {
+    /// Adds a user.
+    AddUser(User),
+    /// Replaces a user.
+    SetUser(User),
+    /// Removes a user with all tokens.
+    RemoveUser(String),
+    /// Adds a token, and forgets those that have expired.
+    IssueToken(TokenInfo),
+    /// Removes a token.
+    RevokeToken(TokenId),
+    /// Replaces the permissions of a path.
+    SetPermissions(String, MountId, Permissions),
+    /// The same for a file or directory that is about to be created.
+    ClaimName(String, MountId, Permissions),
+    /// The same for a directory that is about to be made as a parent, unless it has an owner. Others may make it at the same time.
+    ClaimParent(String, MountId, Permissions),
+    /// Names the user with whose rights the TTL of a path deletes it; `None` for all rights.
+    SetTtlOwner(String, MountId, Option<String>),
+    /// Submits a job that runs with the rights of this user.
+    SubmitJob(String, JobSpec),
+    /// Creates a lineage record whose command runs with the rights of this user.
+    CreateLineage(String, Box<LineageSpec>),
+}
+
+impl From<AccessChange> for super::Change {
+    fn from(change: AccessChange) -> Self {
+        Self::Access(Box::new(change))
+    }
+}
+
+/// Work that the cluster does for a user.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Work {
+    Job(u64),
+    Lineage(u64),
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Users {
+    by_name: BTreeMap<String, Arc<User>>,
+    tokens: BTreeMap<TokenId, TokenInfo>,
+    owners: BTreeMap<Work, String>,
+}
+
+/// An entry of a table, in a snapshot.
+#[derive(Archive, Serialize, Deserialize)]
+pub(super) enum UserRecord {
+    User(User),
+    Token(TokenInfo),
+    Owner(Work, String),
+}
+
+impl UserRecord {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::User(user) => user.groups.iter().map(String::len).sum(),
+            Self::Token(token) => token.note.len(),
+            Self::Owner(..) => 0,
+        }
+    }
+}
+
+impl Users {
+    pub(super) fn records(self) -> impl Iterator<Item = UserRecord> {
+        let users = self.by_name.into_values().map(|user| UserRecord::User(Arc::unwrap_or_clone(user)));
+        let owners = self.owners.into_iter().map(|(work, user)| UserRecord::Owner(work, user));
+        users.chain(self.tokens.into_values().map(UserRecord::Token)).chain(owners)
+    }
+
+    pub(super) fn restore(&mut self, record: UserRecord) {
+        match record {
+            UserRecord::User(user) => drop(self.by_name.insert(user.name.clone(), user.into())),
+            UserRecord::Token(token) => drop(self.tokens.insert(token.id, token)),
+            UserRecord::Owner(work, user) => drop(self.owners.insert(work, user)),
+        }
+    }
+}
+
+fn no_user(name: &str) -> Failure {
+    Failure::new(Status::NotFound, format!("there is no user {name:?}: see `citius user ls`"))
+}
+
+fn built_in(name: &str, what: &str) -> Failure {
+    Failure::new(Status::InvalidArgument, format!("the user {name} is built in, and {what}"))
+}
+
+impl State {
+    /// A user by name, also one of the two that are built in.
+    pub fn user(&self, name: &str) -> Option<&Arc<User>> {
+        self.users.by_name.get(name).or(match name {
+            ADMIN_USER => Some(&*ADMIN),
+            CLIENT_USER => Some(&*CLIENT),
+            _ => None,
+        })
+    }
+
+    /// The users whose names follow `after`, at most `count`.
+    pub fn users_after(&self, after: &str, count: usize) -> Vec<User> {
+        let added = self.users.by_name.range::<str, _>((Excluded(after), Unbounded)).take(count);
+        let names = added.map(|(name, _)| name.as_str()).chain([ADMIN_USER, CLIENT_USER]).filter(|name| *name > after);
+        let names: std::collections::BTreeSet<_> = names.collect();
+        names.into_iter().take(count).filter_map(|name| Some(User::clone(self.user(name)?))).collect()
+    }
+
+    /// A token that is neither revoked nor expired.
+    pub fn token(&self, id: TokenId, now_ms: u64) -> Option<&TokenInfo> {
+        self.users.tokens.get(&id).filter(|token| is_live(token, now_ms))
+    }
+
+    /// Those whose ids follow `after`.
+    pub fn tokens_after(&self, after: Option<TokenId>, now_ms: u64) -> impl Iterator<Item = &TokenInfo> {
+        let tokens = self.users.tokens.range((after.map_or(Unbounded, Excluded), Unbounded));
+        tokens.map(|(_, token)| token).filter(move |token| is_live(token, now_ms))
+    }
+
+    /// The user with whose rights a job runs; `None` for all rights.
+    pub fn job_owner(&self, id: JobId) -> Option<&str> {
+        match self.job(id)?.spec.kind {
+            JobKind::Recompute(record) => self.lineage_owner(LineageId(record)),
+            _ => self.users.owners.get(&Work::Job(id.0)).map(String::as_str),
+        }
+    }
+
+    /// The user who has created a lineage record; `None` for an administrator.
+    pub fn lineage_owner(&self, id: LineageId) -> Option<&str> {
+        self.users.owners.get(&Work::Lineage(id.0)).map(String::as_str)
+    }
+
+    pub(super) fn change_access(
+        &mut self,
+        change: &AccessChange,
+        caller: Option<Caller>,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Failure> {
+        match change {
+            AccessChange::AddUser(user) => self.add_user(user)?,
+            AccessChange::SetUser(user) => self.set_user(user)?,
+            AccessChange::RemoveUser(name) => self.remove_user(name)?,
+            AccessChange::IssueToken(token) => return self.issue_token(token, now_ms),
+            AccessChange::RevokeToken(id) => drop(self.users.tokens.remove(id)),
+            AccessChange::SetPermissions(path, mount, permissions)
+            | AccessChange::ClaimName(path, mount, permissions) => {
+                self.set_permissions(path, *mount, permissions, true)?
+            }
+            AccessChange::ClaimParent(path, mount, permissions) => {
+                self.set_permissions(path, *mount, permissions, false)?
+            }
+            AccessChange::SetTtlOwner(path, mount, user) => self.set_ttl_owner(path, *mount, user.as_deref())?,
+            AccessChange::SubmitJob(user, spec) => {
+                let reply = self.change_jobs(&JobChange::Submit(spec.clone()), caller, now_ms, effects)?;
+                return Ok(self.record_owner(reply, user));
+            }
+            AccessChange::CreateLineage(user, spec) => {
+                let reply = self.change_lineage(&LineageChange::Create(spec.clone()), now_ms, effects)?;
+                return Ok(self.record_owner(reply, user));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn add_user(&mut self, user: &User) -> Result<(), Failure> {
+        user.check()?;
+        if self.user(&user.name).is_some() {
+            let text = format!("the user {0} exists: change it with `citius user set {0}`", user.name);
+            return Err(Failure::new(Status::AlreadyExists, text));
+        }
+        if self.users.by_name.len() >= USERS_MAX {
+            return Err(Failure::new(Status::NoSpace, format!("a cluster can have {USERS_MAX} users: remove one")));
+        }
+        self.users.restore(UserRecord::User(user.clone()));
+        Ok(())
+    }
+
+    fn set_user(&mut self, user: &User) -> Result<(), Failure> {
+        user.check()?;
+        match self.user(&user.name).ok_or_else(|| no_user(&user.name))?.name.as_str() {
+            ADMIN_USER => return Err(built_in(ADMIN_USER, "cannot be changed")),
+            CLIENT_USER if user.role == UserRole::Administrator => {
+                return Err(built_in(CLIENT_USER, "cannot be an administrator, because its token cannot be revoked"));
+            }
+            _ => self.users.restore(UserRecord::User(user.clone())),
+        }
+        Ok(())
+    }
+
+    fn remove_user(&mut self, name: &str) -> Result<(), Failure> {
+        if [ADMIN_USER, CLIENT_USER].contains(&name) {
+            return Err(built_in(
+                name,
+                "cannot be removed; `citius user set client --role monitor` disarms the client token",
+            ));
+        }
+        self.users.by_name.remove(name).ok_or_else(|| no_user(name))?;
+        self.users.tokens.retain(|_, token| token.user != name);
+        Ok(())
+    }
+
+    fn issue_token(&mut self, token: &TokenInfo, now_ms: u64) -> Result<Reply, Failure> {
+        self.user(&token.user).ok_or_else(|| no_user(&token.user))?;
+        if token.note.len() > NOTE_BYTES_MAX {
+            return Err(Failure::new(Status::InvalidArgument, format!("a note can have {NOTE_BYTES_MAX} bytes")));
+        }
+        if self.tokens_after(None, now_ms).count() >= TOKENS_MAX {
+            return Err(Failure::new(Status::NoSpace, format!("a cluster can have {TOKENS_MAX} tokens: revoke one")));
+        }
+        if self.users.tokens.contains_key(&token.id) {
+            return Err(Failure::new(Status::Unavailable, "the random id of the token is taken: try again"));
+        }
+        self.users.tokens.retain(|_, token| is_live(token, now_ms));
+        self.users.tokens.insert(token.id, token.clone());
+        Ok(Reply::Token(token.id))
+    }
+
+    /// Also forgets the owners of work that is gone. The jobs of a removed record keep its owner until they end.
+    fn record_owner(&mut self, reply: Reply, user: &str) -> Reply {
+        let mut owners = core::mem::take(&mut self.users.owners);
+        owners.retain(|work, _| match *work {
+            Work::Job(id) => self.job(JobId(id)).is_some(),
+            Work::Lineage(id) => {
+                self.lineage.by_id.contains_key(&LineageId(id))
+                    || self.active_jobs().any(|job| job.spec.kind == JobKind::Recompute(id))
+            }
+        });
+        match reply {
+            Reply::Job(id) => owners.insert(Work::Job(id.0), user.to_owned()),
+            Reply::Lineage(id) => owners.insert(Work::Lineage(id.0), user.to_owned()),
+            _ => unreachable!("new work has an id"),
+        };
+        self.users.owners = owners;
+        reply
+    }
+
+    pub(super) fn validate_users(&self) {
+        assert!(self.users.by_name.iter().all(|(name, user)| *name == user.name && user.check().is_ok()));
+        assert!(self.users.tokens.values().all(|token| self.user(&token.user).is_some()), "tokens end with their user");
+    }
+}
+
+fn is_live(token: &TokenInfo, now_ms: u64) -> bool {
+    token.expires_ms.is_none_or(|end_ms| now_ms < end_ms)
+}

@@ -1,0 +1,175 @@
+//! Users, their roles and their tokens. docs/security.md has the rules.
+
+use crate::acl::AclChange;
+use crate::secret::Secret;
+use crate::status::{Failure, Status};
+use crate::token::TokenId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The user of the cluster's token.
+pub const ADMIN_USER: &str = "admin";
+/// The user of the client token. It is a superuser until an administrator gives it another role.
+pub const CLIENT_USER: &str = "client";
+/// The longest name of a user or a group.
+const NAME_BYTES_MAX: usize = 128;
+/// The most groups of one user.
+const GROUPS_MAX: usize = 64;
+
+/// Each role has the rights of those before it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UserRole {
+    /// Reads metrics and the state of the cluster, but no files.
+    Monitor,
+    /// Reads files, as their modes allow.
+    Reader,
+    /// Reads and changes files, as their modes allow.
+    Writer,
+    /// Reads and changes all files.
+    Superuser,
+    /// Also changes mounts, quotas and users.
+    Administrator,
+}
+
+impl UserRole {
+    /// All roles, the weakest first.
+    pub const ALL: [Self; 5] = [Self::Monitor, Self::Reader, Self::Writer, Self::Superuser, Self::Administrator];
+
+    /// Its name on the command line.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Monitor => "monitor",
+            Self::Reader => "reader",
+            Self::Writer => "writer",
+            Self::Superuser => "superuser",
+            Self::Administrator => "administrator",
+        }
+    }
+}
+
+/// A user of a cluster.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The name that files have as their owner.
+    pub name: String,
+    /// The most that the user may do.
+    pub role: UserRole,
+    /// New files get the first one, or else the name of the user as their group.
+    pub groups: Vec<String>,
+    /// Whether it may act for any user who is no superuser, as a shared service does.
+    pub can_impersonate: bool,
+}
+
+impl User {
+    /// A user without groups.
+    pub fn new(name: &str, role: UserRole) -> Self {
+        Self { name: name.to_owned(), role, groups: Vec::new(), can_impersonate: false }
+    }
+
+    /// Whether modes and ACLs do not apply to this user.
+    pub fn is_superuser(&self) -> bool {
+        self.role >= UserRole::Superuser
+    }
+
+    /// The group of the user's new files.
+    pub fn primary_group(&self) -> &str {
+        self.groups.first().unwrap_or(&self.name)
+    }
+
+    /// Whether the user is a member of a group.
+    pub fn is_in(&self, group: &str) -> bool {
+        self.primary_group() == group || self.groups.iter().any(|own| own == group)
+    }
+
+    /// Checks the names.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for an invalid name, and for over 64 groups.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.groups.len() > GROUPS_MAX {
+            return Err(Failure::new(Status::InvalidArgument, format!("a user can be in {GROUPS_MAX} groups")));
+        }
+        self.groups.iter().chain([&self.name]).try_for_each(|name| check_name(name))
+    }
+}
+
+/// Names have no `:` and no `,`, which separate the parts of an ACL.
+pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid) && !name.starts_with('-') {
+        return Ok(());
+    }
+    let message =
+        format!("{name:?} is no name of a user or a group: use 1 to {NAME_BYTES_MAX} letters, digits and ._-@");
+    Err(Failure::new(Status::InvalidArgument, message))
+}
+
+/// A token without its secret.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct TokenInfo {
+    /// Its id, which is no secret.
+    pub id: TokenId,
+    /// Its user.
+    pub user: String,
+    /// The purpose of the token.
+    pub note: String,
+    /// Its end, if it has one: in the time of the log, and since 1970 in a reply.
+    pub expires_ms: Option<u64>,
+}
+
+/// An operation on users, tokens or ACLs.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum AccessOperation {
+    /// Returns the caller, as the only one of [`AccessOutcome::Users`].
+    WhoAmI,
+    /// Returns a page of the users whose names follow this one.
+    Users(String),
+    /// Adds a user.
+    AddUser(User),
+    /// Replaces the role and the groups of a user.
+    SetUser(User),
+    /// Removes a user with all tokens.
+    RemoveUser(String),
+    /// Returns a page of the tokens whose ids follow this one. Only administrators see those of others.
+    Tokens(Option<TokenId>),
+    /// Returns [`AccessOutcome::Issued`].
+    IssueToken {
+        /// Its user.
+        user: String,
+        /// The purpose of the token.
+        note: String,
+        /// `None` if it lasts until it is revoked.
+        lifetime_ms: Option<u64>,
+    },
+    /// Revokes a token. Only administrators revoke those of others.
+    RevokeToken(TokenId),
+    /// Returns the [`AccessOutcome::Permissions`] of a path.
+    Permissions(String),
+    /// Changes the ACLs of a path.
+    ChangeAcl(String, AclChange),
+}
+
+/// The result of an [`AccessOperation`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum AccessOutcome {
+    /// Sorted by name.
+    Users(Vec<User>),
+    /// Sorted by id.
+    Tokens(Vec<TokenInfo>),
+    /// The digits of a new token. They cannot be asked for again.
+    Issued(Secret),
+    /// Those in force, which may be those of the mount.
+    Permissions(crate::Permissions),
+}
+
+impl AccessOperation {
+    /// Whether it needs a log entry.
+    pub const fn is_mutation(&self) -> bool {
+        !matches!(self, Self::WhoAmI | Self::Users(_) | Self::Tokens(_) | Self::Permissions(_))
+    }
+}
+
+impl From<AccessOperation> for crate::Operation {
+    fn from(operation: AccessOperation) -> Self {
+        Self::Access(Box::new(operation))
+    }
+}

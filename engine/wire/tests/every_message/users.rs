@@ -1,0 +1,60 @@
+//! A sample of every operation on users, tokens and ACLs.
+
+use super::{Samples, hello};
+use citius_wire::*;
+
+const ID: TokenId = TokenId([5; 8]);
+
+pub(super) fn samples(s: &mut Samples) {
+    s.ask("batch.users", &batch(), &[]);
+    s.answer::<Batch>("batch.users", Ok(reply()), &[]);
+    s.ask("hello.user", &Hello { login: login(), ..hello() }, &[]);
+}
+
+fn login() -> Login {
+    Login { token: Some(ID), acts_for: Some("bo".into()), interface: "python".into() }
+}
+
+fn acl() -> Acl {
+    "u::rw,u:bo:r,g::r,g:ml:w,m::rw,o::-".parse().expect("it is valid")
+}
+
+fn batch() -> Batch {
+    use AccessOperation::*;
+    let user = || User { groups: vec!["ml".into()], can_impersonate: true, ..User::new("ada", UserRole::Writer) };
+    let access = AclEdit { strip: true, remove: vec![AclTag::Mask], set: acl().0 };
+    let operations = [
+        WhoAmI,
+        Users("ada".into()),
+        AddUser(user()),
+        SetUser(user()),
+        RemoveUser("ada".into()),
+        Tokens(Some(ID)),
+        IssueToken { user: "ada".into(), note: "laptop".into(), lifetime_ms: Some(7) },
+        RevokeToken(ID),
+        Permissions("/a".into()),
+        ChangeAcl("/a".into(), AclChange { access, default: AclEdit::default() }),
+    ];
+    Batch { first: Serial(1), operations: operations.map(Operation::from).into() }
+}
+
+fn reply() -> BatchReply {
+    let outcomes = [
+        AccessOutcome::Users(UserRole::ALL.map(|role| User::new("ada", role)).into()),
+        AccessOutcome::Tokens(vec![TokenInfo {
+            id: ID,
+            user: "ada".into(),
+            note: "laptop".into(),
+            expires_ms: Some(7),
+        }]),
+        AccessOutcome::Issued("digits".into()),
+        AccessOutcome::Permissions(Permissions {
+            owner: Some("ada".into()),
+            group: None,
+            flags: STICKY,
+            access: acl(),
+            default: acl(),
+        }),
+    ];
+    BatchReply { results: outcomes.map(|outcome| Ok(Outcome::Access(outcome.into()))).into() }
+}

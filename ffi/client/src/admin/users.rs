@@ -1,0 +1,125 @@
+//! Users, their tokens, and the ACLs of paths.
+
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::namespace::parse_path;
+use citius_wire::{AccessOperation, AccessOutcome, AclChange, Outcome, Permissions, Token, TokenId, TokenInfo, User};
+use core::time::Duration;
+
+impl AsyncClient {
+    /// The user whose rights this client has.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if its token has expired or is revoked.
+    pub async fn whoami(&self) -> Result<User, Error> {
+        match self.operate_access(AccessOperation::WhoAmI).await? {
+            Some(AccessOutcome::Users(mut users)) => users.pop(),
+            _ => None,
+        }
+        .ok_or_else(|| self.unexpected_outcome())
+    }
+
+    /// All users, by name.
+    ///
+    /// # Errors
+    /// `PermissionDenied` unless the caller is an administrator, as for all changes of users.
+    pub async fn users(&self) -> Result<Vec<User>, Error> {
+        let mut all = Vec::<User>::new();
+        loop {
+            let after = all.last().map(|user| user.name.clone()).unwrap_or_default();
+            match self.operate_access(AccessOperation::Users(after)).await? {
+                Some(AccessOutcome::Users(page)) if page.is_empty() => return Ok(all),
+                Some(AccessOutcome::Users(page)) => all.extend(page),
+                _ => return Err(self.unexpected_outcome()),
+            }
+        }
+    }
+
+    /// Adds a user, who has no token yet.
+    ///
+    /// # Errors
+    /// `AlreadyExists`; `InvalidArgument` as [`User::check`].
+    pub async fn add_user(&self, user: User) -> Result<(), Error> {
+        self.operate_access(AccessOperation::AddUser(user)).await.map(drop)
+    }
+
+    /// Replaces the role and the groups of a user. When it returns, they hold for all clients.
+    ///
+    /// # Errors
+    /// `NotFound`; `InvalidArgument` as [`User::check`], and for the user `admin`.
+    pub async fn set_user(&self, user: User) -> Result<(), Error> {
+        self.operate_access(AccessOperation::SetUser(user)).await.map(drop)
+    }
+
+    /// Removes a user with all tokens. Files keep the name as their owner.
+    ///
+    /// # Errors
+    /// `NotFound`; `InvalidArgument` for the users that are built in.
+    pub async fn remove_user(&self, name: &str) -> Result<(), Error> {
+        self.operate_access(AccessOperation::RemoveUser(name.to_owned())).await.map(drop)
+    }
+
+    /// Makes a token for a user. It cannot be asked for again.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such user.
+    pub async fn issue_token(&self, user: &str, note: &str, lifetime: Option<Duration>) -> Result<Token, Error> {
+        let lifetime_ms = lifetime.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let issue = AccessOperation::IssueToken { user: user.to_owned(), note: note.to_owned(), lifetime_ms };
+        match self.operate_access(issue).await? {
+            Some(AccessOutcome::Issued(digits)) => Token::from_hex(digits.expose()),
+            _ => None,
+        }
+        .ok_or_else(|| self.unexpected_outcome())
+    }
+
+    /// The valid tokens of the caller, and for an administrator those of all users.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn tokens(&self) -> Result<Vec<TokenInfo>, Error> {
+        let mut all = Vec::<TokenInfo>::new();
+        loop {
+            match self.operate_access(AccessOperation::Tokens(all.last().map(|token| token.id))).await? {
+                Some(AccessOutcome::Tokens(page)) if page.is_empty() => return Ok(all),
+                Some(AccessOutcome::Tokens(page)) => all.extend(page),
+                _ => return Err(self.unexpected_outcome()),
+            }
+        }
+    }
+
+    /// Revokes a token. Its clients can use what they have cached for another second, and read the files that they have open.
+    ///
+    /// # Errors
+    /// `NotFound`, also if it belongs to another user and the caller is no administrator.
+    pub async fn revoke_token(&self, id: TokenId) -> Result<(), Error> {
+        self.operate_access(AccessOperation::RevokeToken(id)).await.map(drop)
+    }
+
+    /// The owner, group and ACLs that are in force at a path, which may be those of its mount.
+    ///
+    /// # Errors
+    /// `NotFound`; `PermissionDenied` if the caller cannot reach it.
+    pub async fn permissions(&self, path: &str) -> Result<Permissions, Error> {
+        match self.operate_access(AccessOperation::Permissions(parse_path(path)?.into_string())).await? {
+            Some(AccessOutcome::Permissions(permissions)) => Ok(permissions),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    /// Changes the ACLs of a path.
+    ///
+    /// # Errors
+    /// `NotFound`; `PermissionDenied` unless the caller owns it; as [`Permissions::change`].
+    pub async fn change_acl(&self, path: &str, change: AclChange) -> Result<(), Error> {
+        self.operate_access(AccessOperation::ChangeAcl(parse_path(path)?.into_string(), change)).await.map(drop)
+    }
+
+    async fn operate_access(&self, operation: AccessOperation) -> Result<Option<AccessOutcome>, Error> {
+        match self.0.execute(operation.into(), self.0.deadline()).await? {
+            Outcome::Access(outcome) => Ok(Some(*outcome)),
+            Outcome::Done => Ok(None),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+}
