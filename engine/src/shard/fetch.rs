@@ -90,15 +90,16 @@ impl Shard {
             if !file.has_source() && !self.is_cached(wanted) {
                 return Err(no_source_failure(file, wanted.block));
             }
+            // Before the block is added, because a packed one takes all of its memory then.
+            let store = if self.is_cached(wanted) { None } else { self.usable_store(file.right.mount).await? };
+            if let Some(store) = &store {
+                self.check_cacheable(file, store, wanted).await?;
+            }
             let (hold, memory) = self.hold_block(file, wanted, fill).await?;
             if matches!(fill, Fill::Read { .. }) {
                 hold.record_first_read(wanted.range.end);
             }
             if !self.is_cached(wanted) {
-                let store = self.usable_store(file.right.mount).await?;
-                if let Some(store) = &store {
-                    self.check_cacheable(file, store, wanted).await?;
-                }
                 let range = self.take_pages(&hold, &memory, wanted, fill).await?;
                 if let Some(store) = &store
                     && !matches!(fill, Fill::Ahead(_))
