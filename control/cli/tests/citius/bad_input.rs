@@ -393,7 +393,10 @@ fn smallest_memory_tier_accepts_consecutive_files() {
             assert!(local.run(&["cat", &path]) == noise(3 << 20, 5), "{path}");
         }
     }
-    assert_eq!(files_below(data.path()).len(), 7);
+    // The folder for temporaries comes and goes in the background.
+    let mut files = files_below(data.path());
+    files.retain(|file| !file.to_string_lossy().contains(".citius-staging"));
+    assert_eq!(files.len(), 7, "{files:?}");
 }
 
 /// Runs `citius local` under resource limits, uses it, and returns its standard error.

@@ -168,7 +168,11 @@ impl Workload<'_> {
         self.failures.fetch_add(1, Ordering::Relaxed);
         let said = error.to_string();
         let contains_any = |words: &[&str]| words.iter().any(|words| said.contains(words));
-        let is_clear = said.contains(path) && contains_any(action.words) && contains_any(&CAUSES);
+        // A reader follows its file through a rename, which stays in the directory of its writer.
+        let top = path.split('/').take(3).collect::<Vec<_>>().join("/");
+        let is_renamed = |name| said.contains(&format!("{top}/{name}:"));
+        let names_path = said.contains(path) || action.words.contains(&"reading") && NAMES.iter().any(is_renamed);
+        let is_clear = names_path && contains_any(action.words) && contains_any(&CAUSES);
         // A concurrent change of the path has an error of its own.
         let is_busy = error.status() == Status::FileBusy || said.contains("was being changed");
         let is_busy = is_busy && said.contains(path);
