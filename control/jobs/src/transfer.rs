@@ -6,7 +6,9 @@
 use crate::attempt::Attempt;
 use crate::error;
 use crate::share::{self, Entry};
-use citius_client::{Client, CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType};
+use citius_client::{
+    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType,
+};
 use citius_wire::{JobKind, JobOperation, Moved, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -118,8 +120,22 @@ fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     if attempt.job.kind == JobKind::Move { copy_attributes(attempt, dir, &to) } else { Ok(()) }
 }
 
+/// Like mv(1), it leaves out an owner or a group that the user cannot give.
 fn copy_attributes(attempt: &Attempt, from: &Entry, to: &str) -> Result<(), Error> {
-    from.info.attributes.as_deref().map_or(Ok(()), |attributes| attempt.client.set_attributes(to, attributes.clone()))
+    let (client, Some(mut attributes)) = (&attempt.client, from.info.attributes.as_deref().cloned()) else {
+        return Ok(());
+    };
+    let (source, user) = (client.permissions(&from.path)?, client.whoami()?);
+    if !user.is_superuser() {
+        attributes.owner = None;
+        attributes.group.take_if(|group| !user.is_in(group));
+    }
+    // First: without its ACL, a mode would give the rights of the mask to the group.
+    if attributes.mode.is_some() && (source.access.is_extended() || !source.default.0.is_empty()) {
+        let replace = |acl: Acl| AclEdit { strip: true, set: acl.0, remove: Vec::new() };
+        client.change_acl(to, AclChange { access: replace(source.access), default: replace(source.default) })?;
+    }
+    if attributes == Attributes::default() { Ok(()) } else { client.set_attributes(to, attributes) }
 }
 
 fn delete_source(
@@ -201,6 +217,10 @@ impl Transfer<'_> {
             write_type: write_type.unwrap_or_default(),
             ..CreateOptions::default()
         };
+        // A moved file that not everybody may read stays closed to others until it has all of its attributes.
+        let mode = self.file.info.attributes.as_ref().and_then(|it| it.mode);
+        let private_mode =
+            mode.filter(|mode| attempt.job.kind == JobKind::Move && mode & 0o044 != 0o044).map(|_| 0o600);
         let counted = Cell::from_mut(&mut self.bytes_counted);
         let on_progress = |bytes| {
             attempt.recount(counted.replace(bytes), bytes);
@@ -208,7 +228,7 @@ impl Transfer<'_> {
         };
         let written = match write_type {
             Some(WriteType::CacheThrough) => attempt.client.copy_by_reading(source, &self.to, options, &on_progress),
-            _ => attempt.client.copy(source, &self.to, options, &on_progress),
+            _ => attempt.client.copy_with_mode(source, &self.to, options, private_mode, &on_progress),
         }?;
         self.set_progress(written.length);
         Ok(written.version)

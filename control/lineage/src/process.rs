@@ -4,8 +4,10 @@ use crate::launch::Launch;
 use crate::sandbox::sandbox_words;
 use crate::{error, failed};
 use citius_client::{Error, Status, Token};
+use citius_wire::{ADMIN_USER, CLIENT_USER};
 use std::io::{self, PipeReader, Read};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
@@ -34,25 +36,39 @@ const INHERITED: [&str; 9] = [
 ];
 
 impl Launch<'_> {
-    /// Runs code of the record's author in an empty working directory. That of an administrator gets the client token. Any other runs in
+    /// Runs code of the record's author in an empty working directory. That of an administrator gets the client token while that is a superuser's. Any other runs in
     /// a sandbox, with a token of its owner that ends with the run.
     pub(crate) fn run_user_program(&self, words: &[String]) -> Result<(), Error> {
         let client = &self.attempt.client;
         let Some(owner) = &client.config().acts_for else {
-            return self.run_with(&client.endpoint().token.for_clients(), words);
+            let is_enough = client.users()?.iter().any(|user| user.name == CLIENT_USER && user.is_superuser());
+            return match is_enough {
+                true => self.run_with(&client.endpoint().token.for_clients(), words),
+                false => self.run_as(ADMIN_USER, words),
+            };
         };
         let programs = INHERITED
             .iter()
             .filter_map(std::env::var_os)
             .flat_map(|list| std::env::split_paths(&list).collect::<Vec<_>>());
-        let sandbox = sandbox_words(programs, &self.host.private, self.folder.path());
+        let mut private = self.host.private.clone();
+        // The URI of a folder may lack its scheme.
+        let paths = client.mounts()?.into_iter().map(|mount| PathBuf::from(mount.uri.trim_start_matches("file:")));
+        private.extend(paths.filter(|path| path.is_absolute()));
+        let sandbox = sandbox_words(programs, &private, self.folder.path());
         self.query(&[&sandbox[..], &["true".to_owned()]].concat()).map_err(|cause| {
             failed(format!(
                 "the commands of users need bubblewrap on the worker, and the right to make namespaces: {cause}"
             ))
         })?;
-        let token = client.issue_token(owner, "a run of a lineage command", Some(self.time_limit))?;
-        let result = self.run_with(&token, &[&sandbox[..], words].concat());
+        let hint = b"citius: the command ran in a sandbox, which shows only /usr, /opt and the directories of PATH\n";
+        self.run_as(owner, &[&sandbox[..], words].concat()).inspect_err(|_| self.append_log(hint))
+    }
+
+    fn run_as(&self, user: &str, words: &[String]) -> Result<(), Error> {
+        let client = &self.attempt.client;
+        let token = client.issue_token(user, "a run of a lineage command", Some(self.time_limit))?;
+        let result = self.run_with(&token, words);
         // Otherwise it expires.
         drop(token.id().map(|id| client.revoke_token(id)));
         result

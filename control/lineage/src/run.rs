@@ -104,8 +104,19 @@ impl Run<'_> {
         let external_id = self.runner.is_external().then(|| self.external_id.clone());
         for directory in self.directories() {
             self.client.mkdir(&format!("{directory}/{}", self.number), true)?;
+            self.check_is_own(&directory)?;
         }
         self.report(RunReport::Starting { external_id, input_versions })
+    }
+
+    /// Another user can guess the name of a run's directory, and make it first to get at the outputs.
+    fn check_is_own(&self, directory: &str) -> Result<(), Error> {
+        match self.client.stat(directory)?.attributes.and_then(|it| it.owner) {
+            Some(owner) if owner != self.client.whoami()?.name => {
+                Err(failed(format!("{directory} belongs to {owner}, and the run needs it for itself: try again")))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn input_versions(&self) -> Result<Vec<Option<FileKey>>, Error> {

@@ -5,7 +5,7 @@ use crate::launch::words;
 use std::path::{Path, PathBuf};
 
 /// Bubblewrap, without the network: the command needs the cluster.
-const ISOLATION: [&str; 16] = [
+const ISOLATION: [&str; 19] = [
     "bwrap",
     "--die-with-parent",
     "--new-session",
@@ -15,6 +15,10 @@ const ISOLATION: [&str; 16] = [
     "ALL",
     "--proc",
     "/proc",
+    // The user may be root, who needs no capability to write there.
+    "--ro-bind",
+    "/proc/sys",
+    "/proc/sys",
     "--dev",
     "/dev",
     "--tmpfs",

@@ -6,6 +6,7 @@
 use super::State;
 use super::command::Reply;
 use super::cow::CowMap;
+use super::permissions::TTL_OWNER;
 use super::write::claimed_failure;
 use citius_wire::{
     Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status,
@@ -134,10 +135,17 @@ impl AttributeTable {
 
     /// Replaces the entries at and below `to` by those of `from`. `copied_ms` is the time of day, if the store may have copied.
     pub(super) fn rename(&mut self, mount: MountId, from: &str, to: &str, copied_ms: Option<u64>) {
+        // The TTL of a file that is replaced stays, and must not gain rights.
+        let ttl_owner = self.get(mount, to).and_then(|entry| entry.text(TTL_OWNER)).map(str::to_owned);
         self.remove_tree(mount, to);
         for (path, mut entry) in self.remove_tree(mount, from) {
             entry.stored_at(copied_ms);
             self.insert(mount, format!("{to}{}", &path[from.len()..]), entry);
+        }
+        let own = self.get(mount, to);
+        let has_room = own.is_some() || self.len() < ATTRIBUTED_PATHS_MAX;
+        if ttl_owner.is_some() && has_room && own.is_none_or(|entry| entry.text(TTL_OWNER).is_none()) {
+            self.change(mount, to, |entry| entry.set_text(TTL_OWNER, ttl_owner));
         }
     }
 

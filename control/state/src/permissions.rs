@@ -10,16 +10,20 @@ use super::State;
 use super::attributes::AttributeEntry;
 use super::mounts::Mount;
 use citius_wire::{
-    Acl, Failure, MountId, NamespacePath, Permissions, SEARCH, STICKY, SYMLINK_MODE, Status, UPLOAD_FILE_PREFIX, User,
-    WRITE, rights_text,
+    Acl, Failure, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY, SYMLINK_MODE, Status, UPLOAD_FILE_PREFIX,
+    User, WRITE, rights_text,
 };
 
 /// The beginning of the names of extended attributes that only the master sets.
 pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
 const ACCESS_ACL: &str = "system.citius.acl.access";
 const DEFAULT_ACL: &str = "system.citius.acl.default";
-const TTL_OWNER: &str = "system.citius.ttl-owner";
+pub(super) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
+/// A symbolic link shows all rights, but it is a file, and writing it replaces it.
+const LINK_RIGHTS: u32 = 0o755;
+/// The rest of the name of a part of an upload: two ids and a dash. Clients have temporary files with the same prefix.
+const PART_IDS_BYTES: usize = 65;
 
 /// The permissions that are in force at a path, without a copy.
 #[derive(Clone, Copy)]
@@ -38,7 +42,10 @@ impl<'a> InForce<'a> {
         Self {
             owner: entries().find_map(|entry| entry.attributes.owner.as_deref()),
             group: entries().find_map(|entry| entry.attributes.group.as_deref()),
-            mode: source.and_then(|entry| entry.attributes.mode).unwrap_or(OPEN_MODE) & 0o7777,
+            mode: match source.and_then(|entry| entry.attributes.mode) {
+                Some(SYMLINK_MODE) => LINK_RIGHTS,
+                mode => mode.unwrap_or(OPEN_MODE) & 0o7777,
+            },
             source,
         }
     }
@@ -120,7 +127,11 @@ impl State {
         if user.is_superuser() {
             return Ok(());
         }
-        if path.name().is_some_and(|name| name.starts_with(UPLOAD_FILE_PREFIX)) {
+        if path
+            .name()
+            .and_then(|name| name.strip_prefix(UPLOAD_FILE_PREFIX))
+            .is_some_and(|ids| ids.len() == PART_IDS_BYTES)
+        {
             return Err(denied(format!("{path} is named like a part of an S3 upload, which only superusers may use")));
         }
         let (mount, store_path) = self.locate_in_mount(path)?;
@@ -143,6 +154,22 @@ impl State {
         };
         store_path.match_indices('/').try_for_each(|(end, _)| check(end, SEARCH))?;
         if wanted == 0 { Ok(()) } else { check(store_path.len(), wanted) }
+    }
+
+    /// Whether a user may hear of a path without having named it: its owner may, and whoever can list the way to it.
+    pub fn is_visible_to(&self, user: &User, path: &str) -> bool {
+        NamespacePath::parse(path).is_ok_and(|path| {
+            let mut above = core::iter::successors(path.parent(), NamespacePath::parent);
+            self.check_rights(user, &path, 0).is_ok()
+                && (self.check_owner(user, &path).is_ok() || above.all(|it| self.check_rights(user, &it, READ).is_ok()))
+        })
+    }
+
+    /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
+    pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
+        let own =
+            self.locate_in_mount(path).ok().and_then(|(mount, store_path)| self.attributes.get(mount.id, store_path));
+        own.and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
     }
 
     /// Checks that a user owns a path.
@@ -222,6 +249,16 @@ impl State {
                 entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(Some(permissions.mode()));
             entry.set_text(ACCESS_ACL, access);
             entry.set_text(DEFAULT_ACL, default);
+        });
+        Ok(())
+    }
+
+    pub(super) fn clear_permissions(&mut self, path: &str, mount: MountId) -> Result<(), Failure> {
+        let path = NamespacePath::parse(path)?;
+        let store_path = self.check_attributes_of(&path, mount)?;
+        self.attributes.change(mount, store_path, |entry| {
+            (entry.attributes.owner, entry.attributes.group, entry.attributes.mode) = (None, None, None);
+            [ACCESS_ACL, DEFAULT_ACL].into_iter().for_each(|name| entry.set_text(name, None));
         });
         Ok(())
     }

@@ -1,12 +1,12 @@
-//! Users, the ids of their tokens, and the owners of jobs and lineage records. Nothing here is a secret.
+//! Users, the ids of their tokens, and the owners of jobs, lineage records and uploads. Nothing here is a secret.
 
 use super::State;
 use super::command::{Caller, Effect, Reply};
 use super::jobs::JobChange;
 use super::lineage::LineageChange;
 use citius_wire::{
-    ADMIN_USER, CLIENT_USER, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId, Permissions, Status,
-    TokenId, TokenInfo, User, UserRole,
+    ADMIN_USER, CLIENT_USER, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId, Permissions,
+    Properties, Status, TokenId, TokenInfo, UploadId, UploadName, User, UserRole,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -45,6 +45,10 @@ pub enum AccessChange {
     SubmitJob(String, JobSpec),
     /// Creates a lineage record whose command runs with the rights of this user.
     CreateLineage(String, Box<LineageSpec>),
+    /// Begins a multipart upload that belongs to this user.
+    BeginUpload(String, UploadName, Properties),
+    /// Removes the permissions that a file has left behind, before a superuser takes its name.
+    ClearPermissions(String, MountId),
 }
 
 impl From<AccessChange> for super::Change {
@@ -54,10 +58,12 @@ impl From<AccessChange> for super::Change {
 }
 
 /// Work that the cluster does for a user.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
     Job(u64),
     Lineage(u64),
+    /// Its path and id.
+    Upload(String, [u8; 16]),
 }
 
 #[derive(Clone, Default)]
@@ -80,6 +86,7 @@ impl UserRecord {
         match self {
             Self::User(user) => user.groups.iter().map(String::len).sum(),
             Self::Token(token) => token.note.len(),
+            Self::Owner(Work::Upload(path, _), _) => path.len(),
             Self::Owner(..) => 0,
         }
     }
@@ -119,6 +126,11 @@ impl State {
         })
     }
 
+    /// Whether there are more users than the two that are built in.
+    pub fn has_added_users(&self) -> bool {
+        !self.users.by_name.is_empty()
+    }
+
     /// The users whose names follow `after`, at most `count`.
     pub fn users_after(&self, after: &str, count: usize) -> Vec<User> {
         let added = self.users.by_name.range::<str, _>((Excluded(after), Unbounded)).take(count);
@@ -151,6 +163,11 @@ impl State {
         self.users.owners.get(&Work::Lineage(id.0)).map(String::as_str)
     }
 
+    /// The user who has begun a multipart upload; `None` for a superuser.
+    pub fn upload_owner(&self, name: &UploadName) -> Option<&str> {
+        self.users.owners.get(&Work::Upload(name.path.clone(), name.id.0)).map(String::as_str)
+    }
+
     pub(super) fn change_access(
         &mut self,
         change: &AccessChange,
@@ -180,6 +197,15 @@ impl State {
                 let reply = self.change_lineage(&LineageChange::Create(spec.clone()), now_ms, effects)?;
                 return Ok(self.record_owner(reply, user));
             }
+            AccessChange::BeginUpload(user, name, properties) => {
+                // Parts are named by the id alone.
+                if self.has_upload_id(name.id) {
+                    return Err(Failure::new(Status::InvalidArgument, "an upload needs a new id"));
+                }
+                self.begin_upload(name, properties, now_ms)?;
+                self.set_owner(Work::Upload(name.path.clone(), name.id.0), user);
+            }
+            AccessChange::ClearPermissions(path, mount) => self.clear_permissions(path, *mount)?,
         }
         Ok(Reply::Done)
     }
@@ -237,8 +263,17 @@ impl State {
         Ok(Reply::Token(token.id))
     }
 
-    /// Also forgets the owners of work that is gone. The jobs of a removed record keep its owner until they end.
     fn record_owner(&mut self, reply: Reply, user: &str) -> Reply {
+        match reply {
+            Reply::Job(id) => self.set_owner(Work::Job(id.0), user),
+            Reply::Lineage(id) => self.set_owner(Work::Lineage(id.0), user),
+            _ => unreachable!("new work has an id"),
+        }
+        reply
+    }
+
+    /// Also forgets the owners of work that is gone. The jobs of a removed record keep its owner until they end.
+    fn set_owner(&mut self, work: Work, user: &str) {
         let mut owners = core::mem::take(&mut self.users.owners);
         owners.retain(|work, _| match *work {
             Work::Job(id) => self.job(JobId(id)).is_some(),
@@ -246,14 +281,10 @@ impl State {
                 self.lineage.by_id.contains_key(&LineageId(id))
                     || self.active_jobs().any(|job| job.spec.kind == JobKind::Recompute(id))
             }
+            Work::Upload(ref path, id) => self.upload(&UploadName { path: path.clone(), id: UploadId(id) }).is_some(),
         });
-        match reply {
-            Reply::Job(id) => owners.insert(Work::Job(id.0), user.to_owned()),
-            Reply::Lineage(id) => owners.insert(Work::Lineage(id.0), user.to_owned()),
-            _ => unreachable!("new work has an id"),
-        };
+        owners.insert(work, user.to_owned());
         self.users.owners = owners;
-        reply
     }
 
     pub(super) fn validate_users(&self) {

@@ -45,3 +45,17 @@ def test_each_call_is_allowed_to_exactly_its_callers(cluster, here, tmp_path):
     assert error_of(forged.get, "f") == "SignatureDoesNotMatch"
     cluster.run("token", "rm", token)
     wait_until(lambda: error_of(owner.get, "f") == "AccessDenied")
+
+
+def test_an_upload_belongs_to_the_user_who_has_begun_it(cluster, here, tmp_path):
+    (owner, _), (other, _) = [place_of(cluster, here, tmp_path, name) for name in ("owner", "other")]
+    at = {**owner.at("f"), "UploadId": owner.s3.create_multipart_upload(**owner.at("f"))["UploadId"]}
+    parts = {"Parts": [{"PartNumber": 1, "ETag": owner.s3.upload_part(**at, PartNumber=1, Body=b"secret")["ETag"]}]}
+    listed = [it.s3.list_multipart_uploads(Bucket=it.bucket, Prefix=it.prefix).get("Uploads", []) for it in (owner, other)]
+    assert list(map(len, listed)) == [1, 0]
+    assert error_of(other.s3.list_parts, **at) == "AccessDenied"
+    assert error_of(other.s3.upload_part, **at, PartNumber=1, Body=b"forged") == "AccessDenied"
+    assert error_of(other.s3.complete_multipart_upload, **at, MultipartUpload=parts) == "AccessDenied"
+    assert error_of(other.s3.abort_multipart_upload, **at) == "AccessDenied"
+    owner.s3.complete_multipart_upload(**at, MultipartUpload=parts)
+    assert owner.get("f") == b"secret"

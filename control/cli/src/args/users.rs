@@ -44,7 +44,7 @@ pub(crate) struct UserArgs {
     /// Groups, with commas between them; new files get the first. An empty text means none.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) groups: Option<Vec<String>>,
-    /// Whether the user is a service that may act for others who are no superusers [default: false].
+    /// Let the user, a service, act for others who are no superusers [default: false].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) impersonate: Option<bool>,
 }

@@ -9,14 +9,14 @@ use citius_client::{Endpoint, Token};
 use citius_engine::Worker;
 use citius_jobs::{Executor, ExecutorConfig};
 
-/// Runs tasks and loads pins for the worker of this home, until the result is dropped.
+/// Runs tasks and loads pins for the worker of this home, until the result is dropped. No command of a user sees the files `secrets`.
 pub(super) fn start(
     home: &Home,
     worker: &Worker,
     flags: &WorkerFlags,
     master: &str,
     token: &Token,
-    token_file: Option<&std::path::Path>,
+    secrets: &[Option<&std::path::Path>],
 ) -> Result<(Executor, PinLoader), CliError> {
     let endpoint = Endpoint { master: master.to_owned(), token: token.clone() };
     let pins = PinLoader::start(worker.pins(), endpoint.clone())?;
@@ -24,7 +24,7 @@ pub(super) fn start(
         endpoint,
         worker: WorkerId(home.worker_id()?),
         abilities: flags.runners.iter().map(|runner| runner.name.clone()).collect(),
-        recompute: Some(super::runners::handler(home, flags, token_file)?),
+        recompute: Some(super::runners::handler(home, flags, secrets)?),
     })?;
     Ok((executor, pins))
 }

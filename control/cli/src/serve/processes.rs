@@ -71,7 +71,8 @@ pub(crate) fn run_local(
         .await?;
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
-        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token, None)?;
+        let secrets = [args.tls.tls_key.as_deref(), args.listen.audit_log.as_deref()];
+        let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token, &secrets)?;
         let s3 = s3::start(s3, Endpoint { master: endpoint.clone(), token: token.clone() }).await?;
         let mut mount = match &args.fuse {
             Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint, dir).await?),
@@ -182,7 +183,8 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         )
         .await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
-        let executor = executor::start(&home, &worker, &args.worker, &master, &token, global.token_file.as_deref())?;
+        let secrets = [args.tls.tls_key.as_deref(), global.token_file.as_deref()];
+        let executor = executor::start(&home, &worker, &args.worker, &master, &token, &secrets)?;
         let s3 = s3::start(s3, Endpoint { master: master.clone(), token: token.clone() }).await?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {

@@ -15,15 +15,16 @@ use std::sync::Arc;
 const RUNS_DIR: &str = "runs";
 
 /// Returns the function that runs `recompute` jobs.
-pub(super) fn handler(home: &Home, flags: &WorkerFlags, token_file: Option<&Path>) -> Result<Handler, CliError> {
+pub(super) fn handler(home: &Home, flags: &WorkerFlags, secrets: &[Option<&Path>]) -> Result<Handler, CliError> {
     let folder = std::path::absolute(home.state().join(RUNS_DIR))?;
     if folder.exists()
         && let Err(error) = std::fs::remove_dir_all(&folder)
     {
         tracing::warn!(%error, folder = %folder.display(), "cannot remove the working directories of earlier commands");
     }
-    let private =
-        [home.dir()].into_iter().chain(flags.journal.as_deref()).chain(token_file).map(Path::to_owned).collect();
+    let devices = flags.tiers.iter().flat_map(|tier| &tier.devices).map(|device| device.path.as_path());
+    let named = secrets.iter().copied().chain([Some(home.dir()), flags.journal.as_deref()]).flatten();
+    let private = named.chain(devices).map(Path::to_owned).collect();
     let host = Host { runners: flags.runners.clone(), folder, private, supervisor };
     Ok(Arc::new(move |attempt, record| host.run(attempt, LineageId(record))))
 }

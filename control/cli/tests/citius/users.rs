@@ -102,7 +102,7 @@ fn each_operation_is_allowed_to_exactly_its_callers() {
         ("getfacl", 3, |it| it.permissions("/data/team/f").map(drop)),
         ("load", 3, |it| it.submit_job(JobSpec::new(JobKind::Load, vec!["/data/team/f".into()])).map(drop)),
         ("write in an open directory", 2, |it| write(it, &format!("/data/team/open/{}", it.id()))),
-        ("persist", 2, |it| it.persist("/data/team/f")),
+        ("persist", 1, |it| it.persist("/data/team/f")),
         ("read a private file", 1, |it| it.read_file("/data/team/private").map(drop)),
         ("overwrite", 1, |it| write(it, "/data/team/f")),
         ("create", 1, |it| write(it, "/data/team/new")),
@@ -355,6 +355,60 @@ fn jobs_and_ttls_have_the_rights_of_their_user() {
 }
 
 #[test]
+fn a_move_to_another_mount_opens_a_file_to_nobody() {
+    let team = Team::start(&[]);
+    let [ada, bo, eve] = ["ada", "bo", "eve"].map(|user| team.client(user));
+    let moved = |client, from: &str, to: &str| {
+        ended(client, JobSpec { targets: vec![to.to_owned()], ..JobSpec::new(JobKind::Move, vec![from.to_owned()]) })
+    };
+    ["/data/shared", "/data/given"].iter().for_each(|path| write(&ada, path).unwrap());
+    team.local.run(&["chmod", "600", "/data/shared"]);
+    team.local.run(&["setfacl", "-m", "user:eve:rw", "/data/shared"]);
+    let before = ada.permissions("/data/shared").unwrap();
+    assert_eq!(moved(&ada, "/data/shared", "/shared").unwrap(), JobState::Succeeded);
+    assert_eq!(ada.permissions("/shared").unwrap(), before);
+    assert_eq!([&bo, &eve].map(|it| status(it.read_file("/shared"))), [DENIED, None]);
+    assert_eq!(moved(&eve, "/data/given", "/given").unwrap(), JobState::Succeeded);
+    assert_eq!(eve.permissions("/given").unwrap().owner.as_deref(), Some("eve"));
+
+    ada.copy_with_mode(&ada.open("/shared").unwrap(), "/copy", CreateOptions::default(), Some(0o600), &|_| true)
+        .unwrap();
+    assert_eq!(status(bo.read_file("/copy")), DENIED);
+}
+
+#[test]
+fn names_that_are_used_again_give_no_rights() {
+    let team = Team::start(&[]);
+    let [ada, bo, ro] = ["ada", "bo", "ro"].map(|user| team.client(user));
+    write(&ada, "/data/team/link").unwrap();
+    ada.set_attributes("/data/team/link", mode(citius_client::raw::wire::SYMLINK_MODE)).unwrap();
+    assert_eq!(status(write(&bo, "/data/team/link")), DENIED);
+
+    write(&ada, "/left").unwrap();
+    let root = team.admin.mounts().unwrap().into_iter().find(|mount| mount.path == "/").unwrap();
+    std::fs::remove_file(format!("{}/left", root.uri.strip_prefix("file://").unwrap())).unwrap();
+    write(&team.admin, "/left").unwrap();
+    assert_eq!(team.admin.permissions("/left").unwrap().owner, None, "another program has deleted ada's file");
+
+    let ttl = |duration_ms, action| Some(Ttl { duration_ms, action });
+    let load = JobSpec { ttl: ttl(1 << 30, TtlAction::Free), ..JobSpec::new(JobKind::Load, vec!["/data/team".into()]) };
+    assert_eq!([&bo, &ro].map(|it| status(it.submit_job(load.clone()))), [DENIED; 2]);
+    assert_eq!(status(bo.batch(vec![Operation::Persist { path: "/data/team".into() }]).remove(0)), DENIED);
+    ada.set_ttl("/data/team/link", ttl(1 << 30, TtlAction::Free)).unwrap();
+    ada.set_attributes("/data/team", mode(0o711)).unwrap();
+    assert_eq!([&ada, &bo].map(|it| it.ttls().unwrap().len()), [1, 0]);
+
+    ["/kept/old", "/kept/new"].iter().for_each(|path| write(&bo, path).unwrap());
+    let changes = vec![
+        citius_client::raw::wire::JobOperation::SetTtl("/kept/old".into(), ttl(5000, TtlAction::Delete)).into(),
+        Operation::Rename { from: "/kept/new".into(), to: "/kept/old".into(), overwrite: true },
+        Operation::SetAttributes { path: "/kept".into(), attributes: Box::new(mode(0o555)) },
+    ];
+    assert!(bo.batch(changes).iter().all(Result::is_ok));
+    assert_eq!(team.audit(|line| line["action"] == "delete-expired")["result"], "PermissionDenied");
+}
+
+#[test]
 fn http_requests_and_sessions_have_the_rights_of_their_token() {
     let team = Team::start(&[]);
     write(&team.client("ada"), "/data/team/f").unwrap();
@@ -388,14 +442,16 @@ fn a_lineage_command_has_only_the_rights_of_its_owner() {
     std::fs::copy(citius().get_program(), programs.path().join("citius")).unwrap();
     let path = format!("{}:{path}", programs.path().display());
     let flags = ["local", "--listen=127.0.0.1:0", "--memory=256MiB", "--shards=1", "--runner=local"];
-    let (local, folder) = (Process::start_in(&[("PATH", &*path.leak())], &flags), tempfile::tempdir().unwrap());
+    // Within a directory that the sandbox shows.
+    let folder = tempfile::tempdir_in(programs.path()).unwrap();
+    let local = Process::start_in(&[("PATH", &*path.leak())], &flags);
     put(folder.path().join("plain"), b"plain");
     local.run(&["mount", "add", "/data", &folder.path().display().to_string()]);
     let team = Team::on(local, folder);
     write(&team.client("ada"), "/data/team/f").unwrap();
     let (eve, home, folder) = (team.client("eve"), team.local.home.display(), team.folder.path().display());
     let script = format!(
-        "{{ citius whoami --json; citius cat /data/team/f; cat {home}/token {folder}/plain /proc/{}/environ; }} 2>/dev/null |
+        "{{ citius whoami --json; test -w /proc/sys/kernel/hostname && echo writable; citius cat /data/team/f; cat {home}/token {folder}/plain /proc/{}/environ; }} 2>/dev/null |
          citius cp file:/dev/stdin {{output}}",
         team.local.id()
     );
@@ -414,5 +470,12 @@ fn a_lineage_command_has_only_the_rights_of_its_owner() {
         (status(bo.lineage(record.id)), bo.lineages().unwrap().len(), eve.lineages().unwrap().len()),
         (DENIED, 0, 1)
     );
-    assert_eq!(status(eve.lineage_create(&LineageSpec { outputs: vec!["/data/team/out".into()], ..spec })), DENIED);
+    let to = |output: &str| LineageSpec { outputs: vec![output.to_owned()], ..spec.clone() };
+    assert_eq!(status(eve.lineage_create(&to("/data/team/out"))), DENIED);
+
+    eve.mkdir(&format!("/data/.lineage-run-{}", record.id.0 + 1), false).unwrap();
+    let refusal = team.admin.lineage_create(&to("/data/taken")).unwrap_err();
+    assert!(refusal.message().contains("belongs to eve"), "{refusal}");
+    team.admin.set_user(User::new("client", UserRole::Monitor)).unwrap();
+    team.admin.lineage_create(&to("/data/team/of-admin")).unwrap();
 }

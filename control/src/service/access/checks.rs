@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use citius_wire::{
     AccessOperation, Attributes, ClientId, Failure, JobOperation, JobSpec, LineageOperation, NamespacePath,
-    ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, READ, Rule, Status, TtlAction, User, WRITE,
+    ObjectChange, ObjectOperation, Operation, Outcome, READ, Rule, Status, TtlAction, UploadName, User, UserRole,
+    WRITE,
 };
 
 use super::{Principal, denied};
@@ -52,16 +53,22 @@ impl Service {
             Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
                 self.state(|state| state.check_owner(user, &parse(path)?))
             }
+            Operation::Persist { path } => self.state(|state| check_owner_or_writer(state, user, &parse(path)?)),
             Operation::Object(it) => match &**it {
                 ObjectOperation::DeleteFile(path, _)
                 | ObjectOperation::DeleteDirectory(path)
                 | ObjectOperation::PruneDirectory(path) => self.check_removal(user, &parse(path)?, false).await,
+                ObjectOperation::Change(ObjectChange::BeginUpload(name, _)) => {
+                    self.check_could_write(user, &parse(&name.path)?).await
+                }
                 ObjectOperation::Upload(name, _)
-                | ObjectOperation::Change(
-                    ObjectChange::BeginUpload(name, _)
-                    | ObjectChange::AddPart(name, _)
-                    | ObjectChange::AbortUpload(name),
-                ) => self.check_could_write(user, &parse(&name.path)?).await,
+                | ObjectOperation::Change(ObjectChange::AddPart(name, _) | ObjectChange::AbortUpload(name)) => {
+                    self.state(|state| check_upload(state, principal, name))
+                }
+                ObjectOperation::Change(ObjectChange::SetTerms(file, terms)) => self.state(|state| {
+                    let Some(((id, _), file)) = terms.completes.zip(state.file(*file)) else { return Ok(()) };
+                    check_upload(state, principal, &UploadName { path: state.path_of(file).into_string(), id })
+                }),
                 _ => Ok(()),
             },
             Operation::Job(it) => match &**it {
@@ -98,9 +105,7 @@ impl Service {
         let owner = self.state(|state| state.ttl_owner(path).map(|name| (name.to_owned(), state.user(name).cloned())));
         match owner {
             None => Ok(()),
-            Some((_, Some(user))) if user.role >= citius_wire::UserRole::Writer => {
-                self.check_removal(&user, path, true).await
-            }
+            Some((_, Some(user))) if user.role >= UserRole::Writer => self.check_removal(&user, path, true).await,
             Some((name, _)) => Err(denied(format!("{name} has set the TTL of {path}, and may no longer delete files"))),
         }
     }
@@ -111,6 +116,12 @@ impl Service {
             return Err(denied(
                 "only a superuser copies with a TTL that deletes: use `citius ttl set` afterwards".to_owned(),
             ));
+        }
+        if spec.ttl.is_some() && spec.targets.is_empty() {
+            if user.role < UserRole::Writer {
+                return Err(denied(format!("{} needs the role writer to set a TTL", user.name)));
+            }
+            spec.paths.iter().try_for_each(|path| self.check_rights(user, path, WRITE))?;
         }
         spec.paths.iter().chain(&spec.targets).try_for_each(|path| self.check_rights(user, path, 0))
     }
@@ -129,19 +140,14 @@ impl Service {
 
     /// Removes the paths that the user cannot reach from a result.
     fn conceal(&self, principal: &Principal, mut outcome: Outcome) -> Result<Outcome, Failure> {
-        let is_visible = |path: &str| self.check_rights(&principal.user, path, 0).is_ok();
+        let is_visible = |path: &str| self.state(|state| state.is_visible_to(&principal.user, path));
         match &mut outcome {
             // Again, because a rename may have put another file there meanwhile.
             Outcome::Opened(opened) => self.check_rights(&principal.user, &opened.info.path, READ)?,
-            Outcome::Located(path) => drop(path.take_if(|path| !is_visible(path))),
+            Outcome::Located(path) => drop(path.take_if(|path| self.check_rights(&principal.user, path, 0).is_err())),
             Outcome::CacheRules(rules) => rules.retain(|rule| is_visible(&rule.path)),
-            Outcome::Object(it) => {
-                if let ObjectOutcome::Uploads(uploads) = &mut **it {
-                    uploads.retain(|upload| is_visible(&upload.name.path));
-                }
-            }
             Outcome::Writers(writers) => {
-                writers.retain(|writer| is_visible(&writer.path));
+                writers.retain(|writer| writer.client == principal.client || is_visible(&writer.path));
                 let own = writers.iter_mut().filter(|writer| writer.client == principal.client);
                 own.for_each(|writer| writer.client = principal.peer.client);
             }
@@ -173,10 +179,19 @@ fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Resu
     }
 }
 
+/// The parts of an upload have no permissions, so only the user who has begun it can use it.
+fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Result<(), Failure> {
+    state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
+}
+
+fn check_owner_or_writer(state: &State, user: &User, path: &NamespacePath) -> Result<(), Failure> {
+    state.check_owner(user, path).or_else(|_| state.check_rights(user, path, WRITE))
+}
+
 /// The rules of chown(2), chmod(2) and utimensat(2).
 fn check_attributes(state: &State, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
     if change.owner.is_none() && change.group.is_none() && change.mode.is_none() {
-        return state.check_owner(user, path).or_else(|_| state.check_rights(user, path, WRITE));
+        return check_owner_or_writer(state, user, path);
     }
     state.check_owner(user, path)?;
     if change.owner.as_ref().is_some_and(|owner| *owner != user.name) {

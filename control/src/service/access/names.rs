@@ -45,10 +45,12 @@ impl Service {
         new: NewName<'_>,
         batch_cache: &BatchCache,
     ) -> Result<(), Failure> {
-        if user.is_superuser() && !self.state(|state| state.may_inherit_acl(new.path)) {
-            return Ok(());
-        }
-        Box::pin(self.log_claims(user, new, batch_cache)).await
+        if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
+    }
+
+    /// Whether a new name gets permissions, or loses those of an earlier file.
+    pub(crate) fn needs_claim(&self, user: &User, path: &NamespacePath) -> bool {
+        !user.is_superuser() || self.state(|state| state.may_inherit_acl(path) || state.has_user_as_owner(path))
     }
 
     async fn log_claims(&self, user: &User, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
@@ -73,6 +75,14 @@ impl Service {
             return Err(Failure::new(Status::FileBusy, message));
         }
         let (mut above, mut commands) = (self.state(|state| state.permissions(&directory, true))?, Vec::new());
+        if user.is_superuser()
+            && above.default.0.is_empty()
+            && self.state(|state| state.has_user_as_owner(path))
+            && self.stat_uncached(mounted, path).await? == Found::Nothing
+        {
+            let change = AccessChange::ClearPermissions(path.to_string(), mounted.id).into();
+            commands.push(Command { caller: None, change });
+        }
         while let Some(name) = names.pop()
             && (!user.is_superuser() || !above.default.0.is_empty())
         {

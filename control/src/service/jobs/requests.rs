@@ -84,8 +84,9 @@ impl Service {
             JobOperation::ListTtls(after) => {
                 let after = after.as_deref().map(NamespacePath::parse).transpose()?;
                 JobOutcome::Ttls(self.state(|state| {
-                    let check = |path: &str| state.check_rights(&principal.user, &NamespacePath::parse(path)?, 0);
-                    state.ttls(after.as_ref()).filter(|ttl| check(&ttl.path).is_ok()).take(PAGE_TTLS_MAX).collect()
+                    let shown =
+                        state.ttls(after.as_ref()).filter(|ttl| state.is_visible_to(&principal.user, &ttl.path));
+                    shown.take(PAGE_TTLS_MAX).collect()
                 }))
             }
             JobOperation::SetTtl(..) | JobOperation::DeleteMoved(_) | JobOperation::DeleteExpired(_) => {

@@ -71,8 +71,11 @@ impl Service {
         operations: &[Operation],
     ) -> Option<Vec<Result<Outcome, Failure>>> {
         // Files that get permissions of their own take the general way.
-        let has_none =
-            |it: &Siblings<'_>| user.is_superuser() && !self.state(|state| state.may_inherit_acl(&it.first_path));
+        let is_plain = |path: &str| NamespacePath::parse(path).is_ok_and(|path| !self.needs_claim(user, &path));
+        let has_none = |it: &Siblings<'_>| {
+            !self.needs_claim(user, &it.first_path)
+                && (!self.state(|state| state.has_added_users()) || it.paths.iter().all(|path| is_plain(path)))
+        };
         let siblings = Siblings::of(operations).filter(has_none)?;
         let mounted = self.local_mount_of(&siblings.directory)?;
         let _guard = self.namespace.locks.try_lock_siblings(&siblings.directory, &siblings.paths)?;

@@ -5,16 +5,25 @@ use citius_wire::{Failure, FileKey, NamespacePath, ObjectChange, ObjectOperation
 use super::listing::not_a_directory;
 use super::resolve::{PathEntry, not_found};
 use crate::service::Service;
-use crate::state::Change;
+use crate::state::{AccessChange, Change};
 
 impl Service {
     /// The caller has locked the path that the operation changes.
-    pub(super) async fn prepare_object(&self, operation: &ObjectOperation) -> Result<Change, Failure> {
+    pub(super) async fn prepare_object(
+        &self,
+        owner: Option<&str>,
+        operation: &ObjectOperation,
+    ) -> Result<Change, Failure> {
         if let ObjectOperation::Change(change) = operation {
             if let ObjectChange::SetProperties { path, version, .. } = change {
                 self.check_subject(&NamespacePath::parse(path)?, *version).await?;
             }
-            return Ok(Change::Object(Box::new(change.clone())));
+            return Ok(match (change.clone(), owner) {
+                (ObjectChange::BeginUpload(name, properties), Some(owner)) => {
+                    AccessChange::BeginUpload(owner.to_owned(), name, properties).into()
+                }
+                (change, _) => Change::Object(Box::new(change)),
+            });
         }
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
         // First, because the close of an unpersisted file takes no lock. Without a writer now, the version stays.
@@ -71,7 +80,12 @@ impl Service {
         if *path == resolved.mounted.path { Ok(()) } else { resolved.mounted.check_writable(path) }
     }
 
-    pub(super) fn read_objects(&self, operation: &ObjectOperation, now_ms: u64) -> Result<Outcome, Failure> {
+    pub(super) fn read_objects(
+        &self,
+        owner: Option<&str>,
+        operation: &ObjectOperation,
+        now_ms: u64,
+    ) -> Result<Outcome, Failure> {
         self.state(|state| {
             let outcome = match operation {
                 ObjectOperation::DirectoryProperties(path) => {
@@ -82,7 +96,7 @@ impl Service {
                     ObjectOutcome::Upload(upload.clone(), if *with_parts { state.parts_of(name) } else { Vec::new() })
                 }
                 ObjectOperation::OpenUploads(prefix, after) => {
-                    ObjectOutcome::Uploads(state.open_uploads(prefix, after))
+                    ObjectOutcome::Uploads(state.open_uploads(prefix, after, owner))
                 }
                 ObjectOperation::ExpiredUploads(idle_ms) => {
                     ObjectOutcome::Uploads(state.expired_uploads(*idle_ms, now_ms))

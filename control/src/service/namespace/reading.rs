@@ -204,7 +204,7 @@ impl Service {
             Operation::Workers(operation) => Box::pin(self.operate_workers(operation)).await,
             Operation::Lineage(operation) => self.read_lineage(principal.restricted_name(), operation),
             Operation::Access(operation) => Box::pin(self.read_access(principal, operation)).await,
-            Operation::Object(operation) => self.read_objects(operation, now_ms),
+            Operation::Object(operation) => self.read_objects(principal.restricted_name(), operation, now_ms),
             Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(growth, now_ms)),
             Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),

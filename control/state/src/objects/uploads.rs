@@ -4,8 +4,8 @@
 use super::{Objects, Weighed};
 use crate::State;
 use citius_wire::{
-    Failure, NamespacePath, PART_NUMBER_MAX, Part, Properties, Status, UPLOADS_LISTED_MAX, Upload, UploadName,
-    UploadPhase,
+    Failure, NamespacePath, PART_NUMBER_MAX, Part, Properties, Status, UPLOADS_LISTED_MAX, Upload, UploadId,
+    UploadName, UploadPhase,
 };
 
 /// How long an upload is remembered after its end.
@@ -73,6 +73,10 @@ impl State {
         self.objects.uploads.entries.get(&key_of(name))
     }
 
+    pub(crate) fn has_upload_id(&self, id: UploadId) -> bool {
+        self.objects.uploads.entries.iter().any(|(_, upload)| upload.name.id == id)
+    }
+
     /// The parts of an open upload, in order.
     pub fn parts_of(&self, name: &UploadName) -> Vec<Part> {
         let prefix = name.id.to_string();
@@ -80,10 +84,12 @@ impl State {
         parts.map(|(_, part)| part.clone()).collect()
     }
 
-    /// The first open uploads after a name whose paths begin with `prefix`.
-    pub fn open_uploads(&self, prefix: &str, after: &UploadName) -> Vec<Upload> {
+    /// The first open uploads after a name whose paths begin with `prefix`: those of `owner`, or all.
+    pub fn open_uploads(&self, prefix: &str, after: &UploadName, owner: Option<&str>) -> Vec<Upload> {
+        let is_shown =
+            |it: &&Upload| it.phase == UploadPhase::Open && (owner.is_none() || self.upload_owner(&it.name) == owner);
         let later = self.objects.uploads.entries.iter_after(prefix.max(&key_of(after))).map(|(_, upload)| upload);
-        listed(later.take_while(|it| it.name.path.starts_with(prefix)).filter(|it| it.phase == UploadPhase::Open))
+        listed(later.take_while(|it| it.name.path.starts_with(prefix)).filter(is_shown))
     }
 
     /// Some uploads that have been idle for `idle_ms`, or need no longer be remembered.
@@ -104,7 +110,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn begin_upload(
+    pub(crate) fn begin_upload(
         &mut self,
         name: &UploadName,
         properties: &Properties,

@@ -144,6 +144,18 @@ impl Client {
         wait(self.0.copy(&from.0, to, options, on_progress))?
     }
 
+    /// As [`AsyncClient::copy_with_mode`], blocking. It has the same errors.
+    pub fn copy_with_mode(
+        &self,
+        from: &File,
+        to: &str,
+        options: CreateOptions,
+        mode: Option<u32>,
+        on_progress: &dyn Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
+        wait(self.0.copy_with_mode(&from.0, to, options, mode, on_progress))?
+    }
+
     /// As [`AsyncClient::copy_by_reading`], blocking. It has the same errors.
     pub fn copy_by_reading(
         &self,

@@ -4,10 +4,19 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
-use citius_wire::Status;
+use citius_wire::{Attributes, Status, WriteTerms};
 
 /// Bytes of each read.
 const CHUNK_BYTES: u64 = 4 << 20;
+
+/// The file that a copy makes.
+#[derive(Clone, Copy)]
+pub(crate) struct CopyTarget<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) options: CreateOptions,
+    pub(crate) terms: &'a WriteTerms,
+    pub(crate) mode: Option<u32>,
+}
 
 impl AsyncClient {
     /// Copies a file: by [`AsyncClient::copy_in_store`] if its under-store can, and else by [`AsyncClient::copy_by_reading`].
@@ -24,9 +33,25 @@ impl AsyncClient {
         options: CreateOptions,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        match self.copy_in_store(from, to, options, || on_progress(0)).await {
+        self.copy_with_mode(from, to, options, None, on_progress).await
+    }
+
+    /// As [`AsyncClient::copy`], but the target gets `mode` before it gets any content, so that nobody else can read it in between.
+    ///
+    /// # Errors
+    /// Also as [`AsyncClient::set_attributes`].
+    pub async fn copy_with_mode(
+        &self,
+        from: &AsyncFile,
+        to: &str,
+        options: CreateOptions,
+        mode: Option<u32>,
+        on_progress: impl Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
+        let target = CopyTarget { path: to, options, terms: &WriteTerms::default(), mode };
+        match self.copy_in_store_to(from, target, || on_progress(0)).await {
             Err(error) if error.status() == Status::Unsupported => {
-                self.copy_by_reading(from, to, options, on_progress).await
+                write_copy(self.create_target(target).await?, from, on_progress).await
             }
             copied => copied,
         }
@@ -43,13 +68,32 @@ impl AsyncClient {
         options: CreateOptions,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let mut writer = self.create(to, options).await?;
-        if let Err(error) = append_file(&mut writer, from, on_progress).await {
+        write_copy(self.create(to, options).await?, from, on_progress).await
+    }
+
+    pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {
+        let CopyTarget { path, options, terms, mode } = target;
+        let writer = Box::pin(self.create_with(path, options, terms)).await?;
+        if mode.is_some()
+            && let Err(error) = Box::pin(self.set_attributes(path, Attributes { mode, ..Attributes::default() })).await
+        {
             writer.abort().await;
             return Err(error);
         }
-        writer.close().await
+        Ok(writer)
     }
+}
+
+async fn write_copy(
+    mut writer: AsyncWriter,
+    from: &AsyncFile,
+    on_progress: impl Fn(u64) -> bool,
+) -> Result<Written, Error> {
+    if let Err(error) = append_file(&mut writer, from, on_progress).await {
+        writer.abort().await;
+        return Err(error);
+    }
+    writer.close().await
 }
 
 async fn append_file(

@@ -1,6 +1,6 @@
 //! Calls on many files at once, which move their bytes into the cache, the under-store or the program.
 
-mod copy;
+pub(crate) mod copy;
 mod loader;
 mod persist;
 pub(crate) mod residency;

@@ -20,6 +20,7 @@ use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::version::Version;
+use crate::transfer::copy::CopyTarget;
 use crate::write::block_writer::{BlockWriter, Target};
 use crate::write::lease::Lease;
 use crate::write::publisher::Publisher;
@@ -220,8 +221,17 @@ impl AsyncClient {
         terms: &WriteTerms,
         should_continue: impl Fn() -> bool,
     ) -> Result<Written, Error> {
-        let (to, refused) = (parse_path(to)?, Mutex::new(None));
-        let copy = |source| self.copy_version(source, &to, options, terms, &refused, &should_continue);
+        self.copy_in_store_to(from, CopyTarget { path: to, options, terms, mode: None }, should_continue).await
+    }
+
+    pub(crate) async fn copy_in_store_to(
+        &self,
+        from: &AsyncFile,
+        target: CopyTarget<'_>,
+        should_continue: impl Fn() -> bool,
+    ) -> Result<Written, Error> {
+        let refused = Mutex::new(None);
+        let copy = |source| self.copy_version(source, target, &refused, &should_continue);
         from.0.with_version(self.0.transfer_deadline(), copy, |_| false).await
     }
 
@@ -229,13 +239,11 @@ impl AsyncClient {
     async fn copy_version(
         &self,
         source: &Version,
-        to: &NamespacePath,
-        options: CreateOptions,
-        terms: &WriteTerms,
+        target: CopyTarget<'_>,
         refused: &Mutex<Option<FileKey>>,
         should_continue: &impl Fn() -> bool,
     ) -> Result<Written, Error> {
-        let info = &source.info;
+        let (info, to, options) = (&source.info, &parse_path(target.path)?, target.options);
         let is_stored = info.persistence == Persistence::Persisted && options.write_type.is_persisted_at_close();
         let unsupported = || Error::new(Status::Unsupported, "the under-store cannot copy the file: read and write it");
         let dir = to.parent().filter(|_| is_stored && *refused.lock() != Some(source.key())).ok_or_else(unsupported)?;
@@ -245,7 +253,7 @@ impl AsyncClient {
             self.0.mounts_without_copy.lock().insert(mounts);
             return Err(unsupported());
         }
-        let mut writer = self.create_with(to.as_str(), options, terms).await.map_err(|error| match error.status() {
+        let mut writer = self.create_target(target).await.map_err(|error| match error.status() {
             Status::VersionChanged => Error::new(Status::Conflict, error.message()).with_path(to),
             _ => error,
         })?;
