@@ -111,6 +111,12 @@ impl Vfs {
         }
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
+        if (change.uid.is_some() || change.gid.is_some()) && !self.is_superuser().await {
+            // `cp -a` and tar give a file the ids that it shows. They may stand for names that this host does not know.
+            let shown = file.record()?.metadata;
+            (change.uid, change.gid) =
+                (change.uid.filter(|id| *id != shown.uid), change.gid.filter(|id| *id != shown.gid));
+        }
         let attributes = change.to_attributes(&self.config)?;
         if let Some(length) = change.length {
             file.truncate(handle, length).await?;
@@ -128,6 +134,15 @@ impl Vfs {
         })?;
         drop(file);
         self.nodes.lock().get(id).map(Node::entry)
+    }
+
+    /// A master that does not answer, or knows no users, counts as a yes: it decides about the change itself.
+    async fn is_superuser(&self) -> bool {
+        if let Some(known) = self.is_superuser.get() {
+            return *known;
+        }
+        let user = Box::pin(self.client.whoami()).await;
+        user.map_or(true, |user| *self.is_superuser.get_or_init(|| user.is_superuser()))
     }
 
     /// The names and values of the extended attributes that users have set.

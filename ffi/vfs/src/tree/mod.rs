@@ -119,6 +119,8 @@ pub struct Vfs {
     listings: directories::Listings,
     leases: leases::Leases,
     mounts_without_links: Mutex<HashSet<MountId>>,
+    /// Whether the user of the client may give files away, once the master has been asked.
+    is_superuser: std::sync::OnceLock<bool>,
 }
 
 /// A node, or a name in it.
@@ -140,6 +142,7 @@ impl Vfs {
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
             mounts_without_links: Mutex::default(),
+            is_superuser: std::sync::OnceLock::new(),
             client,
             config,
         };
