@@ -7,6 +7,7 @@ import os
 import random
 import re
 import subprocess
+import time
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 
@@ -167,6 +168,20 @@ def test_rule_11_parts_come_in_any_order_and_size_and_the_completion_can_be_repe
     here.put("d/f", b"newer")
     assert {complete(here, upload, parts)} == etags and here.get("d/f") == b"newer"
     assert error_of(complete, here, upload, [first]) == error_of(part, here, upload, 2, b"") == "NoSuchUpload"
+
+
+def test_a_repeated_completion_does_not_fail_its_condition_on_its_own_object(here, there):
+    """The repetition comes a little later each time, so that some arrive while the store's answer to the first is on its way."""
+
+    def complete_after(place, upload, parts, pause):
+        time.sleep(pause)
+        return complete(place, upload, parts, IfNoneMatch="*")
+
+    with ThreadPoolExecutor(2) as threads:
+        for number in range(25):
+            upload = begin_upload(here, f"f{number}")
+            parts = [part(here, upload, 1, b"a")]
+            assert len(set(threads.map(complete_after, [here, there], [upload] * 2, [parts] * 2, [0, number * 0.005]))) == 1
 
 
 def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone):

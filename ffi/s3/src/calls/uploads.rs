@@ -136,7 +136,7 @@ impl Calls {
         let etag = match Box::pin(self.complete(name.clone(), &chosen, &request)).await {
             Ok(etag) => etag,
             // An earlier attempt may have succeeded, even while this one was waiting for the path.
-            Err(error) => match self.client.upload(name, false).await.map_err(unless_ended)?.0.phase {
+            Err(error) => match Box::pin(self.phase_after(name, &error)).await? {
                 UploadPhase::Open => return Err(error),
                 UploadPhase::Completed(version, digest) if digest == digest_of(&chosen) => etag(version),
                 _ => return Err(no_such_upload()),
@@ -150,6 +150,21 @@ impl Calls {
             e_tag: Some(etag),
             ..Default::default()
         }))
+    }
+
+    /// The phase of an upload whose completion has failed. The object that has failed a condition may be that of an earlier attempt,
+    /// which the store has and the log has not yet. So this waits for the writer of the path.
+    async fn phase_after(&self, name: UploadName, error: &Error) -> Result<UploadPhase> {
+        if matches!(error, Error::Refused(it) if *it.code() == s3s::S3ErrorCode::PreconditionFailed) {
+            let is_free = || async {
+                match self.client.writers(&name.path).await?.iter().any(|writer| writer.path == name.path) {
+                    true => Err(citius_client::Error::new(Status::FileBusy, "another request is writing the object")),
+                    false => Ok(()),
+                }
+            };
+            self.client.in_turn(is_free).await?;
+        }
+        Ok(self.client.upload(name, false).await.map_err(unless_ended)?.0.phase)
     }
 
     async fn complete(
