@@ -188,9 +188,9 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         let s3 = s3::start(s3, Endpoint { master: master.clone(), token: token.clone() }).await?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
-            eprint_line!("citius worker is ready: {}, master {master}", describe_worker(&worker));
-            print_s3(s3.as_ref());
-            print_tiers(&worker);
+            let mut lines = vec![format!("citius worker is ready: {}, master {master}", describe_worker(&worker))];
+            lines.extend(s3.iter().map(describe_s3).chain(describe_tiers(&worker)));
+            print_together(&lines);
         }
         wait_for_stop(&worker, &mut stop).await;
         s3::stop(s3).await;
@@ -457,24 +457,29 @@ fn describe_worker(worker: &Worker) -> String {
     )
 }
 
-fn print_s3(server: Option<&citius_s3::Server>) {
-    if let Some(server) = server {
-        eprint_line!("  s3      {}   `citius s3 env` prints a key", server.url());
-    }
+fn describe_s3(server: &citius_s3::Server) -> String {
+    format!("  s3      {}   `citius s3 env` prints a key", server.url())
 }
 
-fn print_tiers(worker: &Worker) {
+fn describe_tiers(worker: &Worker) -> Vec<String> {
+    let mut lines = Vec::new();
     for device in worker.cache_usage().devices {
         let cached = format!("{} of {} cached", human_bytes(device.used_bytes), human_bytes(device.capacity_bytes));
         let state = device.failure.map_or(cached, |failure| format!("out of use: {failure}"));
-        eprint_line!("  tier    {} in {}, {state}", device.tier, device.path);
+        lines.push(format!("  tier    {} in {}, {state}", device.tier, device.path));
     }
     if let bytes @ 1.. = worker.memory().taken_over_bytes {
-        eprint_line!("  memory  took over {} of cached data from the previous run", human_bytes(bytes));
+        lines.push(format!("  memory  took over {} of cached data from the previous run", human_bytes(bytes)));
     }
     for note in &worker.memory().notes {
-        eprint_line!("  note: {note}");
+        lines.push(format!("  note: {note}"));
     }
+    lines
+}
+
+/// One write, so that a program that waits for the first line also finds the others.
+fn print_together(lines: &[String]) {
+    eprint_line!("{}", lines.join("\n"));
 }
 
 fn print_ready(
@@ -487,34 +492,35 @@ fn print_ready(
     started: Instant,
 ) {
     let name = if worker.is_some() { "citius" } else { "citius master" };
-    eprint_line!("{name} is ready after {} ms", started.elapsed().as_millis());
+    let mut lines = vec![format!("{name} is ready after {} ms", started.elapsed().as_millis())];
     let scheme = global.tls.http_scheme(&master.http_address().to_string());
-    eprint_line!("  master  {}   {scheme}://{}", master.rpc_address(), master.http_address());
+    lines.push(format!("  master  {}   {scheme}://{}", master.rpc_address(), master.http_address()));
     if let Some(worker) = worker {
-        eprint_line!("  worker  {}", describe_worker(worker));
+        lines.push(format!("  worker  {}", describe_worker(worker)));
     }
-    print_s3(s3);
-    eprint_line!(
+    lines.extend(s3.map(describe_s3));
+    lines.push(format!(
         "  home    {}{}",
         home.dir().display(),
         if home.is_ephemeral() { " (ephemeral: state is removed at exit)" } else { "" }
-    );
+    ));
     for mount in mounts {
-        eprint_line!("  mount   {} -> {}", mount.path, citius_control::redact(&mount.uri));
+        lines.push(format!("  mount   {} -> {}", mount.path, citius_control::redact(&mount.uri)));
     }
     if let Some(worker) = worker {
-        print_tiers(worker);
+        lines.extend(describe_tiers(worker));
     }
     let home_flag = match &global.home {
         Some(dir) if std::env::var_os("CITIUS_HOME").is_none() => format!(" --home {}", dir.display()),
         _ => String::new(),
     };
     let path = mounts::first_path(mounts).unwrap_or("/");
-    eprint_line!("Next commands:");
-    eprint_line!("  citius{home_flag} ls {path}");
-    eprint_line!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/'));
-    eprint_line!("  citius{home_flag} cluster");
-    eprint_line!("  citius{home_flag} ui");
+    lines.push("Next commands:".to_owned());
+    lines.push(format!("  citius{home_flag} ls {path}"));
+    lines.push(format!("  citius{home_flag} cp ./file {}/file", path.trim_end_matches('/')));
+    lines.push(format!("  citius{home_flag} cluster"));
+    lines.push(format!("  citius{home_flag} ui"));
+    print_together(&lines);
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use tempfile::TempDir;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Memory tier of a test process: small enough for several on any machine.
 pub(crate) const MEMORY: &str = "512MiB";
+/// Every server prints this with its addresses, a moment after it has written its endpoint.
+const READY: &str = " is ready";
 
 /// Returns a `citius` command that ignores the environment and home of the user who runs the tests.
 pub(crate) fn citius() -> Command {
@@ -135,6 +137,7 @@ impl Process {
     pub(crate) fn restart(&mut self) {
         assert!(self.child.is_none(), "the process is still running");
         let log = std::fs::File::options().create(true).append(true).open(&self.log).unwrap();
+        let earlier_starts = self.log().matches(READY).count();
         let command = self.program.as_ref().map(Command::new).map_or_else(citius, isolated);
         let mut command = if self.is_limited { limited(&command) } else { command };
         // Beside a fixed port, HTTP would take its default port, which another test may hold. A flag overrides this.
@@ -163,7 +166,7 @@ impl Process {
             if let Some(status) = child.try_wait().unwrap() {
                 panic!("citius exited with {status} before it was ready:\n{}", self.log());
             }
-            if holds_home(child) && endpoint.exists() {
+            if holds_home(child) && endpoint.exists() && self.log().matches(READY).count() > earlier_starts {
                 return;
             }
             assert!(Instant::now() < deadline, "citius is not ready after {TIMEOUT:?}:\n{}", self.log());
