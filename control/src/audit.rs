@@ -79,6 +79,7 @@ impl AuditLog {
         field(&mut head, "by", principal.and_then(|it| Some(it.actor.as_ref()?.name.as_str())));
         field(&mut head, "token", peer.login.token.map(|id| id.to_string()).as_deref());
         field(&mut head, "address", Some(&peer.address.to_string()));
+        field(&mut head, "forwarded_for", peer.login.forwarded_for.map(|it| it.to_string()).as_deref());
         field(&mut head, "interface", Some(peer.login.interface.as_str()).filter(|name| !name.is_empty()));
         AuditDraft { log: self, head, text: Vec::new(), entries: Vec::new() }
     }
@@ -90,6 +91,18 @@ impl AuditLog {
 }
 
 impl AuditDraft<'_> {
+    /// Adds a field to all lines.
+    pub(crate) fn with(mut self, name: &str, value: Option<&str>) -> Self {
+        field(&mut self.head, name, value);
+        self
+    }
+
+    /// Logs a request that is no batch.
+    pub(crate) fn finish_one(mut self, rule: &Rule<'_>, failure: Option<&Failure>) {
+        self.add(0, rule, None);
+        self.finish(|_| failure);
+    }
+
     /// Adds the operation with this number.
     pub(crate) fn add(&mut self, number: usize, rule: &Rule<'_>, operation: Option<&Operation>) {
         field(&mut self.text, "action", Some(rule.action));

@@ -37,6 +37,7 @@ mod schedule;
 mod service;
 
 pub use audit::AuditLog;
+pub use citius_oidc::Provider;
 /// The replicated log, in a crate of its own.
 pub use citius_raft as raft;
 /// The replicated state, in a crate of its own.

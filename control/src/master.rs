@@ -106,6 +106,8 @@ pub struct MasterConfig {
     pub http_application: HttpApplicationFactory,
     /// Where changes and refusals are recorded; nowhere by default.
     pub audit: Option<Arc<crate::AuditLog>>,
+    /// The OpenID Connect providers whose ID tokens sign users in.
+    pub providers: Vec<crate::Provider>,
     /// The writer lease: a write is aborted if its client is silent for this long.
     pub lease_ms: u32,
     /// The interval between the heartbeats of a worker.
@@ -152,6 +154,7 @@ impl MasterConfig {
             hosts: Vec::new(),
             http_application: HttpApplicationFactory::default(),
             audit: None,
+            providers: Vec::new(),
             lease_ms: LEASE_MS_DEFAULT,
             heartbeat_ms: HEARTBEAT_MS_DEFAULT,
             heartbeats_missed_max: HEARTBEATS_MISSED_MAX_DEFAULT,
@@ -230,6 +233,7 @@ impl Master {
             member: Arc::clone(&member),
             token: config.token.clone(),
             tls: config.tls,
+            audit: config.audit,
             hosts: config.hosts,
             connections_max: config.http_connections_max,
             unauthenticated_max,
@@ -322,6 +326,7 @@ pub(crate) fn rpc_shared(
         token: config.token.clone(),
         tls: config.tls.clone(),
         audit: config.audit.clone(),
+        providers: config.providers.clone(),
         refusals: rpc::Refusals::default(),
         counters: Arc::clone(&member.rpc),
         connections_max: config.rpc_connections_max,

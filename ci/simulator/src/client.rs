@@ -37,7 +37,7 @@ impl Client {
             ..Config::default()
         };
         loop {
-            let endpoint = Endpoint { master: cluster().master_addresses(), token: TOKEN.for_clients() };
+            let endpoint = Endpoint::new(cluster().master_addresses(), TOKEN.for_clients());
             match AsyncClient::connect(endpoint, config.clone()).await {
                 Ok(client) => return Client(client),
                 Err(_) => sleep_ms(100..300).await,

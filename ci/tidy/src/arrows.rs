@@ -29,9 +29,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-engine", &["citius-rpc", "citius-slow-log", "citius-tls", "citius-wire", "citius-understore"]),
     ("citius-state", &["citius-wire"]),
     ("citius-raft", &[]),
+    ("citius-oidc", &[]),
     (
         "citius-control",
         &[
+            "citius-oidc",
             "citius-raft",
             "citius-rpc",
             "citius-slow-log",

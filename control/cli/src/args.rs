@@ -79,7 +79,7 @@ pub(crate) struct GlobalArgs {
     /// Address of a master, or several with commas between them [default: the master that runs in the home directory].
     #[arg(long, global = true, env = "CITIUS_MASTER", value_name = "HOST:PORT", help_heading = "Global options")]
     pub(crate) master: Option<String>,
-    /// File with the token of the cluster or of a user [default: token in the home directory].
+    /// File with the token of the cluster or of a user, or with an ID token, or the --sign-in-socket of a worker [default: token in the home directory].
     #[arg(long, global = true, env = "CITIUS_TOKEN_FILE", value_name = "FILE", help_heading = "Global options")]
     pub(crate) token_file: Option<PathBuf>,
     /// Connections that must have TLS: auto for those between machines, always for all TCP connections, or off.

@@ -122,7 +122,7 @@ fn endpoint(global: &args::GlobalArgs) -> Result<Endpoint, CliError> {
         check_address("--master", master)?;
     }
     // The options include the environment.
-    let home = if master.is_some() && token_file.is_some() { None } else { Some(home_dir(global)?) };
+    let home = if token_file.is_some() { home_dir(global).ok() } else { Some(home_dir(global)?) };
     Ok(Location { home, master, token_file, token: None }.endpoint()?)
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::request::Parts;
 
-/// Further routes of the HTTP server. They check credentials themselves.
+/// Further routes of the HTTP server. They check credentials themselves. Each request has the `IpAddr` of its sender as an extension.
 pub struct HttpApplication {
     /// The routes, without a fallback.
     pub router: Router,

@@ -3,12 +3,13 @@
 //! A connection is unauthenticated until one of its requests has the token, or a credential of the application.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
-use citius_wire::{HandshakeLimiter, HandshakeSlot, Status};
+use citius_wire::{Failure, HandshakeLimiter, HandshakeSlot, Rule, Status};
 use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -17,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::throttle::{Streak, Tarpit, Throttle};
 use super::{AppState, guard};
+use crate::service::Peer;
 
 /// Limits the connections of the HTTP server, and passes their requests to the router.
 pub(super) struct ConnectionLimiter {
@@ -31,6 +33,7 @@ pub(super) struct ConnectionLimiter {
 /// An HTTP connection.
 pub(super) struct Connection {
     limiter: Arc<ConnectionLimiter>,
+    address: IpAddr,
     admission: Mutex<Admission>,
     anonymous_streak: Streak,
 }
@@ -55,10 +58,11 @@ impl ConnectionLimiter {
 
     /// Admits a new connection as unauthenticated. The returned future resolves when the connection must be closed because a
     /// newer one needs its slot.
-    pub(super) fn admit(self: &Arc<Self>) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
+    pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> (Arc<Connection>, impl Future<Output = ()> + use<>) {
         let (evict, released) = oneshot::channel();
         let admission = Mutex::new(Admission::Unauthenticated(self.unauthenticated_slots.enter(evict)));
-        let connection = Arc::new(Connection { limiter: Arc::clone(self), admission, anonymous_streak: Streak::new() });
+        let connection =
+            Arc::new(Connection { limiter: Arc::clone(self), address, admission, anonymous_streak: Streak::new() });
         let watched = Arc::clone(&connection);
         let evicted = async move {
             // Resolves with an error, because nothing is ever sent: the slot was released, either because the connection has
@@ -75,7 +79,8 @@ impl ConnectionLimiter {
 impl Connection {
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        head.extensions.insert(self.address);
         let state = &self.limiter.state;
         let has_credential =
             guard::token_of(&head.headers, &state.token).is_some() || (state.application.is_authenticated)(&head);
@@ -94,7 +99,12 @@ impl Connection {
             error_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             return Ok(error_response);
         }
-        self.limiter.router.call(Request::from_parts(head, body)).await
+        let response = self.limiter.router.call(Request::from_parts(head, body)).await?;
+        if let Some(log) = state.audit.as_ref().filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
+            log.draft(&Peer::unknown(self.address, "http"), None)
+                .finish_one(&Rule::of_login(), Some(&Failure::invalid_token()));
+        }
+        Ok(response)
     }
 
     fn is_authenticated(&self) -> bool {

@@ -35,6 +35,7 @@ pub(crate) struct AppState {
     pub(crate) member: Arc<Member>,
     pub(crate) token: Token,
     pub(crate) tls: Acceptor,
+    pub(crate) audit: Option<Arc<crate::AuditLog>>,
     pub(crate) application: HttpApplication,
     /// Host names that this server accepts, besides addresses and `localhost`.
     pub(crate) hosts: Vec<String>,
@@ -135,15 +136,15 @@ async fn accept(listener: tokio::net::TcpListener, tls: Acceptor, limiter: Arc<C
     let throttle = Throttle::new();
     loop {
         throttle.pass().await;
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
-        let (connection, evicted) = limiter.admit();
+        let (connection, evicted) = limiter.admit(address.ip());
         let serving = serve(stream, tls.clone(), connection, limiter.tarpit);
         tokio::spawn(async move {
             tokio::select! {

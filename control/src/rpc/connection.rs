@@ -14,9 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use citius_wire::{
-    Authenticated, Batch, BatchReply, ClientId, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX,
-    Head, Heartbeat, Hello, Kind, List, Login, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule,
-    ServerHandshake, Status, Target,
+    Authenticated, Batch, BatchReply, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX, Head,
+    Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule, ServerHandshake,
+    Status, Target,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -26,7 +26,7 @@ use super::deferred::{DeferredRequest, ReplyFrame};
 use super::server::{ConnectionSlot, HelloSlot, HelloTerms, Shared, Stream};
 use super::{
     DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
-    follower,
+    follower, sign_in,
 };
 use crate::member::{Member, transport};
 use crate::service::{Peer, Principal, Service};
@@ -61,7 +61,7 @@ pub(crate) async fn serve(
         Some(Admitted::Master) if shared.member.admit_peer() => {
             return transport::serve(stream, &shared.member.raft).await;
         }
-        Some(Admitted::Master | Admitted::Notice) | None => return Ok(()),
+        Some(Admitted::Master | Admitted::Notice | Admitted::SignIn(_)) | None => return Ok(()),
     };
     buffer.limit_frames(REQUEST_BYTES_MAX);
     let serving = async {
@@ -136,6 +136,8 @@ enum Admitted {
     Master,
     /// This master has retired; the welcome confirms it.
     Notice,
+    /// It may have proven nothing.
+    SignIn(Arc<Peer>),
 }
 
 /// Runs the handshake; `None` if the connection must be closed.
@@ -149,7 +151,7 @@ async fn handshake(
     let address = stream.peer_ip()?;
     let mut nonce = Nonce::default();
     getrandom::fill(&mut nonce).map_err(io::Error::other)?;
-    let mut handshake = ServerHandshake::new(&shared.token, nonce).over(terms.protection);
+    let mut handshake = ServerHandshake::new(&shared.token, nonce).over(terms.protection).with_sign_in();
     let authenticated = timeout(terms.time_left, authenticate(stream, buffer, &mut handshake, &shared.member))
         .await
         .unwrap_or_else(|_| {
@@ -176,8 +178,12 @@ async fn handshake(
         handshake.refuse(failure, &mut out);
     }
     timeout(WRITE_TIMEOUT, stream.write_all(&out)).await??;
-    if admitted.is_err() {
-        drain_input(stream).await;
+    match (&admitted, service) {
+        (Err(_), _) => drain_input(stream).await,
+        (Ok(Admitted::SignIn(peer)), Some(service)) => {
+            Box::pin(sign_in::serve(stream, buffer, peer, shared, service)).await?
+        }
+        (Ok(_), _) => {}
     }
     Ok(admitted.ok())
 }
@@ -215,7 +221,7 @@ async fn check_user(
         Ok(Authenticated { hello, role, .. }) => {
             Peer { client: hello.client, role: *role, login: hello.login.clone(), address }
         }
-        Err(_) => Peer { client: ClientId([0; 16]), role: Role::Client, login: Login::default(), address },
+        Err(_) => Peer::unknown(address, ""),
     });
     let checked = authenticated.and_then(|client| {
         match service.filter(|_| client.hello.target == Target::Master).map(|it| (it, it.principal_of(&peer))) {
@@ -236,15 +242,15 @@ async fn check_user(
 }
 
 fn audit_refusal(shared: &Shared, (peer, principal): (&Peer, Option<&Principal>), rule: &Rule<'_>, refusal: &Failure) {
-    if let Some(mut draft) = shared.audit.as_ref().map(|log| log.draft(peer, principal)) {
-        draft.add(0, rule, None);
-        draft.finish(|_| Some(refusal));
+    if let Some(log) = &shared.audit {
+        log.draft(peer, principal).finish_one(rule, Some(refusal));
     }
 }
 
 fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, Failure> {
     match (target, peer.role) {
         (Target::Master, _) => Ok(Admitted::Client(peer, take_connection_slot(shared)?)),
+        (Target::SignIn, _) => Ok(Admitted::SignIn(peer)),
         (Target::Shard(_), _) => {
             Err(Failure::new(Status::Protocol, "this is the address of a master, not of a worker"))
         }

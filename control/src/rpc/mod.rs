@@ -17,6 +17,7 @@ mod deferred;
 mod follower;
 mod refusals;
 mod server;
+mod sign_in;
 mod slow;
 
 pub(crate) use connection::serve;

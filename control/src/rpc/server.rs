@@ -83,6 +83,7 @@ pub(crate) struct Shared {
     pub(crate) token: Token,
     pub(crate) tls: citius_tls::Acceptor,
     pub(crate) audit: Option<Arc<crate::AuditLog>>,
+    pub(crate) providers: Vec<crate::Provider>,
     pub(crate) refusals: super::Refusals,
     pub(crate) counters: Arc<RpcCounters>,
     /// Limit of authenticated connections. Beyond it, new ones get `Busy` and are closed.

@@ -10,8 +10,10 @@ use citius_wire::{
     ClientHandshake, ClientId, Credentials, FrameBuffer, HELLO_FRAME_BYTES_MAX, Nonce, Target, Token, Welcome,
 };
 use core::future::poll_fn;
+use core::net::IpAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
+use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 
 /// Makes the connections of one client, worker or master.
@@ -20,7 +22,7 @@ pub struct Dialer {
     /// The clock and the sockets.
     pub runtime: &'static dyn Runtime,
     /// The secret that both sides must have.
-    pub token: Token,
+    pub(crate) token: Mutex<Token>,
     /// The identity of the caller.
     pub client: ClientId,
     /// The user who runs it; empty for workers and masters.
@@ -29,6 +31,10 @@ pub struct Dialer {
     pub acts_for: Option<String>,
     /// The kind of program, for the audit log.
     pub interface: &'static str,
+    /// The client for which a server calls, for the audit log.
+    pub forwarded_for: Option<IpAddr>,
+    /// Certificates in PEM, one of which must have signed the server's. Only a caller without a secret token needs them.
+    pub authorities: Option<Vec<u8>>,
     /// Time limit of one attempt to connect, including authentication.
     pub connect_timeout: Duration,
     /// Connections to one peer, from which on calls share them. At least 1.
@@ -44,16 +50,23 @@ impl Dialer {
         let (connect_timeout, tls) = (Duration::from_secs(5), TlsMode::of_process());
         Self {
             runtime,
-            token,
+            token: Mutex::new(token),
             client,
             user: String::new(),
             acts_for: None,
             interface: "",
+            forwarded_for: None,
+            authorities: None,
             connect_timeout,
             connections_max: 1,
             tls,
             connects: 0.into(),
         }
+    }
+
+    /// The secret of new connections.
+    pub fn token(&self) -> Token {
+        self.token.lock().clone()
     }
 
     /// The number of connections that pools have made.
@@ -84,7 +97,7 @@ impl Dialer {
         target: Target,
         deadline: Deadline,
     ) -> Result<(Stream<S>, (Welcome, Vec<u8>)), Fault> {
-        let mut is_tls_required = false;
+        let mut is_tls_required = self.authorities.is_some();
         loop {
             let socket = deadline.timeout(connect()).await;
             let socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())).map_err(Fault::Refused)?;
@@ -93,6 +106,9 @@ impl Dialer {
             } else {
                 Stream::plain(socket)
             };
+            if let Some(authorities) = &self.authorities {
+                stream.tls.as_ref().expect("authorities require TLS").check_peer(authorities)?;
+            }
             match deadline.limit(self.greet(&mut stream, target)).await {
                 // A forwarded port is local only to its client.
                 Err(Fault::Failed(failure)) if failure.is_tls_required() && stream.tls.is_none() => {
@@ -106,11 +122,10 @@ impl Dialer {
     async fn greet(&self, socket: &mut Stream<impl Socket>, target: Target) -> Result<(Welcome, Vec<u8>), Fault> {
         let mut nonce = Nonce::default();
         self.runtime.fill_random(&mut nonce).map_err(Fault::Refused)?;
-        let credentials =
-            Credentials { token: self.token.clone(), client: self.client, user: self.user.clone(), target };
+        let credentials = Credentials { token: self.token(), client: self.client, user: self.user.clone(), target };
         let mut handshake =
             ClientHandshake::new(&credentials, nonce).bound_to(socket.binding().map_err(Fault::Broken)?);
-        handshake.introduce(self.acts_for.as_deref(), self.interface);
+        handshake.introduce(self.acts_for.as_deref(), self.interface, self.forwarded_for);
         let (mut input, mut output) = (FrameBuffer::new(HELLO_FRAME_BYTES_MAX), Vec::new());
         loop {
             if let Some(welcome) = handshake.advance(&mut input, &mut output)? {

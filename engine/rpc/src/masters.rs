@@ -6,7 +6,7 @@ use crate::dialer::Dialer;
 use crate::fault::Fault;
 use crate::peer::{Checkout, Peer, Usage};
 use crate::runtime::race;
-use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status};
+use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status, Token};
 use core::time::Duration;
 use futures::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
@@ -50,6 +50,15 @@ impl Masters {
     /// `HOST:PORT` of all masters that are known, the most likely leader first.
     pub fn addresses(&self) -> Vec<String> {
         self.known.lock().addresses().to_vec()
+    }
+
+    /// Makes later calls with another token of the same user. Those in flight keep their connections.
+    pub async fn replace_token(&self, token: Token) {
+        // A search that has connected with the old token must not finish after this.
+        let _search = self.search.lock().await;
+        *self.dialer.token.lock() = token;
+        let mut leader = self.leader.lock();
+        *leader = Peer::leader(&self.dialer, leader.name().to_owned(), &self.known);
     }
 
     /// A channel to the leader. If that has changed, each master is asked once.

@@ -85,6 +85,8 @@ kinds! {
     Heartbeat = 5,
     /// Proves the token; always the second frame of a connection.
     Proof = 6,
+    /// Exchanges another identity for a token.
+    SignIn = 7,
     /// Attaches a capability to this connection and returns a handle.
     Attach = 16,
     /// Releases a handle.

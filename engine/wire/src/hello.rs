@@ -27,6 +27,7 @@ use crate::ids::{ClientId, Epoch, WorkerId};
 use crate::protection::{ChannelBinding, Protection};
 use crate::status::{Failure, Status};
 use crate::token::{Role, Token};
+use core::net::IpAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::io;
 
@@ -60,6 +61,8 @@ pub enum Target {
         /// The id of that master.
         master: u64,
     },
+    /// One [`SignIn`](crate::SignIn) at a master.
+    SignIn,
 }
 
 /// All that a process needs to open a connection.
@@ -100,6 +103,9 @@ pub struct Login {
     pub acts_for: Option<String>,
     /// The kind of program, such as `python`, for the audit log. It is not verified.
     pub interface: String,
+    /// The address of the client whose requests a server passes on, for the audit log. It is not verified.
+    #[rkyv(with = crate::Added<20>)]
+    pub forwarded_for: Option<IpAddr>,
 }
 
 /// Answers [`Hello`].
@@ -176,9 +182,10 @@ impl ClientHandshake {
     }
 
     /// Sets these fields of the [`Login`], before the first step.
-    pub fn introduce(&mut self, acts_for: Option<&str>, interface: &str) {
+    pub fn introduce(&mut self, acts_for: Option<&str>, interface: &str, forwarded_for: Option<IpAddr>) {
         if let ClientState::Start(Hello { login, .. }) = &mut self.state {
             (login.acts_for, login.interface) = (acts_for.map(str::to_owned), interface.to_owned());
+            login.forwarded_for = forwarded_for;
         }
     }
 
@@ -252,6 +259,7 @@ pub struct ServerHandshake {
     /// The kind and the id of the last request.
     request: (Kind, u64),
     protection: Protection,
+    has_sign_in: bool,
 }
 
 /// A client that has proven a token.
@@ -274,6 +282,7 @@ impl ServerHandshake {
             challenged: None,
             request: (Kind::Hello, REQUEST_ID),
             protection: Protection::Plain,
+            has_sign_in: false,
         }
     }
 
@@ -281,6 +290,12 @@ impl ServerHandshake {
     #[must_use]
     pub fn over(self, protection: Protection) -> Self {
         Self { protection, ..self }
+    }
+
+    /// Admits anybody as a client of [`Target::SignIn`]. The caller must serve such a client nothing else.
+    #[must_use]
+    pub fn with_sign_in(self) -> Self {
+        Self { has_sign_in: true, ..self }
     }
 
     /// Takes a frame from `input` if one has arrived, and appends the challenge to `output` when it is due. Returns the
@@ -310,7 +325,12 @@ impl ServerHandshake {
         };
         let Proof { mac } = expect(&head)?;
         check_turn(input)?;
-        let tokens = self.token.accepted(hello.login.token);
+        let tokens = match hello.target {
+            Target::SignIn if self.has_sign_in => {
+                [(Role::Administrator, self.token.clone()), (Role::Client, crate::SIGN_IN_TOKEN)]
+            }
+            _ => self.token.accepted(hello.login.token),
+        };
         let Some((role, token)) = tokens.iter().find(|(_, token)| transcript.mac(CLIENT_CONTEXT, token) == mac) else {
             return Err(Failure::invalid_token());
         };

@@ -16,6 +16,7 @@
 //! | `handshake` | limit on connections that have not completed their handshake |
 //! | `token` | the shared secret that lets a connection in |
 //! | `users` | users, their roles and their tokens |
+//! | `sign_in` | exchanges an ID token or a local account for a token |
 //! | `acl` | POSIX ACLs |
 //! | `rules` | who may ask for each operation |
 //! | `capability` | signed permissions to read or write a file |
@@ -73,6 +74,7 @@ mod report;
 mod ring;
 mod rules;
 mod secret;
+mod sign_in;
 mod stat;
 mod status;
 mod token;
@@ -146,6 +148,7 @@ pub use report::{ClusterInfo, WorkerInfo};
 pub use ring::{Member, Owner, Ring, WORKERS_MAX};
 pub use rules::{Callers, Rule};
 pub use secret::Secret;
+pub use sign_in::{ID_TOKEN_BYTES_MAX, SIGN_IN_TOKEN, SignIn, SignedIn};
 pub use stat::SingleStat;
 pub use status::{ExitCode, Failure, Status};
 pub use token::{Role, Token, TokenId};

@@ -28,7 +28,7 @@ pub enum Callers {
 pub struct Rule<'a> {
     /// The name of the operation.
     pub action: &'static str,
-    /// The least role that may ask for it.
+    /// The callers that may ask for it.
     pub callers: Callers,
     /// Its paths. The caller must be allowed to pass through all directories above them.
     pub paths: [Option<&'a str>; 2],
@@ -47,6 +47,11 @@ impl<'a> Rule<'a> {
     /// The rule of a connection.
     pub const fn of_login() -> Self {
         query("connect", Monitor)
+    }
+
+    /// The rule of a [`SignIn`](crate::SignIn).
+    pub const fn of_sign_in() -> Self {
+        change("sign-in", Monitor)
     }
 
     const fn on(self, path: &'a str) -> Self {

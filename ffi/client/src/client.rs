@@ -1,6 +1,7 @@
 //! The client, and the state that it shares with its files, writers and listings.
 
 use crate::cluster::routes::Rings;
+use crate::cluster::sign_in::{Renewal, keep_signed_in};
 use crate::cluster::wait::Questions;
 use crate::config::Config;
 use crate::endpoint::Endpoint;
@@ -36,6 +37,7 @@ pub struct AsyncClient(pub(crate) Arc<ClientInner>);
 pub(crate) struct ClientInner {
     pub(crate) config: Config,
     pub(crate) dialer: Arc<Dialer>,
+    pub(crate) renewal: Mutex<Option<Renewal>>,
     pub(crate) masters: Arc<Masters>,
     pub(crate) metadata: Arc<Mutex<MetadataCache>>,
     pub(crate) peers: Peers,
@@ -66,17 +68,13 @@ impl AsyncClient {
     /// # Errors
     /// `Unavailable` or `TimedOut` if no master answers at the address; `Unauthenticated` if the token is not the
     /// cluster's.
-    pub async fn connect(endpoint: Endpoint, config: Config) -> Result<Self, Error> {
+    pub async fn connect(mut endpoint: Endpoint, config: Config) -> Result<Self, Error> {
+        endpoint.renew(&config).await;
         let mut id = [0; 16];
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
-        let mut dialer = Dialer::new(config.runtime, endpoint.token, ClientId(id));
-        (dialer.connect_timeout, dialer.connections_max) = (config.connect_timeout, config.connections_max.max(1));
-        dialer.tls = config.tls;
-        // Containers often run as a user without a name.
-        dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
-        (dialer.acts_for, dialer.interface) = (config.acts_for.clone(), config.interface);
-        let dialer = Arc::new(dialer);
+        let dialer = Arc::new(config.dialer(endpoint.token, ClientId(id)));
         let shared = Arc::new(ClientInner {
+            renewal: Mutex::new(endpoint.renewal),
             masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),
             metadata: Arc::new(Mutex::new(MetadataCache::new(config.cached_names_max))),
             peers: Peers::new(Arc::clone(&dialer)),
@@ -97,6 +95,10 @@ impl AsyncClient {
             config,
             dialer,
         });
+        if shared.renewal.lock().is_some() {
+            let renew = Box::pin(keep_signed_in(Arc::downgrade(&shared), shared.config.clone()));
+            shared.config.runtime.spawn(renew).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
+        }
         let deadline = shared.deadline();
         let patience = deadline.at_most(shared.config.connect_timeout);
         let mut leader = shared.masters.checkout(Usage::Small, deadline).await;
@@ -115,7 +117,8 @@ impl AsyncClient {
 
     /// The endpoint for a further client, with all masters that this one has learnt of.
     pub fn endpoint(&self) -> Endpoint {
-        Endpoint { master: self.0.masters.addresses().join(","), token: self.0.dialer.token.clone() }
+        let renewal = self.0.renewal.lock().clone();
+        Endpoint { master: self.0.masters.addresses().join(","), token: self.0.dialer.token(), renewal }
     }
 
     /// The random id of this client. Each [`AsyncClient::connect`] generates a new one.

@@ -1,8 +1,9 @@
 //! The configuration of a client, and internal limits that programs cannot change.
 
 use crate::cluster::wait::WaitObserver;
-use citius_rpc::{Runtime, System, TlsMode};
-use citius_wire::ReadType;
+use citius_rpc::{Dialer, Runtime, System, TlsMode};
+use citius_wire::{ClientId, ReadType, Token};
+use core::net::IpAddr;
 use core::time::Duration;
 
 /// Requests that one call has in flight to a shard.
@@ -53,6 +54,8 @@ pub struct Config {
     pub acts_for: Option<String>,
     /// The kind of program, which the audit log shows. Default: `rust`.
     pub interface: &'static str,
+    /// For a server that passes requests on: the address of its own client, which the audit log shows. Default: none.
+    pub forwarded_for: Option<IpAddr>,
     /// Time limit of a call, including its retries. Default: 30 s. A call with many parts, such as a read of many
     /// blocks, gets the full time again whenever a part completes. So does the delete or rename of a directory, while its
     /// under-store makes progress.
@@ -102,6 +105,17 @@ impl Config {
     pub fn without_leases() -> Self {
         Self { cached_names_max: 0, cached_listings: false, ..Self::default() }
     }
+
+    pub(crate) fn dialer(&self, token: Token, client: ClientId) -> Dialer {
+        let mut dialer = Dialer::new(self.runtime, token, client);
+        (dialer.connect_timeout, dialer.connections_max) = (self.connect_timeout, self.connections_max.max(1));
+        dialer.tls = self.tls;
+        // Containers often run as a user without a name.
+        dialer.user = whoami::username().unwrap_or_else(|_| rustix::process::geteuid().as_raw().to_string());
+        (dialer.acts_for, dialer.interface) = (self.acts_for.clone(), self.interface);
+        dialer.forwarded_for = self.forwarded_for;
+        dialer
+    }
 }
 
 impl Default for Config {
@@ -109,6 +123,7 @@ impl Default for Config {
         Self {
             acts_for: None,
             interface: "rust",
+            forwarded_for: None,
             timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(600),
             wait_timeout: None,

@@ -1,5 +1,6 @@
 //! The master's address and the token to authenticate with.
 
+use crate::cluster::sign_in::{Identity, Renewal};
 use crate::error::Error;
 use citius_rpc::{Address, Deadline, Dialer, Runtime as _, System, TlsMode, block_on};
 use citius_wire::{ClientId, Status, Target, Token, is_address};
@@ -14,8 +15,8 @@ const ENDPOINT_FILE: &str = "endpoint";
 const VERSION_FILE: &str = "version";
 /// File in a home with the token.
 const TOKEN_FILE: &str = "token";
-/// Bytes read of either file at most.
-const FILE_BYTES_MAX: u64 = 4096;
+/// Bytes read of a file at most.
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Address of a master and the token of its cluster.
 #[derive(Clone, Debug)]
@@ -24,6 +25,7 @@ pub struct Endpoint {
     pub master: String,
     /// The shared secret of the cluster.
     pub token: Token,
+    pub(crate) renewal: Option<Renewal>,
 }
 
 /// The place of a cluster, as a program gives it. Missing parts are found as the `citius` command does.
@@ -33,7 +35,8 @@ pub struct Location {
     pub home: Option<PathBuf>,
     /// `HOST:PORT` of a master, or several with commas between them.
     pub master: Option<String>,
-    /// File with the token.
+    /// File with the token. It may also be an [`Identity`]: a socket, or a file with an ID token, which needs the environment
+    /// variable `CITIUS_CA_FILE`.
     pub token_file: Option<PathBuf>,
     /// The token itself, which comes before `token_file`.
     pub token: Option<Token>,
@@ -63,7 +66,7 @@ impl Location {
         }
     }
 
-    /// Reads the files that contain the missing address and token.
+    /// Reads the files that contain the missing address and token, and signs in if necessary.
     ///
     /// # Errors
     /// `InvalidArgument` if the address is not `HOST:PORT`; `NotFound` if there is no home; otherwise as
@@ -73,22 +76,35 @@ impl Location {
             let missing = "cannot find the home of Citius because HOME is not set: set CITIUS_HOME";
             self.home.as_deref().ok_or_else(|| Error::new(Status::NotFound, missing))
         };
-        let token = match (&self.token, &self.token_file) {
-            (Some(token), _) => Some(token.clone()),
-            (None, Some(file)) => Some(Endpoint::token_from_file(file)?),
-            (None, None) => None,
-        };
+        let token_file = self.token_file.as_deref().filter(|_| self.token.is_none());
+        let identity = token_file.map_or(Ok(None), Identity::of_token_file)?;
+        if let (Some(socket @ Identity::Socket(_)), None) = (&identity, &self.master) {
+            return Endpoint::sign_in("", socket.clone());
+        }
+        let token = token_file
+            .filter(|_| identity.is_none())
+            .map(Endpoint::token_from_file)
+            .transpose()?
+            .or_else(|| self.token.clone());
         let master = self.master.clone().map_or_else(|| Endpoint::master_in(home()?), Ok)?;
         if !master.split(',').all(is_address) {
             let message = format!("{master:?} is not an address: expected HOST:PORT, such as 127.0.0.1:7700");
             return Err(Error::new(Status::InvalidArgument, message));
         }
+        if let Some(identity) = identity {
+            return Endpoint::sign_in(&master, identity);
+        }
         let token = token.map_or_else(|| Endpoint::token_from_file(&home()?.join(TOKEN_FILE)), Ok)?;
-        Ok(Endpoint { master, token })
+        Ok(Endpoint::new(master, token))
     }
 }
 
 impl Endpoint {
+    /// An endpoint with a token that is never replaced.
+    pub fn new(master: String, token: Token) -> Self {
+        Self { master, token, renewal: None }
+    }
+
     /// Reads address and token from the home of a Citius that runs on this machine.
     ///
     /// # Errors
@@ -96,7 +112,7 @@ impl Endpoint {
     /// if the address is malformed; `PermissionDenied` if a file may not be read; `Unauthenticated` if the token is
     /// malformed.
     pub fn from_home(home: &Path) -> Result<Self, Error> {
-        Ok(Self { master: Self::master_in(home)?, token: Self::token_from_file(&home.join(TOKEN_FILE))? })
+        Ok(Self::new(Self::master_in(home)?, Self::token_from_file(&home.join(TOKEN_FILE))?))
     }
 
     /// Fetches the certificate of the cluster's authority, in DER, from the first master that proves the token. HTTPS clients need
@@ -154,8 +170,7 @@ impl Endpoint {
     /// `NotFound`, `PermissionDenied` or `Unavailable` if the file cannot be read; `Unauthenticated` if it contains no
     /// token.
     pub fn token_from_file(path: &Path) -> Result<Token, Error> {
-        let text = read(path).map_err(|error| unreadable(path, &error))?;
-        Token::from_hex(&text).ok_or_else(|| {
+        Token::from_hex(&read_text(path)?).ok_or_else(|| {
             Error::new(
                 Status::Unauthenticated,
                 format!("{} contains no token: expected 64 hexadecimal digits", path.display()),
@@ -177,6 +192,10 @@ fn default_home(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<PathBuf> {
 /// Whether a folder contains files, and none of a home.
 fn is_other_folder(folder: &Path) -> bool {
     !folder.join(VERSION_FILE).exists() && folder.read_dir().is_ok_and(|mut entries| entries.next().is_some())
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
+    read(path).map_err(|error| unreadable(path, &error))
 }
 
 fn read(path: &Path) -> io::Result<String> {

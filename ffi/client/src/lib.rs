@@ -22,7 +22,7 @@
 //! |---|---|
 //! | `client` | [`AsyncClient`], and the state that its parts share |
 //! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
-//! | `cluster/` | calls to the master, routes to workers, retries, and why a call waits |
+//! | `cluster/` | signing in, calls to the master, routes to workers, retries, and why a call waits |
 //! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
 //! | `read/` | open files, and their requests to the owners of blocks |
 //! | `prefetch` | has workers fetch what a reader will want: the next bytes of its file, and other files of its directory |
@@ -55,6 +55,7 @@ pub use blocking::{
 };
 pub use citius_rpc::TlsMode;
 pub use client::AsyncClient;
+pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
 pub use endpoint::{Endpoint, Location};

@@ -52,7 +52,7 @@ fn open(server: &Server, local: Local) -> (Client, File, Vec<u8>) {
     let bytes: Vec<u8> =
         (0..3 * u64::from(BLOCK)).map(|i| (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 29) as u8).collect();
     server.put("/f", bytes.clone(), BLOCK);
-    let endpoint = Endpoint { master: server.master.clone(), token: TOKEN };
+    let endpoint = Endpoint::new(server.master.clone(), TOKEN);
     let client = Client::connect(endpoint, Config { local, ..Config::default() }).unwrap();
     let file = client.open("/f").unwrap();
     let mut all = vec![0; bytes.len()];

@@ -11,7 +11,7 @@ use crate::names::owner;
 use crate::payload::{ALGORITHMS, Checks};
 use crate::properties::USER_PREFIX;
 use citius_client::{AsyncClient, Config, Endpoint, Secret, Status, Token, TokenId, UserRole};
-use citius_wire::AccessKey;
+use citius_wire::{AccessKey, SignIn};
 use http::{StatusCode, header};
 use lru::LruCache;
 use parking_lot::RwLock;
@@ -20,6 +20,7 @@ use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,8 +32,11 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The beginning of the id of a user's key. The id of the token follows.
 const USER_KEY_PREFIX: &str = "CU";
-/// Users whose clients stay connected.
-const USER_CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
+/// Wrong keys that are reported at the same time. Each report takes one of the master's slots for handshakes.
+const REPORTS_MAX: usize = 2;
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Clients that stay connected: one for each user's key and each address that uses it.
+const USER_CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 /// As in S3.
 const PRESIGNED_SECONDS_MAX: u32 = 7 * 86_400;
 
@@ -106,7 +110,8 @@ struct Shared {
     /// By id, with the time of their request.
     keys: RwLock<Option<(Instant, HashMap<String, AccessKey>)>>,
     fetching: Mutex<()>,
-    users: parking_lot::Mutex<LruCache<TokenId, AsyncClient>>,
+    users: parking_lot::Mutex<LruCache<(TokenId, Option<IpAddr>), AsyncClient>>,
+    reports: Semaphore,
     changes: Arc<Semaphore>,
 }
 
@@ -120,23 +125,37 @@ impl Access {
             keys: RwLock::default(),
             fetching: Mutex::default(),
             users,
+            reports: Semaphore::new(REPORTS_MAX),
             changes,
         }))
     }
 
     /// Only for a request whose signature is verified.
-    async fn client_of(&self, id: TokenId) -> Result<AsyncClient> {
-        if let Some(client) = self.0.users.lock().get(&id) {
+    async fn client_of(&self, id: TokenId, forwarded_for: Option<IpAddr>) -> Result<AsyncClient> {
+        if let Some(client) = self.0.users.lock().get(&(id, forwarded_for)) {
             return Ok(client.clone());
         }
-        let Endpoint { master, token } = self.0.client.endpoint();
-        let config = Config::clone(self.0.client.config());
-        let client = match Box::pin(AsyncClient::connect(Endpoint { master, token: token.for_user(id) }, config)).await
-        {
+        let Endpoint { master, token, .. } = self.0.client.endpoint();
+        let config = Config { forwarded_for, ..self.0.client.config().clone() };
+        let client = match Box::pin(AsyncClient::connect(Endpoint::new(master, token.for_user(id)), config)).await {
             Err(error) if error.status() == Status::Unauthenticated => return Err(refusal!(AccessDenied, "{error}")),
             connected => connected?,
         };
-        Ok(self.0.users.lock().get_or_insert(id, || client).clone())
+        Ok(self.0.users.lock().get_or_insert((id, forwarded_for), || client).clone())
+    }
+
+    /// Tells the master if this response refuses a key or a signature. It writes the audit log, and slows an address down that keeps trying.
+    pub(crate) async fn report_if_wrong_key(&self, body: &[u8], address: IpAddr) {
+        let has_code = |code| String::from_utf8_lossy(body).contains(&format!("<Code>{code}</Code>"));
+        if has_code("SignatureDoesNotMatch") || has_code("InvalidAccessKeyId") {
+            let config = Config { forwarded_for: Some(address), ..self.0.client.config().clone() };
+            let report = async {
+                let _turn = self.0.reports.acquire().await;
+                self.0.client.endpoint().forward_sign_in(&SignIn::Rejected, &config).await
+            };
+            // The request is refused whatever comes of it.
+            drop(tokio::time::timeout(REPORT_TIMEOUT, report).await);
+        }
     }
 
     async fn read_key<T>(&self, id: &str, read: fn(&AccessKey) -> T) -> Result<T> {
@@ -160,7 +179,7 @@ impl Access {
 
     async fn admit(&self, request: &mut S3AccessContext<'_>) -> Result<()> {
         let user = match request.credentials().and_then(|key| token_id(&key.access_key)) {
-            Some(id) => Some(self.client_of(id).await?),
+            Some(id) => Some(self.client_of(id, request.extensions_mut().get().copied()).await?),
             None => None,
         };
         let is_administrator = async |key_id: &str| match &user {

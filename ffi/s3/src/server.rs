@@ -21,6 +21,7 @@ use rustix::net::sockopt::{set_tcp_nodelay, set_tcp_user_timeout};
 use rustix::process::{Resource, getrlimit};
 use s3s::HttpResponse;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -60,6 +61,7 @@ pub struct Server {
 
 struct Endpoint {
     calls: Calls,
+    access: Access,
     decoder: Decoder,
     domains: Vec<String>,
     tls: Acceptor,
@@ -82,8 +84,8 @@ impl Server {
         set_tcp_nodelay(&listener, true)?;
         let access = Access::new(client.clone(), public_buckets);
         let calls = Calls::new(client, TrafficMeter::new(Interface::S3, Some(url.clone())));
-        let decoder = Decoder::new(calls.clone(), access.clone(), access, domains.clone());
-        let endpoint = Arc::new(Endpoint { calls: calls.clone(), decoder, domains, tls });
+        let decoder = Decoder::new(calls.clone(), access.clone(), access.clone(), domains.clone());
+        let endpoint = Arc::new(Endpoint { calls: calls.clone(), access, decoder, domains, tls });
 
         let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -133,7 +135,7 @@ impl Endpoint {
                 next = async { (Arc::clone(&slots).acquire_owned().await, listener.accept().await) } => next,
                 _ = stopping.changed() => return,
             };
-            let Ok((stream, _)) =
+            let Ok((stream, peer)) =
                 accepted.inspect_err(|error| tracing::warn!(%error, "cannot accept an S3 connection; retrying"))
             else {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
@@ -148,8 +150,8 @@ impl Endpoint {
                     _ = stopping.changed() => return,
                 };
                 match accepted {
-                    Ok(Ok(HttpStream::Plain(stream))) => endpoint.serve(Socket(stream), stopping).await,
-                    Ok(Ok(HttpStream::Tls(stream))) => endpoint.serve(stream, stopping).await,
+                    Ok(Ok(HttpStream::Plain(stream))) => endpoint.serve(Socket(stream), peer.ip(), stopping).await,
+                    Ok(Ok(HttpStream::Tls(stream))) => endpoint.serve(stream, peer.ip(), stopping).await,
                     Ok(Ok(HttpStream::Refused(stream))) => refuse_plain(stream).await,
                     Ok(Err(_)) | Err(_) => {}
                 }
@@ -157,10 +159,15 @@ impl Endpoint {
         }
     }
 
-    async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, mut stopping: watch::Receiver<()>) {
+    async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        address: IpAddr,
+        mut stopping: watch::Receiver<()>,
+    ) {
         let running = Arc::new(stopping.clone());
         let service = hyper::service::service_fn(|request| {
-            self.answer(request, Arc::clone(&running)).map(Ok::<_, Infallible>).boxed()
+            self.answer(request, address, Arc::clone(&running)).map(Ok::<_, Infallible>).boxed()
         });
         let mut connection = core::pin::pin!(http().serve_connection(TokioIo::new(stream), service));
         tokio::select! {
@@ -171,7 +178,13 @@ impl Endpoint {
         drop(connection.await);
     }
 
-    async fn answer(&self, request: Request<Incoming>, running: Arc<watch::Receiver<()>>) -> HttpResponse {
+    async fn answer(
+        &self,
+        mut request: Request<Incoming>,
+        address: IpAddr,
+        running: Arc<watch::Receiver<()>>,
+    ) -> HttpResponse {
+        request.extensions_mut().insert(address);
         // hyper sends no `100 Continue` for an empty body. botocore then misreads the next upload's answer on that connection.
         let must_close = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
         let has_origin = request.headers().contains_key(header::ORIGIN);
@@ -188,6 +201,10 @@ impl Endpoint {
         } else {
             HttpResponse::default()
         };
+        if response.status() == StatusCode::FORBIDDEN {
+            let body = response.body().bytes().unwrap_or_default();
+            Box::pin(self.access.report_if_wrong_key(&body, address)).await;
+        }
         response.headers_mut().extend(permission.unwrap_or_default());
         if must_close {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -83,7 +83,7 @@ impl Cluster {
 
     /// A client whose calls give up after `timeout`. Its connections belong to the host of the thread that makes them.
     pub(crate) fn connect(&self, timeout: Duration) -> Result<Client> {
-        let endpoint = Endpoint { master: server::master_addresses(), token: self.token.clone() };
+        let endpoint = Endpoint::new(server::master_addresses(), self.token.clone());
         Ok(Client::connect(endpoint, Config { timeout, transfer_timeout: timeout, ..Config::default() })?)
     }
 }

@@ -11,6 +11,7 @@ use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::{StatusCode, header, request::Parts};
 use citius_client::{Client, Error, Status, Token, UserRole};
 use serde::{Deserialize, de::DeserializeOwned};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use utoipa::{IntoParams, ToSchema};
@@ -35,6 +36,7 @@ pub(super) struct Caller {
     pub(super) api: Arc<Api>,
     pub(super) token: Token,
     pub(super) expires_ms: u64,
+    pub(super) address: Option<IpAddr>,
 }
 
 impl Caller {
@@ -60,7 +62,7 @@ impl Caller {
             }
             None => return None,
         };
-        Some(Self { api: Arc::clone(api), token, expires_ms })
+        Some(Self { api: Arc::clone(api), token, expires_ms, address: request.extensions.get().copied() })
     }
 
     /// Asks the master if the token is that of a user, which also tells whether it is still valid.
@@ -82,7 +84,7 @@ impl Caller {
         &self,
         call: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
     ) -> Reply<T> {
-        Arc::clone(&self.api).run(self.token.clone(), Box::new(call)).await
+        Arc::clone(&self.api).run(self.token.clone(), self.address, Box::new(call)).await
     }
 
     /// Like [`Caller::run`], and answers with the result.

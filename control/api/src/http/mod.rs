@@ -29,6 +29,7 @@ use error::ApiError;
 use lru::LruCache;
 use parking_lot::Mutex;
 use serde_json::json;
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Weak};
@@ -39,9 +40,11 @@ const PREFIX: &str = "/api/v1";
 /// How long an upload waits for memory or for room in the backlog. The server cannot always see that its sender has left.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Tokens whose clients stay connected.
+/// Callers whose clients stay connected.
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not zero");
 
+/// Whether the token is the cluster's, its id, and the address of the caller.
+type ClientKey = (bool, Option<TokenId>, Option<IpAddr>);
 type Routes = utoipa_axum::router::OpenApiRouter<Arc<Api>>;
 type Reply<T> = Result<T, ApiError>;
 
@@ -62,8 +65,8 @@ pub struct ApiConfig {
 /// The state that all routes share.
 pub struct Api {
     config: ApiConfig,
-    /// A client for each token, connected at its first use. The key says whether it is the cluster's, and has its id.
-    clients: Mutex<LruCache<(bool, Option<TokenId>), Client>>,
+    /// Each is connected at its first use.
+    clients: Mutex<LruCache<ClientKey, Client>>,
     /// The calls of all others and of the cluster's token, so that they cannot delay it.
     calls: [Calls; 2],
     used_codes: Mutex<UsedCodes>,
@@ -116,7 +119,7 @@ impl Api {
             let work = tokio::task::spawn_blocking(move || {
                 api.listings.expire();
                 api.monitor.record(
-                    api.client(&api.config.token.for_clients())
+                    api.client(&api.config.token.for_clients(), None)
                         .and_then(|client| crate::status(&client))
                         .map_err(|error| error.to_string()),
                 );
@@ -127,28 +130,29 @@ impl Api {
     }
 
     /// The token must be one of this cluster.
-    fn client(&self, token: &Token) -> Result<Client, Error> {
-        let key = (token.matches(&self.config.token), token.id());
+    fn client(&self, token: &Token, forwarded_for: Option<IpAddr>) -> Result<Client, Error> {
+        let key = (token.matches(&self.config.token), token.id(), forwarded_for);
         if let Some(client) = self.clients.lock().get(&key) {
             return Ok(client.clone());
         }
         // Without mappings, a preview fetches only its own bytes and keeps no block in memory.
         let config = Config {
             interface: "http",
+            forwarded_for,
             local: Local::Never,
             wait_timeout: Some(WAIT_TIMEOUT),
             on_wait: Some(Calls::observer()),
             connections_max: CALLS_MAX,
             ..Config::without_leases()
         };
-        let client = Client::connect(Endpoint { master: self.config.master.clone(), token: token.clone() }, config)?;
+        let client = Client::connect(Endpoint::new(self.config.master.clone(), token.clone()), config)?;
         Ok(self.clients.lock().get_or_insert(key, || client).clone())
     }
 
     /// Runs a blocking call of the client on a thread.
-    async fn run<T: Send + 'static>(self: Arc<Self>, token: Token, call: Call<T>) -> Reply<T> {
+    async fn run<T: Send + 'static>(self: Arc<Self>, token: Token, address: Option<IpAddr>, call: Call<T>) -> Reply<T> {
         let (calls, api) = (&self.calls[usize::from(token.matches(&self.config.token))], Arc::clone(&self));
-        let called = calls.run(move || call(&api.client(&token)?)).await;
+        let called = calls.run(move || call(&api.client(&token, address)?)).await;
         let stopped = || ApiError::new(Status::Internal, "the request was interrupted: see the log of the master");
         Ok(called.ok_or_else(stopped)??)
     }

@@ -6,7 +6,9 @@ use super::{Api, Reply, Routes};
 use crate::ticket::{self, Purpose};
 use axum::Json;
 use axum::extract::State;
-use citius_client::{Status, Token, UserRole};
+use axum::http::Extensions;
+use citius_client::{Config, Endpoint, Status, Token, UserRole};
+use citius_wire::SignIn;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -22,7 +24,7 @@ pub(super) fn routes() -> Routes {
 struct Credential {
     /// The code in a link of `citius local` or `citius ui`. It works once.
     code: Option<String>,
-    /// The token of a user, or the content of the file `token` or `client-token` in the home of the master.
+    /// The token of a user, an ID token of OpenID Connect, or the content of the file `token` or `client-token` in the home of the master.
     token: Option<String>,
 }
 
@@ -40,8 +42,13 @@ struct Session {
 /// Starts a session, so that a browser need not keep the token of the cluster.
 #[utoipa::path(post, path = "/sessions", tag = "sessions", security(()), request_body = Credential,
     responses((status = OK, body = Session)))]
-async fn create_session(State(api): State<Arc<Api>>, Body(credential): Body<Credential>) -> Reply<Json<Session>> {
-    let now_ms = crate::now_ms();
+async fn create_session(
+    State(api): State<Arc<Api>>,
+    extensions: Extensions,
+    Body(credential): Body<Credential>,
+) -> Reply<Json<Session>> {
+    let (now_ms, address) = (crate::now_ms(), extensions.get().copied());
+    let mut lifetime_ms = Purpose::Session.lifetime_ms();
     let wrong = "this is no valid token of the cluster: one is in the file `token` in the home of the master";
     let token = match (credential.code, credential.token) {
         (Some(code), None) => {
@@ -50,13 +57,20 @@ async fn create_session(State(api): State<Arc<Api>>, Body(credential): Body<Cred
                 .map(|ticket| ticket.token)
                 .ok_or("this link was already used or has expired: run `citius ui` to get a new one")
         }
+        (None, Some(text)) if let Some(request) = SignIn::with_id_token(&text) => {
+            let endpoint = Endpoint::new(api.config.master.clone(), api.config.token.clone());
+            let config = Config { interface: "http", forwarded_for: address, ..Config::default() };
+            let signed_in = endpoint.forward_sign_in(&request, &config).await?;
+            lifetime_ms = lifetime_ms.min(signed_in.lifetime_ms);
+            Token::from_hex(signed_in.token.expose()).ok_or(wrong)
+        }
         (None, Some(token)) => {
             Token::from_hex(&token).filter(|token| api.config.token.role_of(token).is_some()).ok_or(wrong)
         }
         _ => return Err(ApiError::invalid("send either a code or a token")),
     };
     let token = token.map_err(|message| ApiError::new(Status::Unauthenticated, message))?;
-    let caller = Caller { api, token, expires_ms: now_ms };
+    let caller = Caller { api, token, expires_ms: now_ms, address };
     let role = match caller.role().await {
         Err(error) if error.is_unauthenticated() => return Err(ApiError::new(Status::Unauthenticated, wrong)),
         role => role?,
@@ -64,6 +78,6 @@ async fn create_session(State(api): State<Arc<Api>>, Body(credential): Body<Cred
     Ok(Json(Session {
         token: ticket::issue(&caller.token, Purpose::Session, now_ms)?,
         role: role.map_or("client", UserRole::name).to_owned(),
-        expires_ms: now_ms + Purpose::Session.lifetime_ms(),
+        expires_ms: now_ms + lifetime_ms,
     }))
 }

@@ -82,6 +82,12 @@ pub(crate) struct MasterFlags {
     /// Also write each open of a file to the audit log.
     #[arg(long, env = "CITIUS_AUDIT_OPENS")]
     pub(crate) audit_opens: bool,
+    /// OpenID Connect provider whose ID tokens sign users in. Can be repeated; give all masters the same.
+    ///
+    /// Further settings: claim (names the user; default sub), suffix (is appended to that name), ca-file and token-file (for
+    /// fetching the provider's keys). See docs/security.md.
+    #[arg(long, value_name = "issuer=URL,audience=NAME,...")]
+    pub(crate) oidc: Vec<citius_control::Provider>,
 }
 
 #[derive(Args, Debug)]
@@ -107,6 +113,10 @@ pub(crate) struct WorkerFlags {
     /// With the first three, every holder of a token can run programs as the user of this process. See docs/lineage.md.
     #[arg(long = "runner", value_name = "[NAME:]KIND[=WORDS]")]
     pub(crate) runners: Vec<citius_lineage::Runner>,
+    /// Unix socket on which each process of this machine signs in as the user with the name of its account. Clients name it as their
+    /// token file.
+    #[arg(long, env = "CITIUS_SIGN_IN_SOCKET", value_name = "PATH")]
+    pub(crate) sign_in_socket: Option<PathBuf>,
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, env = "CITIUS_SHARDS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,

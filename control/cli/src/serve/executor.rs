@@ -18,7 +18,7 @@ pub(super) fn start(
     token: &Token,
     secrets: &[Option<&std::path::Path>],
 ) -> Result<(Executor, PinLoader), CliError> {
-    let endpoint = Endpoint { master: master.to_owned(), token: token.clone() };
+    let endpoint = Endpoint::new(master.to_owned(), token.clone());
     let pins = PinLoader::start(worker.pins(), endpoint.clone())?;
     let executor = Executor::start(ExecutorConfig {
         endpoint,

@@ -14,6 +14,7 @@ pub(crate) mod playground;
 mod processes;
 pub(crate) mod runners;
 mod s3;
+mod sign_in;
 pub(crate) mod tiers;
 mod tls;
 pub(crate) mod warm_restart;

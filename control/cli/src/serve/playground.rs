@@ -63,7 +63,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &PlaygroundArgs, matches: &ArgMatch
         worker.wait_until_ready()?;
         workers.push(worker);
     }
-    let client = Client::connect(Endpoint { master: endpoint.clone(), token: token.clone() }, Config::default())?;
+    let client = Client::connect(Endpoint::new(endpoint.clone(), token.clone()), Config::default())?;
     mounts::ensure(&client, &mounts, &GivenOptions::new(&masters[0].home, &token))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut stop = runtime.block_on(async { announce_ready(&home, &endpoint) })?;

@@ -2,7 +2,8 @@
 
 use super::tls::Tls;
 use super::{
-    Cores, announce_ready, executor, fuse, host_name, incarnation, mounts, run_on, s3, tiers, warm_restart, web,
+    Cores, announce_ready, executor, fuse, host_name, incarnation, mounts, run_on, s3, sign_in, tiers, warm_restart,
+    web,
 };
 use crate::args::{GlobalArgs, LocalArgs, MasterArgs, MasterFlags, WorkerArgs, WorkerFlags};
 use crate::error::CliError;
@@ -73,7 +74,10 @@ pub(crate) fn run_local(
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
         let secrets = [args.tls.tls_key.as_deref(), args.listen.audit_log.as_deref()];
         let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token, &secrets)?;
-        let s3 = s3::start(s3, Endpoint { master: endpoint.clone(), token: token.clone() }).await?;
+        let s3 = s3::start(s3, Endpoint::new(endpoint.clone(), token.clone())).await?;
+        let _socket =
+            sign_in::start(args.worker.sign_in_socket.as_deref(), Endpoint::new(endpoint.clone(), token.clone()))
+                .await?;
         let mut mount = match &args.fuse {
             Some(dir) => Some(fuse::start_local(global, home.dir(), &endpoint, dir).await?),
             None => None,
@@ -185,7 +189,9 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
         let secrets = [args.tls.tls_key.as_deref(), global.token_file.as_deref()];
         let executor = executor::start(&home, &worker, &args.worker, &master, &token, &secrets)?;
-        let s3 = s3::start(s3, Endpoint { master: master.clone(), token: token.clone() }).await?;
+        let s3 = s3::start(s3, Endpoint::new(master.clone(), token.clone())).await?;
+        let _socket =
+            sign_in::start(args.worker.sign_in_socket.as_deref(), Endpoint::new(master.clone(), token.clone())).await?;
         let mut stop = announce_ready(&home, &master)?;
         if !global.quiet {
             let mut lines = vec![format!("citius worker is ready: {}, master {master}", describe_worker(&worker))];
@@ -275,6 +281,7 @@ async fn start_master(
     let http = listen.http_listen.clone().unwrap_or_else(|| default_listen(&listen.listen, http_default));
     config.rpc_listen = resolve("--listen", &listen.listen)?;
     config.http_listen = resolve("--http-listen", &http)?;
+    config.providers.clone_from(&listen.oidc);
     config.under_stores = UNDER_STORES;
     config.backlog_bytes_max = listen.backlog_limit.unwrap_or(config.backlog_bytes_max);
     config.hosts = listen.http_host.iter().cloned().chain([host_name()]).collect();
@@ -396,7 +403,7 @@ fn fnv(bytes: &[u8]) -> u64 {
 
 async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) -> Result<Client, CliError> {
     let given = GivenOptions::new(home.state(), token);
-    let endpoint = Endpoint { master: endpoint.to_owned(), token: token.clone() };
+    let endpoint = Endpoint::new(endpoint.to_owned(), token.clone());
     let mounts = mounts.to_vec();
     tokio::task::spawn_blocking(move || {
         let client = Client::connect(endpoint, Config::default())?;
@@ -409,7 +416,7 @@ async fn mount_all(endpoint: &str, token: &Token, mounts: &[StartupMount], home:
 /// Mounts in the background. One of several masters must stay up without a leader, because the others need its vote.
 fn mount_after_election(endpoint: &str, token: &Token, mounts: &[StartupMount], home: &Home) {
     let (given, mounts) = (GivenOptions::new(home.state(), token), mounts.to_vec());
-    let endpoint = Endpoint { master: endpoint.to_owned(), token: token.clone() };
+    let endpoint = Endpoint::new(endpoint.to_owned(), token.clone());
     let mount = move || {
         let client = Client::connect(endpoint, Config::default())?;
         while let Err(error) = client.mounts() {

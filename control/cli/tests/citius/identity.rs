@@ -310,7 +310,7 @@ fn listener_at_the_address_of_a_dead_master_gets_no_token_and_no_request() {
     std::thread::spawn(move || listener.incoming().all(|stream| sender.send(impersonate(stream.unwrap())).is_ok()));
 
     let config = Config { connect_timeout: crate::support::TIMEOUT, ..Config::default() };
-    let error = Client::connect(Endpoint { master: address, token: endpoint.token.clone() }, config).err().unwrap();
+    let error = Client::connect(Endpoint::new(address, endpoint.token.clone()), config).err().unwrap();
     assert!(error.status() == Status::Unauthenticated && error.to_string().contains("cannot prove"), "{error}");
 
     // The other master, the worker, and the client.

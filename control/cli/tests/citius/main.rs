@@ -44,6 +44,7 @@ mod refusals;
 mod s3;
 mod semantics;
 mod settings;
+mod sign_in;
 mod slow_log;
 mod support;
 mod systems;

@@ -43,19 +43,19 @@ impl Team {
         Self { admin: local.client(), local, folder }
     }
 
-    fn token(&self, user: &str) -> Token {
+    pub(crate) fn token(&self, user: &str) -> Token {
         self.admin.issue_token(user, "test", None).unwrap()
     }
 
     fn connect(&self, token: &Token, config: Config) -> Result<Client, Error> {
-        Client::connect(Endpoint { master: self.local.endpoint(), token: token.clone() }, config)
+        Client::connect(Endpoint::new(self.local.endpoint(), token.clone()), config)
     }
 
     pub(crate) fn client(&self, user: &str) -> Client {
         self.connect(&self.token(user), Config::default()).unwrap()
     }
 
-    fn audit(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn audit(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
         poll("the audit log has the line", || {
             let text = std::fs::read_to_string(self.local.home.join("audit.jsonl")).unwrap();
             text.lines().flat_map(serde_json::from_str).find(&is_wanted).ok_or(text)

@@ -24,7 +24,8 @@ def control_plane(tmp_path, monkeypatch):
     (tmp_path / "config").write_text(yaml.dump(config))
     run("openssl", "genrsa", "-out", "key")
     server = """kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --token-auth-file=users --bind-address=127.0.0.1
-        --advertise-address=10.77.0.1 --service-account-issuer=test --service-account-key-file=key
+        --advertise-address=10.77.0.1 --service-account-issuer=https://127.0.0.1:6443 --service-account-key-file=key
+        --service-account-jwks-uri=https://127.0.0.1:6443/openid/v1/jwks
         --service-account-signing-key-file=key --shutdown-send-retry-after"""
     controllers = """kube-controller-manager --kubeconfig=config --controllers=statefulset,job,serviceaccount --leader-elect=false
         --secure-port=0"""

@@ -1,8 +1,8 @@
 //! The operations on users, tokens and ACLs.
 
 use citius_wire::{
-    AccessOperation, AccessOutcome, AclChange, Failure, NamespacePath, Outcome, Role, Secret, Status, TokenId,
-    TokenInfo, Ttl, TtlAction, User, UserRole,
+    ADMIN_USER, AccessOperation, AccessOutcome, AclChange, CLIENT_USER, Failure, NamespacePath, Outcome, Role, Secret,
+    SignedIn, Status, TokenId, TokenInfo, Ttl, TtlAction, User, UserRole,
 };
 
 use super::Principal;
@@ -13,6 +13,8 @@ use crate::state::{AccessChange, Change};
 /// Items in one reply; with the longest names they still fit into a frame.
 const PAGE_USERS_MAX: usize = 64;
 const PAGE_TOKENS_MAX: usize = 512;
+/// Valid tokens from which on a user gets no more by signing in, so that one user cannot take all.
+const SIGN_INS_MAX: usize = 16 << 10;
 
 impl Principal {
     fn can_see(&self, token: &TokenInfo) -> bool {
@@ -63,11 +65,7 @@ impl Service {
             AccessOperation::SetUser(user) => AccessChange::SetUser(user),
             AccessOperation::RemoveUser(name) => AccessChange::RemoveUser(name),
             AccessOperation::IssueToken { user, note, lifetime_ms } => {
-                let mut id = TokenId([0; 8]);
-                getrandom::fill(&mut id.0).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
-                // Far enough for any purpose, and near enough to be shown as a date.
-                let expires_ms = lifetime_ms.map(|lifetime_ms| self.now_ms() + lifetime_ms.min(1 << 46));
-                AccessChange::IssueToken(TokenInfo { id, user, note, expires_ms })
+                AccessChange::IssueToken(self.new_token(user, note, lifetime_ms)?)
             }
             AccessOperation::RevokeToken(id) => {
                 let is_allowed = |token| principal.peer.role == Role::Administrator || principal.can_see(token);
@@ -85,6 +83,48 @@ impl Service {
             _ => unreachable!("the batch executes reads elsewhere"),
         };
         Ok(change.into())
+    }
+
+    fn new_token(&self, user: String, note: String, lifetime_ms: Option<u64>) -> Result<TokenInfo, Failure> {
+        let mut id = TokenId([0; 8]);
+        getrandom::fill(&mut id.0).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+        // Far enough for any purpose, and near enough to be shown as a date.
+        let expires_ms = lifetime_ms.map(|lifetime_ms| self.now_ms() + lifetime_ms.min(1 << 46));
+        Ok(TokenInfo { id, user, note, expires_ms })
+    }
+
+    /// A token for a user whose identity is verified. `note` names the proof: those who show the same one share a token while it has half
+    /// of `lifetime_ms` left, so most commands need no log entry to sign in.
+    pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
+        self.check_read_lease()?;
+        if [ADMIN_USER, CLIENT_USER].contains(&user) || self.state(|state| state.user(user).is_none()) {
+            let message = format!("{user:?} cannot sign in: only the users of `citius user add` can");
+            return Err(Failure::new(Status::Unauthenticated, message));
+        }
+        let now_ms = self.now_ms();
+        let left_ms = |token: &TokenInfo| token.expires_ms.map_or(0, |end_ms| end_ms - now_ms);
+        let (shared, count) = self.state(|state| {
+            let own: Vec<_> = state.tokens_after(None, now_ms).filter(|token| token.user == user).collect();
+            (
+                own.iter().copied().find(|token| token.note == note && left_ms(token) > lifetime_ms / 2).cloned(),
+                own.len(),
+            )
+        });
+        let token = match shared {
+            Some(token) => token,
+            None if count >= SIGN_INS_MAX => {
+                let message =
+                    format!("{user} has {count} valid tokens: wait until some expire, or use `citius token rm`");
+                return Err(Failure::new(Status::NoSpace, message));
+            }
+            None => {
+                let token = self.new_token(user.to_owned(), note.to_owned(), Some(lifetime_ms))?;
+                self.propose(None, AccessChange::IssueToken(token.clone()).into()).await?;
+                token
+            }
+        };
+        let digits = self.config.token.for_user(token.id).to_hex();
+        Ok(SignedIn { token: digits.into(), lifetime_ms: left_ms(&token), masters: String::new() })
     }
 
     async fn prepare_acl(&self, path: &NamespacePath, change: &AclChange) -> Result<AccessChange, Failure> {

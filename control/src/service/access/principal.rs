@@ -41,6 +41,12 @@ impl Service {
 }
 
 impl Peer {
+    /// A caller that has proven nothing, only for the audit log.
+    pub(crate) fn unknown(address: IpAddr, interface: &str) -> Self {
+        let login = Login { interface: interface.to_owned(), ..Login::default() };
+        Self { client: ClientId([0; 16]), role: Role::Client, login, address }
+    }
+
     /// Whether its user can never change.
     pub(crate) fn is_admin(&self) -> bool {
         self.role == Role::Administrator && self.login.acts_for.is_none()

@@ -4,7 +4,7 @@
 //! when the socket has taken their records, as on a plain connection. After `WouldBlock`, the caller must offer the same bytes
 //! again, or give the connection up.
 
-use citius_wire::ChannelBinding;
+use citius_wire::{ChannelBinding, Failure, Status};
 use core::ops::Range;
 use std::io::{self, IoSlice, Read as _, Write};
 
@@ -45,6 +45,14 @@ impl TlsSession {
     /// The last certificate that the peer has sent, in DER. A server sends that of the cluster's authority last.
     pub fn peer_authority(&self) -> Option<&[u8]> {
         self.tls.peer_certificates()?.last().map(|certificate| &**certificate)
+    }
+
+    /// Checks that one of these certificates, in PEM, has signed that of the server.
+    pub(crate) fn check_peer(&self, authorities: &[u8]) -> Result<(), Failure> {
+        super::verifier::check_chain(self.tls.peer_certificates().unwrap_or_default(), authorities).map_err(|error| {
+            let advice = "check the address, and that CITIUS_CA_FILE has the output of `citius tls ca`";
+            Failure::new(Status::Unauthenticated, format!("the server is not trusted ({error}): {advice}"))
+        })
     }
 
     /// Decrypts received bytes into `buffer`, which is not empty. Returns 0 if the peer has ended the session, and `None` if more

@@ -1,12 +1,16 @@
 //! The client's side of TLS, which leaves it to the token to say who the server is.
 
 use core::net::Ipv4Addr;
-use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, version};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, version};
 use std::sync::Arc;
+
+/// The beginning of the name of a cluster's authority.
+const AUTHORITY_NAME: &[u8] = b"Citius CA ";
 
 /// Begins a session. Sessions share no state, so a fork finds no lock held and no ticket to reuse.
 pub(super) fn client() -> Result<ClientConnection, Error> {
@@ -18,6 +22,17 @@ pub(super) fn client() -> Result<ClientConnection, Error> {
     config.resumption = Resumption::disabled();
     // An address is not sent as a server name.
     ClientConnection::new(Arc::new(config), ServerName::from(Ipv4Addr::UNSPECIFIED))
+}
+
+/// Names are not compared: the authority of a cluster signs only for its servers. That holds for no other authority, so a bundle of
+/// public ones, which sign for everybody, is of no use here.
+pub(super) fn check_chain(chain: &[CertificateDer<'_>], authorities: &[u8]) -> Result<(), Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities).map_while(Result::ok));
+    roots.roots.retain(|root| root.subject.windows(AUTHORITY_NAME.len()).any(|text| text == AUTHORITY_NAME));
+    let server = chain.first().ok_or(Error::NoCertificatesPresented)?.try_into()?;
+    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], UnixTime::now(), algorithms)
 }
 
 /// Accepts any certificate whose key has signed the handshake. Clocks and host names therefore do not matter.

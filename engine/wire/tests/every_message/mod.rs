@@ -39,6 +39,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
     }
     match head.prelude.kind {
         Kind::Hello => either::<Hello>(head),
+        Kind::SignIn => either::<SignIn>(head),
         Kind::Proof => either::<Proof>(head),
         Kind::Batch => either::<Batch>(head),
         Kind::List => either::<List>(head),

@@ -9,10 +9,16 @@ pub(super) fn samples(s: &mut Samples) {
     s.ask("batch.users", &batch(), &[]);
     s.answer::<Batch>("batch.users", Ok(reply()), &[]);
     s.ask("hello.user", &Hello { login: login(), ..hello() }, &[]);
+    let login = Login { forwarded_for: Some([10, 0, 0, 7].into()), ..Login::default() };
+    s.ask("hello.sign_in", &Hello { login, target: Target::SignIn, ..hello() }, &[]);
+    s.ask("sign_in", &SignIn::IdToken("a.b.c".into()), &[]);
+    s.ask("sign_in.account", &SignIn::Account { name: "ada".into(), host: "node1".into() }, &[]);
+    s.ask("sign_in.rejected", &SignIn::Rejected, &[]);
+    s.answer::<SignIn>("sign_in", Ok(SignedIn { token: "digits".into(), lifetime_ms: 7, masters: "m:1".into() }), &[]);
 }
 
 fn login() -> Login {
-    Login { token: Some(ID), acts_for: Some("bo".into()), interface: "python".into() }
+    Login { token: Some(ID), acts_for: Some("bo".into()), interface: "python".into(), forwarded_for: None }
 }
 
 fn acl() -> Acl {

@@ -3,4 +3,5 @@
 pub(crate) mod master;
 pub(crate) mod retry;
 pub(crate) mod routes;
+pub(crate) mod sign_in;
 pub(crate) mod wait;

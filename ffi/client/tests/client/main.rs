@@ -27,7 +27,7 @@ pub(crate) fn config(local: Local) -> Config {
 }
 
 pub(crate) fn connect(server: &Server, config: Config) -> Client {
-    Client::connect(Endpoint { master: server.master.clone(), token: TOKEN }, config).unwrap()
+    Client::connect(Endpoint::new(server.master.clone(), TOKEN), config).unwrap()
 }
 
 /// Bytes that differ between blocks and between sectors.

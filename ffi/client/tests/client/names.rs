@@ -14,9 +14,9 @@ fn client(server: &Server) -> Client {
 #[test]
 fn connect_fails_at_once_without_a_master_or_valid_token() {
     let server = Server::start(1, "x");
-    let endpoint = Endpoint { master: server.master.clone(), token: Token([1; 32]) };
+    let endpoint = Endpoint::new(server.master.clone(), Token([1; 32]));
     assert_eq!(Client::connect(endpoint, Config::default()).unwrap_err().status(), Status::Unauthenticated);
-    let endpoint = Endpoint { master: "127.0.0.1:1".into(), token: Token([1; 32]) };
+    let endpoint = Endpoint::new("127.0.0.1:1".into(), Token([1; 32]));
     let error = Client::connect(endpoint, Config::default()).unwrap_err();
     assert_eq!(error.status(), Status::Unavailable);
     assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
@@ -29,7 +29,7 @@ fn connect_waits_as_long_for_several_silent_masters_as_for_one() {
     let master = silent.each_ref().map(|listener| listener.local_addr().unwrap().to_string()).join(",");
     let (start, connect_timeout) = (std::time::Instant::now(), Duration::from_secs(3));
     let config = Config { connect_timeout, ..Config::default() };
-    let error = Client::connect(Endpoint { master, token: Token([1; 32]) }, config).unwrap_err();
+    let error = Client::connect(Endpoint::new(master, Token([1; 32])), config).unwrap_err();
     assert!(start.elapsed() >= connect_timeout && error.message().ends_with("did not answer within 3s"), "{error}");
 }
 

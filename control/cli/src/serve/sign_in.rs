@@ -1,0 +1,77 @@
+//! The socket on which processes sign in by their uid. It reads nothing: the kernel says who has connected, and the reply is a token.
+
+use crate::error::CliError;
+use citius_client::raw::wire::{Encoder, Failure, SignIn, SignedIn};
+use citius_client::{AsyncClient, Config, Endpoint, Status};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+
+/// Processes that are answered at the same time. Each takes one of the master's slots for handshakes.
+const SIGN_INS_MAX: usize = 4;
+/// The pause after an error that only time resolves, such as too many open files.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Dropping it removes the socket.
+pub(super) struct SignInSocket {
+    path: PathBuf,
+    _tasks: JoinSet<()>,
+}
+
+pub(super) async fn start(path: Option<&Path>, endpoint: Endpoint) -> Result<Option<SignInSocket>, CliError> {
+    let Some(path) = path else { return Ok(None) };
+    let listener = Arc::new(listen(path).map_err(|error| {
+        CliError::failure(format!("cannot listen on {}: {error}; choose another --sign-in-socket", path.display()))
+    })?);
+    // A client learns of the other masters, which the worker need not have been given.
+    let client =
+        Box::pin(AsyncClient::connect(endpoint, Config { interface: "socket", ..Config::without_leases() })).await?;
+    let tasks = (0..SIGN_INS_MAX).map(|_| serve(Arc::clone(&listener), client.clone())).collect();
+    Ok(Some(SignInSocket { path: path.to_owned(), _tasks: tasks }))
+}
+
+impl Drop for SignInSocket {
+    fn drop(&mut self) {
+        // The next start replaces a socket that is left.
+        drop(fs::remove_file(&self.path));
+    }
+}
+
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    let is_socket = path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket());
+    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err() {
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
+    Ok(listener)
+}
+
+async fn serve(listener: Arc<UnixListener>, client: AsyncClient) {
+    loop {
+        let Ok((mut stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+            continue;
+        };
+        let (reply, mut frame) = (sign_in(&stream, &client).await, Vec::new());
+        Encoder::default().reply::<SignIn>(&mut frame, 0, &reply);
+        // It fits into the socket's buffer, and fails only if the process has gone.
+        drop(stream.write_all(&frame).await);
+    }
+}
+
+async fn sign_in(stream: &UnixStream, client: &AsyncClient) -> Result<SignedIn, Failure> {
+    let uid = stream.peer_cred().map_err(|error| Failure::new(Status::Internal, error.to_string()))?.uid();
+    let Ok(Ok(Some(account))) = tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into())).await
+    else {
+        return Err(Failure::new(Status::Unauthenticated, format!("the worker finds no account with the uid {uid}")));
+    };
+    let request = SignIn::Account { name: account.name, host: super::host_name() };
+    let signed_in = client.endpoint().forward_sign_in(&request, client.config()).await;
+    signed_in.map_err(|error| Failure::new(error.status(), error.to_string()))
+}

@@ -1,0 +1,56 @@
+//! Signing in: an identity that another system vouches for is exchanged for an ordinary token that ends by itself.
+//!
+//! It is the only request of a connection to [`Target::SignIn`](crate::Target::SignIn). A caller without a token makes the handshake with
+//! [`SIGN_IN_TOKEN`], which proves nothing to either side, so it must check the master's certificate before it sends a secret.
+
+use crate::codec::Request;
+use crate::frame::Kind;
+use crate::secret::Secret;
+use crate::token::Token;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The token that everybody knows. Only masters accept it, and only for signing in.
+pub const SIGN_IN_TOKEN: Token = Token([0; 32]);
+/// The longest ID token. Providers that list groups in it reach several kilobytes.
+pub const ID_TOKEN_BYTES_MAX: usize = 32 << 10;
+
+/// Asks the leader for a token.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum SignIn {
+    /// A JSON Web Token of an OpenID Connect provider.
+    IdToken(Secret),
+    /// An account whose uid a worker has seen on its socket. Only servers send this.
+    Account {
+        /// Its name.
+        name: String,
+        /// The host of the worker.
+        host: String,
+    },
+    /// A credential that a server has found to be wrong. The leader logs and delays its refusal like any other.
+    Rejected,
+}
+
+/// Answers [`SignIn`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct SignedIn {
+    /// The digits of the token.
+    pub token: Secret,
+    /// The time that it has left.
+    pub lifetime_ms: u64,
+    /// `HOST:PORT` of the masters, with commas between them. The caller of the leader fills it in.
+    pub masters: String,
+}
+
+impl Request for SignIn {
+    const KIND: Kind = Kind::SignIn;
+    type Reply = SignedIn;
+}
+
+impl SignIn {
+    /// The request for a text that has the form of a JSON Web Token. White space around it is allowed.
+    pub fn with_id_token(text: &str) -> Option<Self> {
+        let (text, is_base64) = (text.trim(), |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let has_form = text.len() <= ID_TOKEN_BYTES_MAX && text.split('.').count() == 3 && text.bytes().all(is_base64);
+        has_form.then(|| Self::IdToken(text.into()))
+    }
+}
