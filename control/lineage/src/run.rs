@@ -112,11 +112,27 @@ impl Run<'_> {
     /// Another user can guess the name of a run's directory, and make it first to get at the outputs.
     fn check_is_own(&self, directory: &str) -> Result<(), Error> {
         match self.client.stat(directory)?.attributes.and_then(|it| it.owner) {
-            Some(owner) if owner != self.client.whoami()?.name => {
+            Some(owner) if !self.is_own_name(&owner, directory)? => {
                 Err(failed(format!("{directory} belongs to {owner}, and the run needs it for itself: try again")))
             }
             _ => Ok(()),
         }
+    }
+
+    /// A superuser's directories get no owner. They show that of their mount, or in a folder the account of Citius.
+    fn is_own_name(&self, owner: &str, directory: &str) -> Result<bool, Error> {
+        let user = self.client.whoami()?;
+        if owner == user.name || !user.is_superuser() {
+            return Ok(owner == user.name);
+        }
+        let id = self.client.stat(directory)?.mount;
+        let root = self
+            .client
+            .mounts()?
+            .into_iter()
+            .find(|mount| mount.mount == id)
+            .map(|mount| self.client.permissions(&mount.path));
+        Ok([root.transpose()?.and_then(|it| it.owner), whoami::username().ok()].contains(&Some(owner.to_owned())))
     }
 
     fn input_versions(&self) -> Result<Vec<Option<FileKey>>, Error> {

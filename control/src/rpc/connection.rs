@@ -417,7 +417,7 @@ impl<'a> Dispatcher<'a> {
                 let list = head.read::<List>()?;
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)));
                 if let Some(principal) = admitted {
-                    self.defer(request_id, DeferredRequest::List(principal, list));
+                    self.defer(request_id, DeferredRequest::List(principal, list, self.shared.audit.clone()));
                 }
             }
             Kind::Register => self.defer(request_id, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
@@ -464,15 +464,10 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    /// Returns the sender of a request, or refuses the whole request: for its token, for a role, or for the directory of a listing.
-    /// The operations of a batch have their paths checked one by one, later.
+    /// Returns the sender of a request, or refuses the whole request: for its token or for a role. Paths are checked later.
     fn admit(&mut self, head: &Head<'_>, rules: &mut dyn Iterator<Item = Rule<'_>>) -> Option<Principal> {
         let kind = head.prelude.kind;
-        let check = |rule: &Rule<'_>| {
-            let principal = self.principal.as_ref().map_err(Failure::clone)?;
-            principal.check_role(rule)?;
-            if kind == Kind::List { self.service.check_rule(&principal.user, rule) } else { Ok(()) }
-        };
+        let check = |rule: &Rule<'_>| self.principal.as_ref().map_err(Failure::clone)?.check_role(rule);
         let mut rules = rules.chain([Rule::of_login()]);
         let Some((rule, refusal)) = rules.find_map(|rule| Some((rule, check(&rule).err()?))) else {
             return self.principal.clone().ok();

@@ -22,7 +22,7 @@ pub(super) struct ReplyFrame {
 /// A request that was deferred.
 pub(super) enum DeferredRequest {
     Batch(Principal, Batch, Option<Arc<AuditLog>>),
-    List(Principal, List),
+    List(Principal, List, Option<Arc<AuditLog>>),
     Register(Box<Register>),
     Heartbeat(Box<Heartbeat>),
 }
@@ -65,12 +65,21 @@ impl DeferredRequest {
             }
             Self::Register(register) => encode::<Register>(request_id, &service.register(*register).await),
             Self::Heartbeat(heartbeat) => encode::<Heartbeat>(request_id, &service.heartbeat(*heartbeat).await),
-            Self::List(principal, list) => {
+            Self::List(principal, list, audit) => {
                 let _timer = slow::time("list", &list.path, 0);
                 let mut pages = Pages { request_id, replies, encoder: Encoder::default() };
-                let (path, last) = (list.path.clone(), service.list(list, &mut pages).await);
-                // Again, because a rename may have put another directory there meanwhile.
-                encode::<List>(request_id, &service.check_rule(&principal.user, &Rule::of_listing(&path)).and(last))
+                let path = list.path.clone();
+                let listed = async {
+                    service.authorize_listing(&principal.user, &path).await?;
+                    let last = service.list(list, &mut pages).await;
+                    // Again, because a rename may have put another directory there meanwhile.
+                    service.authorize_listing(&principal.user, &path).await.and(last)
+                };
+                let last = listed.await;
+                if let (Some(log), Err(failure)) = (audit, &last) {
+                    log.draft(&principal.peer, Some(&principal)).finish_one(&Rule::of_listing(&path), Some(failure));
+                }
+                encode::<List>(request_id, &last)
             }
         }
     }

@@ -69,6 +69,12 @@ impl AttributeEntry {
         self.details.set(name, text.map(String::into_bytes));
     }
 
+    /// The time that a user has set, unless another program has changed the content since.
+    pub(super) fn modified_ms(&self, content_modified_ms: u64) -> Option<u64> {
+        let is_own = self.details.stored_ms.is_some_and(|time_ms| content_modified_ms <= time_ms + CLOCK_SKEW_MS_MAX);
+        self.attributes.modified_ms.filter(|_| is_own || is_same_time(self.content_modified_ms, content_modified_ms))
+    }
+
     fn stored_at(&mut self, time_ms: Option<u64>) {
         self.details.stored_ms = self.attributes.modified_ms.and(time_ms.or(self.details.stored_ms));
     }
@@ -203,17 +209,6 @@ impl State {
     #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {
         self.attributes.by_mount.contains_key(&mount)
-    }
-
-    /// The attributes of a path, whose real modification time is `content_modified_ms`. Allocates if there are any.
-    pub fn attributes(&self, mount: MountId, store_path: &str, content_modified_ms: u64) -> Option<Box<Attributes>> {
-        let entry = self.attributes.get(mount, store_path).filter(|entry| !entry.attributes.is_empty())?;
-        let mut attributes = Box::new(entry.attributes.clone());
-        let is_own = entry.details.stored_ms.is_some_and(|time_ms| content_modified_ms <= time_ms + CLOCK_SKEW_MS_MAX);
-        if !is_own && !is_same_time(entry.content_modified_ms, content_modified_ms) {
-            attributes.modified_ms = None;
-        }
-        Some(attributes)
     }
 
     /// The extended attributes of a path, sorted by name.

@@ -27,6 +27,19 @@ pub struct Mount {
     pub generation: u64,
 }
 
+impl Mount {
+    /// The option that is `folder` if files have the owners, modes and ACLs that they have in the mounted folder.
+    pub const PERMISSIONS_OPTION: &str = "permissions";
+
+    /// Whether that option is `folder`.
+    pub fn has_folder_permissions(&self) -> bool {
+        self.options
+            .0
+            .iter()
+            .any(|(name, value)| name.eq_ignore_ascii_case(Self::PERMISSIONS_OPTION) && value.expose() == "folder")
+    }
+}
+
 /// All mounts.
 pub(super) struct Mounts {
     pub(super) next: MountId,

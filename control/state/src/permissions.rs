@@ -1,7 +1,8 @@
-//! Decides what a user may do with a path, from owners, modes and ACLs. The under-store has no say.
+//! Decides what a user may do with a path, from owners, modes and ACLs.
 //!
 //! A path that lacks an owner, a group or a mode of its own has that of the root of its mount, and with the mode its ACL. A root that
 //! lacks them belongs to nobody and is open to all. So the files that other programs have stored take no room in the log.
+//! In a folder that is mounted with `permissions=folder`, those of its file come before those of the root. The caller reads them.
 //!
 //! ACLs are extended attributes with reserved names, and so follow renames and deletions. The mode overrides their three entries
 //! that it shows, so a chmod need not touch them.
@@ -10,9 +11,10 @@ use super::State;
 use super::attributes::AttributeEntry;
 use super::mounts::Mount;
 use citius_wire::{
-    Acl, Failure, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY, SYMLINK_MODE, Status, UPLOAD_FILE_PREFIX,
-    User, WRITE, rights_text,
+    Acl, Attributes, EntryKind, Failure, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY, SYMLINK_MODE,
+    Status, UPLOAD_FILE_PREFIX, User, WRITE, rights_text,
 };
+use std::sync::Arc;
 
 /// The beginning of the names of extended attributes that only the master sets.
 pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
@@ -25,47 +27,86 @@ const LINK_RIGHTS: u32 = 0o755;
 /// The rest of the name of a part of an upload: two ids and a dash. Clients have temporary files with the same prefix.
 const PART_IDS_BYTES: usize = 65;
 
-/// The permissions that are in force at a path, without a copy.
+/// Finds the permissions that a file has in its folder, by mount and path; `None` if they have not been read.
+pub type FolderLookup<'a> = &'a dyn Fn(MountId, &str) -> Option<Arc<Permissions>>;
+
+/// All that decides on rights.
 #[derive(Clone, Copy)]
-struct InForce<'a> {
-    owner: Option<&'a str>,
-    group: Option<&'a str>,
-    mode: u32,
-    /// The entry that has the mode.
-    source: Option<&'a AttributeEntry>,
+pub struct Rights<'a> {
+    /// The permissions in the log.
+    pub state: &'a State,
+    /// Those of folders. A path that it does not know is closed.
+    pub folders: FolderLookup<'a>,
 }
 
-impl<'a> InForce<'a> {
-    fn of(own: Option<&'a AttributeEntry>, root: Option<&'a AttributeEntry>) -> Self {
-        let entries = || own.into_iter().chain(root);
-        let source = entries().find(|entry| entry.attributes.mode.is_some());
-        Self {
-            owner: entries().find_map(|entry| entry.attributes.owner.as_deref()),
-            group: entries().find_map(|entry| entry.attributes.group.as_deref()),
-            mode: match source.and_then(|entry| entry.attributes.mode) {
-                Some(SYMLINK_MODE) => LINK_RIGHTS,
-                mode => mode.unwrap_or(OPEN_MODE) & 0o7777,
-            },
-            source,
+/// The permissions that are in force at a path, without a copy. Earlier fields win.
+struct InForce<'a> {
+    own: Option<&'a AttributeEntry>,
+    folder: Option<Arc<Permissions>>,
+    root: Option<&'a AttributeEntry>,
+}
+
+impl InForce<'_> {
+    fn find<'a, T>(
+        &'a self,
+        in_log: impl Fn(&'a AttributeEntry) -> Option<T>,
+        in_folder: impl Fn(&'a Permissions) -> Option<T>,
+    ) -> Option<T> {
+        self.own
+            .and_then(&in_log)
+            .or_else(|| self.folder.as_deref().map_or_else(|| self.root.and_then(&in_log), in_folder))
+    }
+
+    fn owner(&self) -> Option<&str> {
+        self.find(|it| it.attributes.owner.as_deref(), |it| it.owner.as_deref())
+    }
+
+    fn group(&self) -> Option<&str> {
+        self.find(|it| it.attributes.group.as_deref(), |it| it.group.as_deref())
+    }
+
+    /// `None` if nothing has a mode. A file gets no `x` from the root.
+    fn shown_mode(&self, is_directory: bool) -> Option<u32> {
+        let mode = self.find(|it| it.attributes.mode, |it| Some(it.mode()))?;
+        Some(if is_directory || self.has_own_mode() { mode } else { mode & 0o666 })
+    }
+
+    fn has_own_mode(&self) -> bool {
+        self.folder.is_some() || self.own.is_some_and(|entry| entry.attributes.mode.is_some())
+    }
+
+    fn mode(&self) -> u32 {
+        match self.shown_mode(true) {
+            Some(SYMLINK_MODE) => LINK_RIGHTS,
+            mode => mode.unwrap_or(OPEN_MODE) & 0o7777,
         }
     }
 
+    /// It comes from where the mode does.
     fn extended_acl(&self) -> Option<Acl> {
-        Some(acl_in(self.source?, ACCESS_ACL)?.with_mode(self.mode))
+        let in_log = |entry: &AttributeEntry| entry.attributes.mode.map(|_| acl_in(entry, ACCESS_ACL));
+        Some(self.find(in_log, |it| Some(it.access.is_extended().then(|| it.access.clone())))??.with_mode(self.mode()))
+    }
+
+    fn default_acl(&self) -> Option<Acl> {
+        match self.own.filter(|entry| entry.attributes.mode.is_some()) {
+            Some(entry) => acl_in(entry, DEFAULT_ACL),
+            None => self.folder.as_ref().map(|it| it.default.clone()),
+        }
     }
 
     fn is_owner(&self, user: &User) -> bool {
-        self.owner == Some(&user.name)
+        self.owner() == Some(&user.name)
     }
 
     fn allows(&self, user: &User, wanted: u8) -> bool {
-        let has_bits = |shift: u32| (self.mode >> shift) as u8 & wanted == wanted;
+        let has_bits = |shift: u32| (self.mode() >> shift) as u8 & wanted == wanted;
         if self.is_owner(user) {
             return has_bits(6);
         }
         match self.extended_acl() {
-            Some(acl) => acl.allows(user, self.group, wanted),
-            None => has_bits(if self.group.is_some_and(|group| user.is_in(group)) { 3 } else { 0 }),
+            Some(acl) => acl.allows(user, self.group(), wanted),
+            None => has_bits(if self.group().is_some_and(|group| user.is_in(group)) { 3 } else { 0 }),
         }
     }
 
@@ -87,18 +128,21 @@ fn denied(text: String) -> Failure {
     Failure::new(Status::PermissionDenied, text)
 }
 
-impl State {
+impl Rights<'_> {
     fn in_force(&self, mount: &Mount, store_path: &str) -> InForce<'_> {
-        InForce::of(self.attributes.get(mount.id, store_path), self.attributes.get(mount.id, ""))
-    }
-
-    fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
-        let mount = self.mount_of(path).ok_or_else(super::not_initialized)?;
-        Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
+        let entry = |store_path| self.state.attributes.get(mount.id, store_path);
+        if !mount.has_folder_permissions() {
+            return InForce { own: entry(store_path), folder: None, root: entry("") };
+        }
+        // An entry of the log must not open a link that another program has put in the place of its file.
+        match (self.folders)(mount.id, store_path).filter(|found| found.owner.is_some() || found.mode() != 0) {
+            Some(found) => InForce { own: entry(store_path), folder: Some(found), root: None },
+            None => InForce { own: None, folder: Some(Permissions::closed().into()), root: None },
+        }
     }
 
     fn in_force_at(&self, path: &NamespacePath) -> Result<InForce<'_>, Failure> {
-        self.locate_in_mount(path).map(|(mount, store_path)| self.in_force(mount, store_path))
+        self.state.locate_in_mount(path).map(|(mount, store_path)| self.in_force(mount, store_path))
     }
 
     /// The permissions that are in force at a path.
@@ -106,17 +150,34 @@ impl State {
     /// # Errors
     /// `Unavailable` before the cluster is set up.
     pub fn permissions(&self, path: &NamespacePath, is_directory: bool) -> Result<Permissions, Failure> {
-        let (mount, store_path) = self.locate_in_mount(path)?;
-        let (own, found) = (self.attributes.get(mount.id, store_path), self.in_force(mount, store_path));
-        let has_own_mode = own.is_some_and(|entry| entry.attributes.mode.is_some());
-        let mode = if is_directory || has_own_mode { found.mode } else { found.mode & 0o666 };
+        let found = self.in_force_at(path)?;
+        let mode = if is_directory || found.has_own_mode() { found.mode() } else { found.mode() & 0o666 };
         Ok(Permissions {
-            owner: found.owner.map(str::to_owned),
-            group: found.group.map(str::to_owned),
+            owner: found.owner().map(str::to_owned),
+            group: found.group().map(str::to_owned),
             flags: mode & 0o7000,
             access: found.extended_acl().map_or_else(|| Acl::of_mode(mode), |acl| acl.with_mode(mode)),
-            default: own.and_then(|entry| acl_in(entry, DEFAULT_ACL)).unwrap_or_default(),
+            default: found.default_acl().unwrap_or_default(),
         })
+    }
+
+    /// The attributes that `stat` shows: owner, group and mode as they are in force, and the times of the path itself.
+    pub fn attributes(
+        &self,
+        mount: MountId,
+        store_path: &str,
+        kind: EntryKind,
+        content_modified_ms: u64,
+    ) -> Option<Box<Attributes>> {
+        let found = self.in_force(self.state.mount(mount)?, store_path);
+        let attributes = Attributes {
+            owner: found.owner().map(str::to_owned),
+            group: found.group().map(str::to_owned),
+            mode: found.shown_mode(kind == EntryKind::Directory),
+            modified_ms: found.own.and_then(|entry| entry.modified_ms(content_modified_ms)),
+            accessed_ms: found.own.and_then(|entry| entry.attributes.accessed_ms),
+        };
+        (!attributes.is_empty()).then(|| attributes.into())
     }
 
     /// Checks that a user may pass through the directories above a path, and has the `wanted` rights on it. It need not exist.
@@ -134,23 +195,19 @@ impl State {
         {
             return Err(denied(format!("{path} is named like a part of an S3 upload, which only superusers may use")));
         }
-        let (mount, store_path) = self.locate_in_mount(path)?;
+        let (mount, store_path) = self.state.locate_in_mount(path)?;
         if let Some(above) = mount.path.parent() {
             self.check_rights(user, &above, SEARCH)?;
         }
-        if !self.has_attributes(mount.id) {
+        if !self.state.has_attributes(mount.id) && !mount.has_folder_permissions() {
             return Ok(());
         }
-        let (root, start) = (self.attributes.get(mount.id, ""), path.as_str().len() - store_path.len());
         if !store_path.is_empty() {
-            InForce::of(None, root).check(user, SEARCH, mount.path.as_str())?;
+            self.in_force(mount, "").check(user, SEARCH, mount.path.as_str())?;
         }
+        let start = path.as_str().len() - store_path.len();
         let check = |end: usize, wanted| {
-            InForce::of(self.attributes.get(mount.id, &store_path[..end]), root).check(
-                user,
-                wanted,
-                &path.as_str()[..start + end],
-            )
+            self.in_force(mount, &store_path[..end]).check(user, wanted, &path.as_str()[..start + end])
         };
         store_path.match_indices('/').try_for_each(|(end, _)| check(end, SEARCH))?;
         if wanted == 0 { Ok(()) } else { check(store_path.len(), wanted) }
@@ -163,13 +220,6 @@ impl State {
             self.check_rights(user, &path, 0).is_ok()
                 && (self.check_owner(user, &path).is_ok() || above.all(|it| self.check_rights(user, &it, READ).is_ok()))
         })
-    }
-
-    /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
-    pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
-        let own =
-            self.locate_in_mount(path).ok().and_then(|(mount, store_path)| self.attributes.get(mount.id, store_path));
-        own.and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
     }
 
     /// Checks that a user owns a path.
@@ -195,7 +245,7 @@ impl State {
         self.check_rights(user, &directory, WRITE | SEARCH)?;
         self.check_rights(user, path, 0)?;
         let found = self.in_force_at(&directory)?;
-        if found.mode & STICKY == 0 || found.is_owner(user) || self.check_owner(user, path).is_ok() {
+        if found.mode() & STICKY == 0 || found.is_owner(user) || self.check_owner(user, path).is_ok() {
             return Ok(());
         }
         Err(denied(format!("{directory} has the sticky bit, and {} owns neither it nor {path}", user.name)))
@@ -203,11 +253,28 @@ impl State {
 
     /// Whether a user may delete all that can be below a path, because nothing there has permissions of its own.
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
-        self.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
+        self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.in_force(mount, "");
-            let is_open = found.allows(user, 7) && (found.mode & STICKY == 0 || found.is_owner(user));
-            is_open && !store_path.is_empty() && !self.attributes.has_tree(mount.id, store_path)
+            let is_open = found.allows(user, 7) && (found.mode() & STICKY == 0 || found.is_owner(user));
+            is_open
+                && !mount.has_folder_permissions()
+                && !store_path.is_empty()
+                && !self.state.attributes.has_tree(mount.id, store_path)
         })
+    }
+}
+
+impl State {
+    fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
+        let mount = self.mount_of(path).ok_or_else(super::not_initialized)?;
+        Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
+    }
+
+    /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
+    pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
+        let own =
+            self.locate_in_mount(path).ok().and_then(|(mount, store_path)| self.attributes.get(mount.id, store_path));
+        own.and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
     }
 
     /// Whether a directory above a path has a default ACL, which even the new files of superusers get.

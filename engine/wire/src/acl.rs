@@ -110,6 +110,31 @@ impl Acl {
         Self(vec![entry(AclTag::Owner, 6), entry(AclTag::OwningGroup, 3), entry(AclTag::Other, 0)])
     }
 
+    /// Decodes the extended attribute in which Linux keeps an ACL: the version 2 as a u32, and a tag u16, rights u16 and an id u32 for each
+    /// entry. The functions give the names of ids. `None` if it is malformed.
+    pub fn from_linux(
+        value: &[u8],
+        mut user: impl FnMut(u32) -> String,
+        mut group: impl FnMut(u32) -> String,
+    ) -> Option<Self> {
+        let (entries, []) = value.strip_prefix(&2_u32.to_le_bytes())?.as_chunks::<8>() else { return None };
+        let mut acl = Self::default();
+        for entry in entries {
+            let [tag, 0, rights @ 0..=7, 0, id @ ..] = *entry else { return None };
+            let tag = match tag {
+                0x01 => AclTag::Owner,
+                0x02 => AclTag::User(user(u32::from_le_bytes(id))),
+                0x04 => AclTag::OwningGroup,
+                0x08 => AclTag::Group(group(u32::from_le_bytes(id))),
+                0x10 => AclTag::Mask,
+                0x20 => AclTag::Other,
+                _ => return None,
+            };
+            acl.set(AclEntry { tag, rights });
+        }
+        Some(acl)
+    }
+
     /// Whether it has more than a mode can express.
     pub fn is_extended(&self) -> bool {
         self.get(&AclTag::Mask).is_some()
@@ -191,6 +216,11 @@ impl Acl {
 }
 
 impl Permissions {
+    /// No owner, and no rights for anybody.
+    pub fn closed() -> Self {
+        Self { owner: None, group: None, flags: 0, access: Acl::of_mode(0), default: Acl::default() }
+    }
+
     /// The twelve bits of the mode.
     pub fn mode(&self) -> u32 {
         self.flags | self.access.mode()

@@ -590,7 +590,7 @@ pub struct FileInfo {
     pub mount: MountId,
     /// Whether it is a mount point.
     pub is_mount: bool,
-    /// Owner, mode and times, if a user has set any.
+    /// Owner, group and mode as they are in force, and times that a user has set.
     pub attributes: Option<Box<Attributes>>,
 }
 

@@ -23,7 +23,11 @@ pub(crate) struct Mapped {
 impl Mapped {
     /// Maps and verifies the working set. Returns `None` if only baselines are measured.
     pub(crate) fn new(context: &Context) -> Result<Option<Self>> {
-        let Some(citius) = Citius::start(context)? else { return Ok(None) };
+        Citius::start(context)?.map(|citius| Self::on(citius, context)).transpose()
+    }
+
+    /// The same on a Citius that runs.
+    pub(crate) fn on(citius: Citius, context: &Context) -> Result<Self> {
         citius.fill(context.working_set_bytes)?;
         let file = citius.working_set(Config::default())?;
         let mut pass = vec![0; PASS_BYTES.min(context.working_set_bytes)];
@@ -34,7 +38,7 @@ impl Mapped {
                 "the bytes at offset {offset} differ from those written"
             );
         }
-        Ok(Some(Self { file, _citius: citius }))
+        Ok(Self { file, _citius: citius })
     }
 
     fn read(&self, offset: u64, target: &mut [u8]) -> Result<()> {

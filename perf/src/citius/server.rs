@@ -38,6 +38,8 @@ pub(crate) struct Citius {
     others: Vec<Self>,
     /// Contains the home, and the log beside it.
     folder: tempfile::TempDir,
+    /// Clients use it in place of the cluster's token.
+    pub(crate) user_token: Option<citius_client::Token>,
 }
 
 impl Citius {
@@ -113,7 +115,7 @@ impl Citius {
         let log = std::fs::File::create(folder.path().join("stderr")).context("making a log")?;
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         let child = child.with_context(|| format!("starting {}", program.display()))?;
-        Ok(Self { child, command, others: Vec::new(), folder })
+        Ok(Self { child, command, others: Vec::new(), folder, user_token: None })
     }
 
     /// Ends the process with SIGKILL, and the others of its cluster too.
@@ -158,7 +160,8 @@ impl Citius {
 
     /// Address and token of the master.
     pub(crate) fn endpoint(&self) -> Result<Endpoint> {
-        Ok(Endpoint::from_home(&self.home())?)
+        let own = Endpoint::from_home(&self.home())?;
+        Ok(Endpoint::new(own.master, self.user_token.clone().unwrap_or(own.token)))
     }
 
     /// Runs a `citius` command against this instance.

@@ -22,20 +22,20 @@ use std::time::Duration;
 
 const CONNECTIONS: usize = 64;
 /// Mount point of the folder with the file. Its metadata never expires, so stats are answered from the master's cache.
-const MOUNT: &str = "/data";
+pub(super) const MOUNT: &str = "/data";
 /// The path to stat. It is as long as typical paths of table files.
-const PATH: &str = "/data/warehouse/table/part-00001.parquet";
+pub(super) const PATH: &str = "/data/warehouse/table/part-00001.parquet";
 /// Time limit of the stat that determines the size of the replies.
 const STAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// 32 stats in flight on each connection, each in its own frame.
 pub(crate) const PIPELINED: Workload = Workload { connections: CONNECTIONS, requests: 16_000, depth: 32 };
 /// One stat at a time on each connection.
-const UNPIPELINED: Workload = Workload { connections: CONNECTIONS, requests: 2_000, depth: 1 };
+pub(super) const UNPIPELINED: Workload = Workload { connections: CONNECTIONS, requests: 2_000, depth: 1 };
 /// Four batches of 64 creates in flight.
 pub(crate) const CREATES: creates::Workload = creates::Workload { batches: 200, batch: 64, depth: 4 };
 
-const PER_SECOND: &str = "requests/s";
+pub(super) const PER_SECOND: &str = "requests/s";
 const PER_SERVER_SECOND: &str = "requests per server CPU-second";
 
 pub(super) const STAT_PIPELINED: Spec =
@@ -93,14 +93,7 @@ fn stat(spec: Spec, context: &Context, workload: Workload, metric: Metric) -> Re
 pub(crate) fn stats(context: &Context, workload: Workload, metric: Metric) -> Result<Option<EchoClient>> {
     let Some(citius) = Citius::start(context)? else { return Ok(None) };
     let exchange = exchange(workload.depth);
-    let folder = tempfile::Builder::new().prefix("citius-perf-data-").tempdir().context("making a folder")?;
-    let file = folder.path().join(PATH.trim_start_matches(MOUNT).trim_start_matches('/'));
-    std::fs::create_dir_all(file.parent().context("a file is in a folder")?)?;
-    std::fs::write(&file, "x")?;
-    let uri = folder.path().to_str().context("the folder for temporary files is not UTF-8")?;
-    let options = MountOptions { sync_interval_ms: Some(-1), ..MountOptions::default() };
-    citius.client(Config::default())?.mount_add(MOUNT, uri, options)?;
-
+    let folder = mount_folder(&citius)?;
     let (mut master, deadline) = (citius.master()?, Deadline::after(STAT_TIMEOUT));
     master.queue(&stat_of_path());
     master.flush(deadline)?;
@@ -120,6 +113,18 @@ pub(crate) fn stats(context: &Context, workload: Workload, metric: Metric) -> Re
         citius.cpu_time()
     });
     EchoClient::connect(address, exchange, workload, metric, time).map(Some)
+}
+
+/// Mounts a folder that has the file [`PATH`].
+pub(super) fn mount_folder(citius: &Citius) -> Result<tempfile::TempDir> {
+    let folder = tempfile::Builder::new().prefix("citius-perf-data-").tempdir().context("making a folder")?;
+    let file = folder.path().join(PATH.trim_start_matches(MOUNT).trim_start_matches('/'));
+    std::fs::create_dir_all(file.parent().context("a file is in a folder")?)?;
+    std::fs::write(&file, "x")?;
+    let uri = folder.path().to_str().context("the folder for temporary files is not UTF-8")?;
+    let options = MountOptions { sync_interval_ms: Some(-1), ..MountOptions::default() };
+    citius.client(Config::default())?.mount_add(MOUNT, uri, options)?;
+    Ok(folder)
 }
 
 fn stat_of_path() -> Batch {

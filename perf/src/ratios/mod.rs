@@ -9,6 +9,7 @@ pub(crate) mod meta;
 mod shm;
 mod small;
 mod tcp;
+mod users;
 mod write;
 
 use crate::context::Context;
@@ -25,7 +26,7 @@ pub(crate) struct Ratio {
 }
 
 /// All ratios, in the order in which they run.
-pub(crate) const ALL: [Ratio; 27] = [
+pub(crate) const ALL: [Ratio; 31] = [
     Ratio { name: shm::READ_4K_P50.name, run: shm::read_4k_p50 },
     Ratio { name: shm::READ_1M.name, run: shm::read_1m },
     Ratio { name: tcp::READ_4K_D1_P50.name, run: tcp::read_4k_d1_p50 },
@@ -53,6 +54,10 @@ pub(crate) const ALL: [Ratio; 27] = [
     Ratio { name: meta::STAT_UNPIPELINED.name, run: meta::stat_unpipelined },
     Ratio { name: meta::STAT_UNPIPELINED_CPU.name, run: meta::stat_unpipelined_cpu },
     Ratio { name: meta::CREATE.name, run: meta::create },
+    Ratio { name: users::STAT.name, run: users::stat },
+    Ratio { name: users::STAT_PIPELINED.name, run: users::stat_pipelined },
+    Ratio { name: users::OPEN.name, run: users::open },
+    Ratio { name: users::READ.name, run: users::read },
 ];
 
 /// Name, unit and goal of a ratio.

@@ -18,6 +18,7 @@ mod docs;
 mod doctor;
 mod drain;
 mod faults;
+mod folder_permissions;
 mod full_disk;
 mod http_api;
 mod hung_file_system;

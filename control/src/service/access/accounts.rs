@@ -48,7 +48,7 @@ impl Service {
                     PathEntry::Missing => return Err(not_found(&path)),
                     entry => matches!(entry, PathEntry::Directory { .. }),
                 };
-                AccessOutcome::Permissions(self.state(|state| state.permissions(&path, is_directory))?)
+                AccessOutcome::Permissions(self.rights(|rights| rights.permissions(&path, is_directory))?)
             }
             _ => unreachable!("the batch executes changes elsewhere"),
         };
@@ -136,7 +136,7 @@ impl Service {
                 format!("{path} is a file: only directories have a default ACL"),
             ));
         }
-        let permissions = self.state(|state| state.permissions(path, is_directory))?.change(change)?;
+        let permissions = self.rights(|rights| rights.permissions(path, is_directory))?.change(change)?;
         Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions))
     }
 

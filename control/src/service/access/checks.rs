@@ -10,7 +10,7 @@ use citius_wire::{
 
 use super::{Principal, denied};
 use crate::service::Service;
-use crate::state::{Caller, State};
+use crate::state::{Caller, Rights, State};
 
 impl Service {
     /// Checks the rights of a user on a path, as it came from a client.
@@ -19,17 +19,26 @@ impl Service {
             return Ok(());
         }
         let path = NamespacePath::parse(path)?;
-        self.state(|state| state.check_rights(user, &path, wanted))
+        self.rights(|rights| rights.check_rights(user, &path, wanted))
+    }
+
+    /// Checks that a user may list a directory.
+    pub(crate) async fn authorize_listing(&self, user: &User, path: &str) -> Result<(), Failure> {
+        self.read_folders(&[path]).await?;
+        self.check_rule(user, &Rule::of_listing(path))
     }
 
     /// Checks the paths of a rule.
-    pub(crate) fn check_rule(&self, user: &User, Rule { paths, rights, .. }: &Rule<'_>) -> Result<(), Failure> {
+    fn check_rule(&self, user: &User, Rule { paths, rights, .. }: &Rule<'_>) -> Result<(), Failure> {
         paths.iter().flatten().zip([*rights, 0]).try_for_each(|(path, wanted)| self.check_rights(user, path, wanted))
     }
 
     /// Checks all rights of an operation but its role. A change calls this with its paths locked. New names are checked when
     /// they are found to be new: see [`Service::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        if self.mounts.has_folder_permissions() {
+            self.read_folders(&operation.rule().paths.into_iter().flatten().collect::<Vec<_>>()).await?;
+        }
         if let Operation::Job(job) = operation
             && let JobOperation::DeleteExpired(path) = &**job
         {
@@ -48,12 +57,12 @@ impl Service {
             Operation::Delete { path, recursive } => self.check_removal(user, &parse(path)?, *recursive).await,
             Operation::Rename { from, to, .. } => self.check_rename(user, &parse(from)?, &parse(to)?).await,
             Operation::SetAttributes { path, attributes } => {
-                self.state(|state| check_attributes(state, user, &parse(path)?, attributes))
+                self.rights(|rights| check_attributes(rights, user, &parse(path)?, attributes))
             }
             Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
-                self.state(|state| state.check_owner(user, &parse(path)?))
+                self.rights(|rights| rights.check_owner(user, &parse(path)?))
             }
-            Operation::Persist { path } => self.state(|state| check_owner_or_writer(state, user, &parse(path)?)),
+            Operation::Persist { path } => self.rights(|rights| check_owner_or_writer(rights, user, &parse(path)?)),
             Operation::Object(it) => match &**it {
                 ObjectOperation::DeleteFile(path, _)
                 | ObjectOperation::DeleteDirectory(path)
@@ -72,7 +81,7 @@ impl Service {
                 _ => Ok(()),
             },
             Operation::Job(it) => match &**it {
-                JobOperation::Submit(spec) => self.check_job_paths(user, spec),
+                JobOperation::Submit(spec) => self.check_job_paths(user, spec).await,
                 JobOperation::Get { job, .. } | JobOperation::Cancel(job) => self.state(|state| {
                     state.find_job(*job)?;
                     check_manages(principal, state.job_owner(*job), &format!("job {job}"))
@@ -85,6 +94,7 @@ impl Service {
             },
             Operation::Lineage(it) => match &**it {
                 LineageOperation::Create(spec) => {
+                    self.read_folders(&spec.inputs).await?;
                     spec.inputs.iter().try_for_each(|input| self.check_rights(user, input, READ))?;
                     for output in &spec.outputs {
                         self.check_could_write(user, &parse(output)?).await?;
@@ -111,7 +121,9 @@ impl Service {
     }
 
     /// The tasks check each file. This keeps the checks of the submission from telling what exists.
-    fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
+    async fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
+        self.read_folders(&spec.paths).await?;
+        self.read_folders(&spec.targets).await?;
         if spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete) {
             return Err(denied(
                 "only a superuser copies with a TTL that deletes: use `citius ttl set` afterwards".to_owned(),
@@ -135,12 +147,18 @@ impl Service {
     ) -> Result<Outcome, Failure> {
         self.authorize(principal, operation).await?;
         let outcome = self.read(principal, caller, operation).await?;
-        if principal.user.is_superuser() { Ok(outcome) } else { self.conceal(principal, outcome) }
+        match &outcome {
+            _ if principal.user.is_superuser() => return Ok(outcome),
+            Outcome::Opened(opened) => self.read_folders(&[&opened.info.path]).await?,
+            Outcome::Located(path) => self.read_folders(path.as_slice()).await?,
+            _ => {}
+        }
+        self.conceal(principal, outcome)
     }
 
     /// Removes the paths that the user cannot reach from a result.
     fn conceal(&self, principal: &Principal, mut outcome: Outcome) -> Result<Outcome, Failure> {
-        let is_visible = |path: &str| self.state(|state| state.is_visible_to(&principal.user, path));
+        let is_visible = |path: &str| self.rights(|rights| rights.is_visible_to(&principal.user, path));
         match &mut outcome {
             // Again, because a rename may have put another file there meanwhile.
             Outcome::Opened(opened) => self.check_rights(&principal.user, &opened.info.path, READ)?,
@@ -184,21 +202,21 @@ fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Resu
     state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
 }
 
-fn check_owner_or_writer(state: &State, user: &User, path: &NamespacePath) -> Result<(), Failure> {
-    state.check_owner(user, path).or_else(|_| state.check_rights(user, path, WRITE))
+fn check_owner_or_writer(rights: Rights<'_>, user: &User, path: &NamespacePath) -> Result<(), Failure> {
+    rights.check_owner(user, path).or_else(|_| rights.check_rights(user, path, WRITE))
 }
 
 /// The rules of chown(2), chmod(2) and utimensat(2).
-fn check_attributes(state: &State, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
+fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
     if change.owner.is_none() && change.group.is_none() && change.mode.is_none() {
-        return check_owner_or_writer(state, user, path);
+        return check_owner_or_writer(rights, user, path);
     }
-    state.check_owner(user, path)?;
+    rights.check_owner(user, path)?;
     if change.owner.as_ref().is_some_and(|owner| *owner != user.name) {
         return Err(denied(format!("only a superuser gives {path} to another owner")));
     }
     match &change.group {
-        Some(group) if !user.is_in(group) && state.permissions(path, false)?.group != change.group => {
+        Some(group) if !user.is_in(group) && rights.permissions(path, false)?.group != change.group => {
             Err(denied(format!("{} cannot give {path} to the group {group} without being in it", user.name)))
         }
         _ => Ok(()),

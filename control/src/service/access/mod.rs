@@ -9,12 +9,14 @@
 //! | `principal` | the user of a connection |
 //! | `checks` | the rights that each operation needs, and what its result may show |
 //! | `names` | the rights to create, delete and rename, and the permissions of new names |
+//! | `folders` | the permissions that files have in a mounted folder |
 //! | `accounts` | the operations on users, tokens and ACLs |
 //!
 //! Budget: a superuser pays one comparison. Others pay one lookup for each directory of a path, and a log entry for each new name.
 
 mod accounts;
 mod checks;
+mod folders;
 mod names;
 mod principal;
 

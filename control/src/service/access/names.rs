@@ -66,15 +66,15 @@ impl Service {
             names.push(top.clone());
         }
         let directory = top.parent().unwrap_or_else(NamespacePath::root);
-        self.state(|state| state.check_rights(user, &directory, WRITE | SEARCH))?;
+        self.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
         // The cache may have said that it is missing. A file that another program has just put there must not become readable.
-        let is_secret = self.state(|state| state.check_rights(user, path, READ)).is_err();
+        let is_secret = self.rights(|rights| rights.check_rights(user, path, READ)).is_err();
         let is_taken = is_secret && self.stat_uncached(mounted, path).await? != Found::Nothing;
         if is_taken || self.has_writer(path) {
             let message = format!("another client or program is writing {path}: try again when it is done");
             return Err(Failure::new(Status::FileBusy, message));
         }
-        let (mut above, mut commands) = (self.state(|state| state.permissions(&directory, true))?, Vec::new());
+        let (mut above, mut commands) = (self.rights(|rights| rights.permissions(&directory, true))?, Vec::new());
         if user.is_superuser()
             && above.default.0.is_empty()
             && self.state(|state| state.has_user_as_owner(path))
@@ -107,14 +107,15 @@ impl Service {
 
     /// Checks that a user could write a file now, for work that will do so later.
     pub(super) async fn check_could_write(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
-        self.state(|state| state.check_rights(user, path, 0))?;
+        self.read_folders(&[path.as_str()]).await?;
+        self.rights(|rights| rights.check_rights(user, path, 0))?;
         let (mut existing, mut wanted) = (path.clone(), WRITE);
         while matches!(self.resolve(&existing, self.now_ms()).await?.entry, PathEntry::Missing)
             && let Some(parent) = existing.parent()
         {
             (existing, wanted) = (parent, WRITE | SEARCH);
         }
-        self.state(|state| state.check_rights(user, &existing, wanted))
+        self.rights(|rights| rights.check_rights(user, &existing, wanted))
     }
 
     /// Checks that a user may delete a path. Unlike `rm -r` on Linux, a refusal leaves the whole tree in place.
@@ -124,13 +125,13 @@ impl Service {
         path: &NamespacePath,
         is_recursive: bool,
     ) -> Result<(), Failure> {
-        if let Err(refusal) = self.state(|state| state.check_unlink(user, path)) {
-            self.state(|state| state.check_rights(user, path, 0))?;
+        if let Err(refusal) = self.rights(|rights| rights.check_unlink(user, path)) {
+            self.rights(|rights| rights.check_rights(user, path, 0))?;
             return Err(if self.is_free(path).await? { not_found(path) } else { refusal });
         }
         if !is_recursive
             || user.is_superuser()
-            || self.state(|state| state.is_tree_open_to(user, path))
+            || self.rights(|rights| rights.is_tree_open_to(user, path))
             || !matches!(self.resolve_uncached(path).await?.entry, PathEntry::Directory { .. })
         {
             return Ok(());
@@ -157,14 +158,14 @@ impl Service {
     ) -> Result<(), Failure> {
         self.check_removal(user, from, false).await?;
         let directory = to.parent().unwrap_or_else(NamespacePath::root);
-        self.state(|state| state.check_rights(user, &directory, WRITE | SEARCH))?;
-        if let Err(refusal) = self.state(|state| state.check_unlink(user, to))
+        self.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
+        if let Err(refusal) = self.rights(|rights| rights.check_unlink(user, to))
             && !self.is_free(to).await?
         {
             return Err(refusal);
         }
         // On Linux the entry `..` of a directory changes.
-        match self.state(|state| state.check_rights(user, from, WRITE)) {
+        match self.rights(|rights| rights.check_rights(user, from, WRITE)) {
             Err(refusal)
                 if from.parent_str() != to.parent_str()
                     && matches!(self.resolve_uncached(from).await?.entry, PathEntry::Directory { .. }) =>
@@ -187,13 +188,13 @@ struct TreeCheck<'a> {
 
 impl PageSink for TreeCheck<'_> {
     async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
-        self.service.state(|state| {
+        self.service.rights(|rights| {
             if !page.entries.is_empty() || page.unnameable > 0 {
-                state.check_rights(self.user, &self.directory, READ | WRITE | SEARCH)?;
+                rights.check_rights(self.user, &self.directory, READ | WRITE | SEARCH)?;
             }
             for entry in page.entries {
                 let path = self.directory.join(&entry.path)?;
-                state.check_unlink(self.user, &path)?;
+                rights.check_unlink(self.user, &path)?;
                 self.pending.extend((entry.kind == EntryKind::Directory).then_some(path));
             }
             Ok(())

@@ -83,9 +83,11 @@ impl Service {
             JobOperation::List(before) => JobOutcome::Jobs(self.jobs_before(principal, before)),
             JobOperation::ListTtls(after) => {
                 let after = after.as_deref().map(NamespacePath::parse).transpose()?;
-                JobOutcome::Ttls(self.state(|state| {
-                    let shown =
-                        state.ttls(after.as_ref()).filter(|ttl| state.is_visible_to(&principal.user, &ttl.path));
+                JobOutcome::Ttls(self.rights(|rights| {
+                    let shown = rights
+                        .state
+                        .ttls(after.as_ref())
+                        .filter(|ttl| rights.is_visible_to(&principal.user, &ttl.path));
                     shown.take(PAGE_TTLS_MAX).collect()
                 }))
             }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `table`, `changes` | the open under-stores; adding, changing and removing mounts |
 //! | `access` | which workers can use each under-store; whether they have the same folders as this master |
+//! | `folder_permissions` | reads the owners, modes and ACLs of a folder |
 //! | `checkup` | diagnosis of an under-store |
 //! | `events`, `event_formats` | the messages in which object stores tell of their changes |
 
@@ -12,4 +13,5 @@ pub(super) mod changes;
 pub(super) mod checkup;
 mod event_formats;
 mod events;
+mod folder_permissions;
 pub(super) mod table;

@@ -16,6 +16,7 @@ use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
 use super::events::EventStatus;
+use super::folder_permissions::FolderPermissions;
 use crate::metadata_cache::SyncInterval;
 use crate::state::{Mount, MountSpec};
 
@@ -46,6 +47,7 @@ pub(crate) struct Mounted {
     pub(crate) read_only: bool,
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
+    pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
     /// The URI without secrets.
@@ -76,43 +78,58 @@ pub(crate) struct MountTable {
     under_stores: Registry,
     home_root: String,
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
+    /// Whether any mount has them, so that the requests of most clusters need not look.
+    has_folder_permissions: AtomicBool,
 }
 
 /// The mount specification that the under-store crate takes.
 pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
-    StoreSpec { uri: uri.to_owned(), options: store_options(options).collect(), read_only }
+    // Any store but a folder gets this option, and refuses it.
+    let misplaced = options
+        .iter()
+        .filter(|(name, _)| name.eq_ignore_ascii_case(Mount::PERMISSIONS_OPTION) && !folder_of(uri).starts_with('/'));
+    StoreSpec { uri: uri.to_owned(), options: store_options(options).chain(misplaced.cloned()).collect(), read_only }
 }
 
 /// The options of a mount that are for its under-store.
 pub(crate) fn store_options(options: &[(String, Secret)]) -> impl Iterator<Item = (String, Secret)> {
-    options.iter().filter(|(name, _)| !CacheOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own))).cloned()
+    options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own))).cloned()
 }
 
-/// The options of a mount that are for the cache, as far as they are set.
-pub(crate) struct CacheOptions {
+/// The options of a mount that are for Citius itself, as far as they are set.
+pub(crate) struct OwnOptions {
     read_type: Option<ReadType>,
     may_prefetch: Option<bool>,
+    permissions: Option<String>,
 }
 
-impl CacheOptions {
-    const NAMES: [&str; 2] = [ReadType::MOUNT_OPTION, "prefetch"];
+impl OwnOptions {
+    const NAMES: [&str; 3] = [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION];
 
     /// # Errors
     /// `InvalidArgument` for an unknown value.
     pub(crate) fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let ([read_type, prefetch], invalid) =
+        let ([read_type, prefetch, permissions], invalid) =
             (Self::NAMES.map(find), |text: String| Failure::new(Status::InvalidArgument, text));
         let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
+        if !matches!(permissions, None | Some("mount" | "folder")) {
+            return Err(invalid("the option permissions must be mount or folder".to_owned()));
+        }
         Ok(Self {
+            permissions: permissions.map(str::to_owned),
             read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
         })
     }
 
     fn shown(&self) -> impl Iterator<Item = (String, String)> {
-        let values = [self.read_type.map(|it| it.name().to_owned()), self.may_prefetch.map(|it| it.to_string())];
+        let values = [
+            self.read_type.map(|it| it.name().to_owned()),
+            self.may_prefetch.map(|it| it.to_string()),
+            self.permissions.clone(),
+        ];
         Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
 }
@@ -169,15 +186,16 @@ impl Mounted {
     /// If its sync interval or read type is invalid. Both are checked before they are logged.
     fn new(under_stores: Registry, uri: &str, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
         let spec = store_spec(uri, &mount.options.0, mount.read_only);
-        let cache = CacheOptions::of(&mount.options.0)?;
+        let own = OwnOptions::of(&mount.options.0)?;
         let mut options_shown = under_stores.redacted_options(&spec);
-        options_shown.extend(cache.shown());
+        options_shown.extend(own.shown());
         Ok(Self {
             id: mount.id,
             path: mount.path.clone(),
             read_only: mount.read_only,
-            read_type: cache.read_type.unwrap_or_default(),
-            may_prefetch: cache.may_prefetch.unwrap_or(true),
+            read_type: own.read_type.unwrap_or_default(),
+            may_prefetch: own.may_prefetch.unwrap_or(true),
+            folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
             interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
             sync_interval_ms: mount.sync_interval_ms,
             uri_shown: redact(uri),
@@ -313,7 +331,11 @@ impl Mounted {
 impl MountTable {
     /// An empty table. `under_stores` are the kinds that can be mounted, `home_root` is the URI for [`HOME_ROOT`].
     pub(crate) fn new(under_stores: Registry, home_root: String) -> Self {
-        Self { under_stores, home_root, mounts: RwLock::default() }
+        Self { under_stores, home_root, mounts: RwLock::default(), has_folder_permissions: false.into() }
+    }
+
+    pub(crate) fn has_folder_permissions(&self) -> bool {
+        self.has_folder_permissions.load(Relaxed)
     }
 
     /// The URI of a mount's under-store.
@@ -376,6 +398,8 @@ impl MountTable {
                 updated.insert(mount.id, mounted);
             }
         }
+        self.has_folder_permissions
+            .store(updated.values().chain(&unopened).any(|it| it.folder_permissions.is_some()), Relaxed);
         *table = updated;
         unopened
     }
@@ -392,7 +416,7 @@ impl MountTable {
 
 /// Refuses duplicate options and an unknown read type. The under-store checks the rest.
 pub(crate) fn check_options(options: &[(String, Secret)]) -> Result<(), Failure> {
-    CacheOptions::of(options)?;
+    OwnOptions::of(options)?;
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {

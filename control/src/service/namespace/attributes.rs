@@ -2,8 +2,9 @@
 
 use citius_wire::{Attributes, ExtendedChange, Failure, FileInfo, NamespacePath, Outcome, Status};
 
-use super::resolve::PathEntry;
+use super::resolve::{PathEntry, relative_to_mount};
 use crate::service::Service;
+use crate::service::mounts::table::Mounted;
 use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX, State};
 
 impl Service {
@@ -51,24 +52,43 @@ impl Service {
         })
     }
 
-    /// Adds their attributes to the entries of a directory, whose path is relative to its mount.
-    pub(crate) fn add_listed_attributes(&self, directory: &str, entries: &mut [FileInfo]) {
+    /// Adds their attributes to the entries of a directory.
+    pub(crate) async fn add_listed_attributes(
+        &self,
+        mounted: &Mounted,
+        directory: &NamespacePath,
+        entries: &mut [FileInfo],
+    ) -> Result<(), Failure> {
+        let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
+        let in_folders: Vec<_> = in_folders.map(|info| format!("{directory}/{}", info.path)).collect();
+        // A folder that is gone must not hide the directory that has its mount point.
+        self.read_folders(&in_folders)
+            .await
+            .or_else(|failure| mounted.folder_permissions.as_ref().map_or(Ok(()), |_| Err(failure)))?;
+        let directory = relative_to_mount(mounted, directory);
         self.state(|state| {
-            for info in entries.iter_mut().filter(|info| state.has_attributes(info.mount)) {
+            for info in entries.iter_mut().filter(|info| self.may_have_attributes(state, info)) {
                 let store_path = if info.is_mount { String::new() } else { format!("{directory}/{}", info.path) };
-                add_attributes(state, store_path.trim_start_matches('/'), info);
+                self.add_attributes(state, store_path.trim_start_matches('/'), info);
             }
         });
+        Ok(())
     }
-}
 
-/// Adds the attributes of a path to its metadata.
-#[inline]
-pub(crate) fn add_attributes(state: &State, store_path: &str, info: &mut FileInfo) {
-    if state.has_attributes(info.mount)
-        && let Some(attributes) = state.attributes(info.mount, store_path, info.modified_ms)
-    {
-        info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
-        info.attributes = Some(attributes);
+    /// Adds the attributes of a path to its metadata.
+    #[inline]
+    pub(crate) fn add_attributes(&self, state: &State, store_path: &str, info: &mut FileInfo) {
+        if self.may_have_attributes(state, info)
+            && let Some(attributes) =
+                self.rights_in(state, |rights| rights.attributes(info.mount, store_path, info.kind, info.modified_ms))
+        {
+            info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
+            info.attributes = Some(attributes);
+        }
+    }
+
+    #[inline]
+    fn may_have_attributes(&self, state: &State, info: &FileInfo) -> bool {
+        state.has_attributes(info.mount) || self.mounts.has_folder_permissions()
     }
 }

@@ -293,7 +293,9 @@ impl Service {
             Ok(Some(Err(failure))) => Some(Err(failure.clone())),
             Ok(None) => match (&item.operation, item.lock_requests.as_deref()) {
                 (Operation::Identify(_), Ok([request]))
-                    if state.check_rights(&item.principal.user, &request.path, 0).is_ok() =>
+                    if self
+                        .rights_in(state, |rights| rights.check_rights(&item.principal.user, &request.path, 0))
+                        .is_ok() =>
                 {
                     state.stable_id(&request.path).map(Reply::Identified).map(Ok)
                 }

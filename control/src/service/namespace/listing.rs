@@ -18,7 +18,7 @@ use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, Name
 
 use super::leases::is_unsettled;
 use super::reading::list_entry;
-use super::resolve::{MemoryFile, PathEntry, not_found, relative_to_mount};
+use super::resolve::{MemoryFile, PathEntry, not_found};
 use super::store_listing::StoreListing;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
 use crate::service::Service;
@@ -104,14 +104,14 @@ impl Service {
             let Some(info) = info else { continue };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
                 page.unnameable = store_cursor.unnameable;
-                self.add_listed_attributes(relative_to_mount(&mounted, &path), &mut page.entries);
+                self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;
                 sink.page(std::mem::replace(&mut page, ListPage { entries: Vec::new(), unnameable: 0 })).await?;
             }
             page.entries.push(info);
             remaining -= 1;
         }
         page.unnameable = store_cursor.unnameable;
-        self.add_listed_attributes(relative_to_mount(&mounted, &path), &mut page.entries);
+        self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;
         Ok(page)
     }
 

@@ -1,5 +1,5 @@
 //! Stats that arrive together, each in a frame of its own. They share one check of the lease and one read lock.
-//! While it is held the state cannot change, so files below one directory also share their walk from the root.
+//! While it is held the state cannot change, so files below one directory also share their walk from the root, and the check of their rights.
 
 use citius_wire::{Encoder, FrameBuffer, MountId, NamespacePath, SingleStat, User, UserRole};
 
@@ -7,7 +7,7 @@ use super::reading::found_info;
 use super::resolve::not_found;
 use crate::metadata_cache::SyncInterval;
 use crate::service::Service;
-use crate::state::{Overlay, Resolution, State};
+use crate::state::{Overlay, Resolution};
 
 /// Stats that are answered under one read lock, for which the log waits.
 const STATS_PER_LOCK_MAX: u64 = 512;
@@ -24,13 +24,10 @@ struct StoreDirectory {
 
 impl StoreDirectory {
     /// The highest such directory above a path.
-    fn above(state: &State, path: &str, resolution: &Resolution<'_>) -> Option<Self> {
+    fn above(path: &str, resolution: &Resolution<'_>) -> Option<Self> {
         let Resolution { mount, store_path, overlay: Overlay::None, known_bytes, .. } = *resolution else {
             return None;
         };
-        if state.has_attributes(mount.id) {
-            return None;
-        }
         let slash = (known_bytes + 1..path.len()).find(|at| path.as_bytes()[*at] == b'/')?;
         Some(Self {
             prefix: path[..=slash].to_owned(),
@@ -56,15 +53,23 @@ impl Service {
             return 0;
         }
         let (mut path, mut last_directory) = (NamespacePath::root(), None::<StoreDirectory>);
+        let mut reachable = String::new();
         self.state(|state| {
             let mut answer = |stat: SingleStat<'_>| {
                 let text = stat.path();
-                if !path.try_assign(text) || !self.namespace.locks.is_readable(text) {
+                if !path.try_assign(text) || !self.namespace.locks.is_readable(text) || self.needs_folders(state, text)
+                {
                     return None;
+                }
+                if !user.is_superuser()
+                    && let (directory, name) = text.split_at(text.rfind('/')? + 1)
+                    && (directory != reachable || name.starts_with(citius_wire::UPLOAD_FILE_PREFIX))
+                {
+                    self.rights_in(state, |rights| rights.check_rights(user, &path, 0)).ok()?;
+                    directory.clone_into(&mut reachable);
                 }
                 if let Some(StoreDirectory { ref prefix, mount, interval, store_path_start }) = last_directory
                     && text.starts_with(prefix)
-                    && (user.is_superuser() || !text.contains(citius_wire::UPLOAD_FILE_PREFIX))
                 {
                     return self.namespace.cache.read_fresh(
                         mount,
@@ -72,18 +77,20 @@ impl Service {
                         interval,
                         now_ms,
                         |found| match found_info(mount, found) {
-                            Some(info) => stat.reply(encoder, replies, info),
+                            Some(mut info) => {
+                                self.add_attributes(state, &text[store_path_start..], &mut info);
+                                stat.reply(encoder, replies, info);
+                            }
                             None => stat.reply_with(encoder, replies, Err(not_found(&path))),
                         },
                     );
                 }
-                state.check_rights(user, &path, 0).ok()?;
                 let resolution = state.resolve(&path).ok()?;
                 match self.cached_info(state, &path, &resolution, now_ms) {
                     Ok((_, info)) => stat.reply(encoder, replies, info?),
                     Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
                 }
-                last_directory = StoreDirectory::above(state, text, &resolution);
+                last_directory = StoreDirectory::above(text, &resolution);
                 Some(())
             };
             (0..STATS_PER_LOCK_MAX).map_while(|_| requests.take_stat(&mut answer)).count() as u64

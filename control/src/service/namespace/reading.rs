@@ -11,7 +11,6 @@ use citius_wire::{
     Outcome, Persistence, READ, Right, Ring, Status, UserRole, WriteType,
 };
 
-use super::attributes::add_attributes;
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
@@ -46,7 +45,9 @@ impl Service {
         {
             return false;
         }
-        let is_allowed = |path: &str, wanted| self.check_rights(user, path, wanted).is_ok();
+        let needs_folders =
+            |path: &str| self.mounts.has_folder_permissions() && self.state(|state| self.needs_folders(state, path));
+        let is_allowed = |path: &str, wanted| !needs_folders(path) && self.check_rights(user, path, wanted).is_ok();
         // Before and after, because a rename may put another file there meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
             (may_open && is_allowed(path, READ)).then(|| open(self, path, now_ms))?.filter(|_| is_allowed(path, READ))
@@ -118,7 +119,7 @@ impl Service {
             }
         };
         let mut info = info.ok_or_else(|| not_found(path))?;
-        add_attributes(state, resolution.store_path, &mut info);
+        self.add_attributes(state, resolution.store_path, &mut info);
         Ok((mount, Some(info)))
     }
 
@@ -126,7 +127,7 @@ impl Service {
     fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
         let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry);
         let mut info = info.ok_or_else(|| not_found(path))?;
-        self.state(|state| add_attributes(state, resolved.store_path(path), &mut info));
+        self.state(|state| self.add_attributes(state, resolved.store_path(path), &mut info));
         Ok(info)
     }
 

@@ -46,7 +46,9 @@ fn new_content_unsets_only_the_modification_time() {
         let mut fixture = Fixture::new();
         fixture.done(set_attributes("/f", Attributes { modified_ms: Some(7), ..Attributes::default() }));
         fixture.done(chmod("/f", 0o600));
-        let shown = |fixture: &Fixture, later_ms| fixture.state.attributes(ROOT, "f", CONTENT_MS + later_ms).unwrap();
+        let shown = |fixture: &Fixture, later_ms| {
+            rights(&fixture.state).attributes(ROOT, "f", citius_wire::EntryKind::File, CONTENT_MS + later_ms).unwrap()
+        };
         assert_eq!([0, 999, 1000].map(|later_ms| shown(&fixture, later_ms).modified_ms), [Some(7), Some(7), None]);
         write(&mut fixture);
         assert_eq!(*shown(&fixture, 0), Attributes { mode: Some(0o600), ..Attributes::default() });
@@ -119,6 +121,15 @@ fn a_time_survives_a_rename_in_an_object_store() {
     fixture.now_ms += 60_000;
     let (renamed, _) = fixture.begun(rename("/data/f", "/data/g", false));
     fixture.finish(renamed, Ok(()));
-    let shown = |later_ms| fixture.state.attributes(DATA, "g", fixture.now_ms + later_ms).unwrap().modified_ms;
+    let shown = |later_ms| {
+        rights(&fixture.state)
+            .attributes(DATA, "g", citius_wire::EntryKind::File, fixture.now_ms + later_ms)
+            .unwrap()
+            .modified_ms
+    };
     assert_eq!([0, 2000, 2001].map(shown), [Some(7), Some(7), None]);
+}
+
+pub(super) fn rights(state: &crate::State) -> crate::Rights<'_> {
+    crate::Rights { state, folders: &|_, _| None }
 }

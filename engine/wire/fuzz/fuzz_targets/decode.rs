@@ -1,4 +1,4 @@
-//! Decodes hostile bytes as a stream of frames, as a capability, and as a path.
+//! Decodes hostile bytes as a stream of frames, as either side of a handshake, as a capability, and as a path.
 //!
 //! Nearly all inputs of a fuzzer fail the checksum, so their archives would never be validated. Therefore each input is
 //! decoded twice: unchanged, and with its checksums (or its MAC) corrected, as an attacker would do.
@@ -8,14 +8,20 @@
 #[path = "../../tests/every_message/mod.rs"]
 mod every_message;
 
-use citius_wire::{FRAME_BYTES_MAX, FrameBuffer, NamespacePath, PATH_BYTES_MAX, PRELUDE_BYTES, Prelude, Right};
+use citius_wire::{
+    ClientHandshake, ClientId, Credentials, FRAME_BYTES_MAX, FrameBuffer, LeaderHint, NamespacePath, PATH_BYTES_MAX,
+    PRELUDE_BYTES, Prelude, Right, ServerHandshake, Target, Token,
+};
 use every_message::decode;
 use libfuzzer_sys::fuzz_target;
 use std::path::PathBuf;
 
 fuzz_target!(init: seed_corpus(), |bytes: &[u8]| {
     frames(bytes);
-    frames(&with_right_checksums(bytes));
+    let corrected = with_right_checksums(bytes);
+    frames(&corrected);
+    handshakes(&corrected);
+    drop(LeaderHint::decode(bytes));
 
     let key = every_message::key();
     assert!(Right::check(bytes, std::slice::from_ref(&key), 0).is_err(), "a forged capability was accepted");
@@ -37,7 +43,12 @@ fn seed_corpus() {
     let Some(folder) = std::env::args_os().skip(1).map(PathBuf::from).find(|argument| argument.is_dir()) else {
         return;
     };
-    for (name, frame) in every_message::samples() {
+    let sample =
+        |wanted: &str| every_message::samples().into_iter().find(|(name, _)| name == wanted).expect("it exists").1;
+    for (name, frame) in every_message::samples()
+        .into_iter()
+        .chain([("handshake".into(), [sample("hello.user.ask"), sample("proof.ask")].concat())])
+    {
         std::fs::write(folder.join(name), frame).expect("the corpus can be written");
     }
 }
@@ -77,6 +88,24 @@ fn frames(bytes: &[u8]) {
     });
     // The last payload may be cut short; only `next_frame` notices, because it waits for the payload.
     assert!(heads.starts_with(&wholes) && heads.len() <= wholes.len() + 1);
+}
+
+/// Gives the frames to both sides one by one, as the sides take turns. Neither may be convinced without the token.
+fn handshakes(mut bytes: &[u8]) {
+    let credentials =
+        Credentials { token: Token([7; 32]), client: ClientId([1; 16]), user: String::new(), target: Target::Master };
+    let mut server = ServerHandshake::new(&credentials.token, [1; 32]).with_sign_in();
+    let mut client = ClientHandshake::new(&credentials, [2; 32]);
+    client.advance(&mut FrameBuffer::new(48), &mut Vec::new()).expect("the hello is valid");
+    while let Some(Ok(prelude)) = bytes.first_chunk().map(Prelude::parse)
+        && let Some((frame, rest)) = bytes.split_at_checked(prelude.frame_bytes())
+    {
+        if let Ok(Some(admitted)) = server.advance(&mut every_message::received(frame), &mut Vec::new()) {
+            assert_eq!(admitted.hello.target, Target::SignIn);
+        }
+        assert!(!matches!(client.advance(&mut every_message::received(frame), &mut Vec::new()), Ok(Some(_))));
+        bytes = rest;
+    }
 }
 
 /// Receives `bytes` in small steps until `take` returns false.
