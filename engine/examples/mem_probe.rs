@@ -6,8 +6,8 @@
 
 #![allow(unsafe_code)]
 
+use citius_engine::io_queue::{IoEngine, IoHandle, IoQueue};
 use citius_engine::tier::mem::{Backing, BackingChoice, BlockMem, PagePool, Slab};
-use citius_engine::uring::{Uring, UringHandle};
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, PAGE_BYTES};
 use core::future::Future;
 use core::pin::pin;
@@ -21,12 +21,12 @@ const POOL_BYTES: u64 = 3 * BLOCK_BYTES as u64;
 
 fn main() {
     for backing in [Backing::Hugetlb, Backing::Thp, Backing::Collapsed, Backing::Small] {
-        let uring = Uring::new(256).expect("io_uring");
+        let io = IoQueue::new(256, IoEngine::of_environment()).expect("io_uring");
         let began = Instant::now();
-        match PagePool::start(uring.handle(), BackingChoice::Only(backing), POOL_BYTES) {
+        match PagePool::start(io.handle(), BackingChoice::Only(backing), POOL_BYTES) {
             Ok((pool, grant)) if u64::from(grant.pages) * PAGE_BYTES as u64 == POOL_BYTES => {
                 report(backing, "start of the pool, 96 pages", began.elapsed());
-                probe(&uring, &pool);
+                probe(&io, &pool);
             }
             Ok((_, grant)) => report_text(&format!("{backing}: left out, only {} pages", grant.pages)),
             Err(error) => report_text(&format!("{backing}: left out, {error}")),
@@ -34,14 +34,14 @@ fn main() {
     }
 }
 
-fn probe(uring: &Uring, pool: &PagePool) {
+fn probe(io: &IoQueue, pool: &PagePool) {
     let backing = pool.backing();
     let (mut empty, mut page, mut whole, mut first, mut second, mut export, mut after, mut recycle) =
         (vec![], vec![], vec![], vec![], vec![], vec![], vec![], vec![]);
     for _ in 0..ROUNDS {
         let block = timed(&mut empty, || BlockMem::new(pool, BLOCK_BYTES).expect("a block"));
-        timed(&mut page, || block_on(uring, block.allocate(0..1)).expect("a page"));
-        timed(&mut whole, || block_on(uring, block.allocate(0..BLOCK_BYTES)).expect("all pages"));
+        timed(&mut page, || block_on(io, block.allocate(0..1)).expect("a page"));
+        timed(&mut whole, || block_on(io, block.allocate(0..BLOCK_BYTES)).expect("all pages"));
         timed(&mut first, || block.span_mut(0..BLOCK_BYTES).expect("a fill").bytes_mut().fill(1));
         timed(&mut second, || block.span_mut(0..BLOCK_BYTES).expect("a fill").bytes_mut().fill(2));
         timed(&mut export, || block.export().expect("an export"));
@@ -52,21 +52,21 @@ fn probe(uring: &Uring, pool: &PagePool) {
             std::hint::black_box(bytes.iter().step_by(4096).map(|byte| u32::from(*byte)).sum::<u32>())
         });
         drop((span, block));
-        assert!(uring.drain(Duration::from_secs(20)), "the block's pages come back");
+        assert!(io.drain(Duration::from_secs(20)), "the block's pages come back");
     }
     for _ in 0..ROUNDS {
         let block = BlockMem::new(pool, BLOCK_BYTES).expect("a block");
-        block_on(uring, block.allocate(0..BLOCK_BYTES)).expect("all pages");
+        block_on(io, block.allocate(0..BLOCK_BYTES)).expect("all pages");
         drop(block);
         timed(&mut recycle, || {
             let block = BlockMem::new(pool, BLOCK_BYTES).expect("a block");
-            block_on(uring, block.allocate(0..BLOCK_BYTES)).expect("all pages");
+            block_on(io, block.allocate(0..BLOCK_BYTES)).expect("all pages");
         });
     }
     let slab = Slab::new(pool.clone());
-    block_on(uring, pool.trim());
+    block_on(io, pool.trim());
     let mut small = vec![];
-    let make = |times: &mut Vec<Duration>| timed(times, || block_on(uring, slab.object(4096)).expect("an object"));
+    let make = |times: &mut Vec<Duration>| timed(times, || block_on(io, slab.object(4096)).expect("an object"));
     let objects: Vec<_> = (0..10_000).map(|_| make(&mut small)).collect();
 
     report(backing, "memfd of 64 MiB, sealed and mapped", median(empty));
@@ -80,7 +80,7 @@ fn probe(uring: &Uring, pool: &PagePool) {
     report(backing, "small object of 4 KiB", median(small));
     report_text(&format!("{backing}: {:?}", slab.usage()));
     drop(objects);
-    uring.drain(Duration::from_secs(20));
+    io.drain(Duration::from_secs(20));
 }
 
 fn timed<T>(times: &mut Vec<Duration>, work: impl FnOnce() -> T) -> T {
@@ -105,17 +105,17 @@ fn report_text(text: &str) {
 }
 
 /// Drives one future on this thread, and sleeps in io_uring as a shard does.
-fn block_on<F: Future>(uring: &UringHandle, future: F) -> F::Output {
+fn block_on<F: Future>(io: &IoHandle, future: F) -> F::Output {
     let mut cx = Context::from_waker(Waker::noop());
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
             return output;
         }
-        uring.submit().expect("a flush");
-        if uring.reap() == 0 {
-            uring.submit_and_wait(None);
-            uring.reap();
+        io.submit().expect("a flush");
+        if io.reap() == 0 {
+            io.submit_and_wait(None);
+            io.reap();
         }
     }
 }

@@ -36,15 +36,13 @@ pub enum Error {
         /// The error of the system.
         source: io::Error,
     },
-    /// The executor or the io_uring of a shard cannot start.
-    #[error("shard {shard} cannot start: {reason}. {advice}")]
+    /// The executor or the I/O queue of a shard cannot start.
+    #[error("shard {shard} cannot start: {source}. It needs a thread, and `ulimit -n` of 1024 or more")]
     Shard {
         /// Number of the shard.
         shard: u16,
         /// The cause.
-        reason: String,
-        /// The next step for the operator.
-        advice: &'static str,
+        source: io::Error,
     },
     /// There is no memory for the memory tier.
     #[error("cannot create the memory tier: {0}")]

@@ -5,7 +5,7 @@
 //! is flipped after the checksums of the run were computed and before anybody can read it, as failing memory would do.
 //! Blocks written through a map are sealed by the kernel, and are not counted.
 
-use crate::uring::SpanMut;
+use crate::io_queue::SpanMut;
 
 /// Injects a configured fault into bytes whose checksums are computed. Does nothing in release builds.
 #[cfg(not(debug_assertions))]

@@ -3,15 +3,15 @@
 //! ```text
 //!   clients --> net: acceptor (tokio) --socket--> net: connection --> shard
 //!                                                                      |  decisions    |  I/O
-//!                                              cache, index (pure) <---+               +---> uring, tier, under-store
+//!                                              cache, index (pure) <---+               +---> io, tier, under-store
 //!   master <--> agent (tokio) --messages--> shard
 //! ```
 //! | module | purpose |
 //! |---|---|
 //! | `worker` | starts and stops a worker |
 //! | `host` | the agent without shards, sockets and files, for the simulator |
-//! | `executor` | runs the tasks of a shard; the only module that uses glommio |
-//! | `uring` | the io_uring of a shard |
+//! | `executor` | runs the tasks of a shard |
+//! | `io_queue` | the I/O of a shard, by io_uring or epoll |
 //! | `cache` | what is cached where, and who waits for memory (pure) |
 //! | `tier` | block storage: memory and disks |
 //! | `index` | index of a shard's blocks, checksums (pure) |
@@ -34,11 +34,11 @@ mod fault;
 pub mod host;
 mod inbox;
 pub mod index;
+pub mod io_queue;
 mod journal;
 mod net;
 mod shard;
 pub mod tier;
-pub mod uring;
 mod warm_restart;
 mod worker;
 

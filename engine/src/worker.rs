@@ -8,7 +8,8 @@ use crate::agent::{Node, NodeConfig, report_wall_clock, run_access_checks, run_c
 use crate::cache::policy::Eviction;
 use crate::cache::{Cache, Event, PinListing, PinState};
 use crate::error::{Error, Result};
-use crate::executor::{SHARD_ADVICE, ShardThread};
+use crate::executor::ShardThread;
+use crate::io_queue::IoEngine;
 use crate::journal::Journal;
 use crate::net::acceptor::{Acceptor, bind_unix, remove_stale_sockets};
 use crate::shard::{self, Inboxes, ShardConfig, ShardInbox, ShardMessage, SharedCache};
@@ -25,7 +26,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -42,7 +42,7 @@ const DESCRIPTORS_PER_CONNECTION: u64 = 8;
 const DESCRIPTORS_PER_HANDSHAKE: u64 = 32;
 const HANDSHAKES_RANGE: std::ops::RangeInclusive<u64> = 16..=256;
 /// Smallest and largest limit on the connections of a worker. All of them may belong to one shard, where each needs one
-/// io_uring operation for receiving and one for sending.
+/// queued operation for receiving and one for sending.
 const CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=16_384;
 
 /// Configuration of a worker.
@@ -72,6 +72,8 @@ pub struct WorkerConfig {
     pub shards: u16,
     /// The CPU core of each shard. Shards beyond the list are not pinned.
     pub cores: Vec<usize>,
+    /// `None` for io_uring where it is allowed, and epoll elsewhere.
+    pub io_engine: Option<IoEngine>,
     /// Size of the memory tier, in bytes.
     pub memory_bytes: u64,
     /// The kind of its pages.
@@ -95,7 +97,7 @@ pub struct MemoryGrant {
     pub taken_over_bytes: u64,
     /// Kind of memory page: `hugetlb`, `thp` or `small`.
     pub backing: &'static str,
-    /// Advice for the operator, if the worker got less or slower memory than possible.
+    /// Advice for the operator, if the worker got less or slower memory than possible, or no io_uring.
     pub notes: Vec<String>,
 }
 
@@ -147,7 +149,7 @@ impl Worker {
     /// Starts a worker on the calling tokio runtime and registers it.
     ///
     /// # Errors
-    /// If a port is in use, io_uring or memory is not available, or the master refuses the worker.
+    /// If a port is in use, descriptors or memory are not available, or the master refuses the worker.
     //
     // Boxed here, so that the tasks that it starts are compiled with this crate's optimisation.
     pub fn start(config: WorkerConfig) -> BoxFuture<'static, Result<Self>> {
@@ -181,7 +183,7 @@ impl Worker {
         let hugepages_kept = takeover.as_ref().map_or(0, Takeover::hugepages);
         let grant = Grant::take_with_kept(config.backing, config.memory_bytes, hugepages_kept)
             .map_err(|error| Error::Memory(error.to_string()))?;
-        let Shards { threads, inboxes: shards, mut memory, cache } =
+        let Shards { threads, inboxes: shards, mut memory, cache, .. } =
             start_shards(&config, &grant, &journal, &runtime).await?;
         let member = Member {
             worker: WorkerId(config.worker),
@@ -363,6 +365,8 @@ struct Shards {
     inboxes: Vec<Arc<ShardInbox>>,
     memory: MemoryGrant,
     cache: Arc<SharedCache>,
+    /// For the next shard.
+    io_engine: Option<IoEngine>,
 }
 
 /// Opens the devices, and starts the shards one by one. If one fails, the earlier ones are stopped.
@@ -381,7 +385,7 @@ async fn start_shards(
         notes: Vec::from_iter(grant.note.clone()),
     };
     let cache = SharedCache::open(&config.tiers, config.eviction, bytes, Limits::of_process().blocks_max(1) as u64)?;
-    let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory, cache };
+    let mut shards = Shards { threads: Vec::new(), inboxes: Vec::new(), memory, cache, io_engine: config.io_engine };
     for number in 0..config.shards {
         if let Err(error) = start_shard(config, number, &bridge, grant, journal, &mut shards) {
             stop_shards(&shards.inboxes, shards.threads).await;
@@ -399,24 +403,25 @@ fn start_shard(
     journal: &Arc<Journal>,
     shards: &mut Shards,
 ) -> Result<()> {
-    let (started, result) = sync_channel(1);
     let parts = ShardConfig {
         number,
         shards: config.shards,
         core: config.cores.get(usize::from(number)).copied(),
+        io_engine: shards.io_engine,
         grant: grant.clone(),
         cache: Arc::clone(&shards.cache),
         bridge: bridge.clone(),
         journal: Arc::clone(journal),
     };
-    let thread = shard::start(parts, started)?;
-    let Ok(started) = result.recv() else {
-        // The executor failed before it ran the shard.
-        let reason = thread.join().err().unwrap_or_else(|| "its thread stopped at once".to_owned());
-        return Err(Error::Shard { shard: number, reason, advice: SHARD_ADVICE });
-    };
+    let (thread, inbox, refusal) = shard::start(parts).map_err(|source| Error::Shard { shard: number, source })?;
     shards.threads.push(thread);
-    shards.inboxes.push(started?);
+    shards.inboxes.push(inbox);
+    if let Some(refusal) = refusal {
+        // The locked memory may have been enough for the first ones.
+        let which = if number == 0 { "shards".to_owned() } else { format!("all shards but {number}") };
+        shards.memory.notes.push(format!("{which} use epoll, because {refusal}"));
+        shards.io_engine = Some(IoEngine::Epoll);
+    }
     Ok(())
 }
 

@@ -5,8 +5,8 @@
 #![allow(unsafe_code)]
 
 use citius_engine::index::{BlockIndex, Fetched, sector_crcs, verify_sectors};
+use citius_engine::io_queue::{IoEngine, IoQueue};
 use citius_engine::tier::mem::{Backing, BackingChoice, Memory, PagePool, Slab};
-use citius_engine::uring::Uring;
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{BlockId, FileKey};
 use core::future::Future;
@@ -40,31 +40,31 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-fn block_on<F: Future>(uring: &Uring, future: F) -> F::Output {
+fn block_on<F: Future>(io: &IoQueue, future: F) -> F::Output {
     let mut cx = Context::from_waker(Waker::noop());
     let mut future = pin!(future);
     for _ in 0..1000 {
         if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
             return output;
         }
-        assert!(uring.drain(Duration::from_secs(20)), "an operation never completes");
+        assert!(io.drain(Duration::from_secs(20)), "an operation never completes");
     }
     panic!("the future waits without an operation");
 }
 
 #[test]
 fn warm_lookup_allocates_nothing() {
-    let uring = Uring::new(16).unwrap();
+    let io = IoQueue::new(16, IoEngine::of_environment()).unwrap();
     let only = BackingChoice::Only(Backing::Small);
-    let (pool, _) = PagePool::start(uring.handle(), only, 16 * PAGE_BYTES as u64).unwrap();
+    let (pool, _) = PagePool::start(io.handle(), only, 16 * PAGE_BYTES as u64).unwrap();
     let slab = Slab::new(pool.clone());
     let mut index: BlockIndex<Memory> = BlockIndex::default();
 
     let lengths = [5 * PAGE_BYTES + 17, 10_000, 1];
     for (number, length) in lengths.into_iter().enumerate() {
         let id = BlockId { file: FileKey([number as u8; 16]), index: 0 };
-        let memory = block_on(&uring, Memory::new(&pool, &slab, length)).unwrap();
-        block_on(&uring, memory.allocate(0..length)).unwrap();
+        let memory = block_on(&io, Memory::new(&pool, &slab, length)).unwrap();
+        block_on(&io, memory.allocate(0..length)).unwrap();
         let mut fill = memory.span_mut(0..length).unwrap();
         fill.bytes_mut().iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 253) as u8);
         let crcs = sector_crcs(fill.bytes());

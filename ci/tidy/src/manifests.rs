@@ -9,7 +9,7 @@ const CHECK: &str = "manifests";
 
 /// Crates whose next release could change the format of durable data or the code that runs on shards. They are updated
 /// on purpose and with tests, never as a side effect of `cargo update`.
-const PINS: &[(&str, &str)] = &[("glommio", "=0.9.0"), ("openraft", "=0.10.0-alpha.37")];
+const PINS: &[(&str, &str)] = &[("openraft", "=0.10.0-alpha.37")];
 
 /// Checks the manifests of all workspace members.
 pub(crate) fn check(tree: &Tree, metadata: &Metadata) -> Vec<Finding> {
@@ -88,10 +88,10 @@ mod tests {
 
     #[test]
     fn finds_unpinned_version() {
-        assert_eq!(findings_for(("glommio", "=0.9.0", ""), LINTS), []);
-        for loose in ["^0.9.0", "=0.9.1", "*"] {
-            let found = findings_for(("glommio", loose, ""), LINTS);
-            assert!(found[0].message.contains("write `=0.9.0`"), "{found:?}");
+        assert_eq!(findings_for(("openraft", "=0.10.0-alpha.37", ""), LINTS), []);
+        for loose in ["^0.10.0-alpha.37", "=0.9.1", "*"] {
+            let found = findings_for(("openraft", loose, ""), LINTS);
+            assert!(found[0].message.contains("write `=0.10.0-alpha.37`"), "{found:?}");
         }
     }
 

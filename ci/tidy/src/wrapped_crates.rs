@@ -8,7 +8,7 @@ const CHECK: &str = "wrapped_crates";
 /// Each wrapped crate, as an identifier, and the rooms that may use it. The first is the module that wraps it, the
 /// others measure it.
 const WRAPPED_CRATES: &[(&str, &[&str])] =
-    &[("glommio", &["engine/src/executor", "perf", "benches"]), ("openraft", &["control/raft", "perf", "benches"])];
+    &[("io_uring", &["engine/src/io_queue", "perf", "benches"]), ("openraft", &["control/raft", "perf", "benches"])];
 
 /// Finds uses of wrapped crates in other rooms. Tests are checked too: a test that needs such a crate belongs to the
 /// module that wraps it.
@@ -50,22 +50,22 @@ mod tests {
 
     #[test]
     fn finds_wrapped_crates_outside_their_module() {
-        let glommio = "use glommio::LocalExecutor;";
-        assert_eq!(findings("engine/src/executor/mod.rs", glommio), []);
-        assert_eq!(findings("engine/src/executor.rs", glommio), []);
-        assert_eq!(findings("engine/src/net/accept.rs", glommio).len(), 1);
-        assert_eq!(findings("engine/tests/shards.rs", glommio).len(), 1);
+        let io_uring = "use io_uring::IoUring;";
+        assert_eq!(findings("engine/src/io_queue/mod.rs", io_uring), []);
+        assert_eq!(findings("engine/src/io_queue.rs", io_uring), []);
+        assert_eq!(findings("engine/src/net/accept.rs", io_uring).len(), 1);
+        assert_eq!(findings("engine/tests/shards.rs", io_uring).len(), 1);
         for raft in ["type R = openraft::Raft<C>;", "use openraft as r;", "pub use ::openraft::Raft;"] {
             assert_eq!(findings("control/raft/log.rs", raft), []);
             assert_eq!(findings("control/raft/examples/raft_log.rs", raft), []);
             assert_eq!(findings("control/src/rpc.rs", raft).len(), 1);
-            assert_eq!(findings("engine/src/executor/mod.rs", raft).len(), 1);
+            assert_eq!(findings("engine/src/io_queue/mod.rs", raft).len(), 1);
         }
     }
 
     #[test]
     fn ignores_comments_strings_and_variables() {
-        let text = "//! Not glommio::net.\nfn f(glommio: u8) { log(\"glommio::x\"); }";
+        let text = "//! Not io_uring::net.\nfn f(io_uring: u8) { log(\"io_uring::x\"); }";
         assert_eq!(findings("engine/src/net/accept.rs", text), []);
     }
 }

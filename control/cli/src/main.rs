@@ -38,7 +38,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// Log filter if `CITIUS_LOG` is not set. The last two libraries are off because they also return what they log as
 /// errors.
-const LOG_FILTER_DEFAULT: &str = "warn,glommio=error,openraft=off,hdfs_native=off,rustls_platform_verifier=off";
+const LOG_FILTER_DEFAULT: &str = "warn,openraft=off,hdfs_native=off,rustls_platform_verifier=off";
 
 fn main() -> ExitCode {
     let arguments = args::from_fstab(std::env::args_os().collect());

@@ -10,13 +10,13 @@
 //! reading requests, so a client that does not receive its replies costs a bounded amount of memory.
 
 use crate::executor::{catch_panic, catch_panic_sync};
+use crate::io_queue::Fd;
 use crate::net::acceptor::{Accepted, Transport};
 use crate::net::outbox::{Outbox, Progress};
 use crate::net::stream::Stream;
 use crate::shard::{AttachedFile, Handles};
 use crate::shard::{Shard, WarmRead};
 use crate::tier::mem::Changes;
-use crate::uring::Fd;
 use citius_wire::{
     Attach, Attached as AttachedReply, CAPABILITY_BYTES_MAX, Commit, CountersRequest, Detach, Done, EXTEND_BYTES_MAX,
     Extend, Failure, FrameBuffer, FrameError, Free, Get, Head, Kind, Load, Map, MapFile, MapWrite, PAYLOAD_BYTES_MAX,
@@ -77,7 +77,7 @@ pub(crate) struct Connection {
 pub(crate) async fn serve(shard: Rc<Shard>, accepted: Accepted) {
     let Accepted { socket, tls, transport, permit } = accepted;
     let (socket, tls) = (Rc::new(socket), tls.map(|tls| Rc::new(RefCell::new(*tls))));
-    let mut stream = Stream::new(Rc::clone(&socket), tls.clone(), shard.uring.clone(), shard.executor.clone());
+    let mut stream = Stream::new(Rc::clone(&socket), tls.clone(), shard.io.clone(), shard.executor.clone());
     let connection = Rc::new(Connection {
         socket,
         transport,
@@ -584,7 +584,7 @@ impl Connection {
     async fn send_rest(&self, shard: &Shard) {
         while !self.is_broken.get() {
             let socket = Fd::from(Rc::clone(&self.socket));
-            if let Err(error) = shard.uring.poll_add(socket, libc::POLLOUT as u32).await {
+            if let Err(error) = shard.io.poll_add(socket, libc::POLLOUT as u32).await {
                 tracing::warn!(%error, "closed a connection: cannot poll its socket");
                 self.close();
             }

@@ -13,8 +13,8 @@
 //! The caller limits the queue by [`Outbox::queued_bytes`] and [`Outbox::queued_descriptors`]. Bytes that were sent
 //! take no memory, even if a slow peer never lets the queue run empty.
 
+use crate::io_queue::Span;
 use crate::net::stream::SharedTls;
-use crate::uring::Span;
 use citius_wire::{Encode, Encoder, Failure, Flags, Kind, Status};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::collections::VecDeque;

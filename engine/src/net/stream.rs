@@ -1,7 +1,7 @@
-//! The receiving side of a connection's socket. It waits in the shard's io_uring.
+//! The receiving side of a connection's socket. It waits in the shard's I/O queue.
 
 use crate::executor::Executor;
-use crate::uring::{Fd, UringHandle};
+use crate::io_queue::{Fd, IoHandle};
 use citius_rpc::TlsSession;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
@@ -17,7 +17,7 @@ pub(crate) type SharedTls = Rc<RefCell<TlsSession>>;
 pub(crate) struct Stream {
     socket: Rc<OwnedFd>,
     tls: Option<SharedTls>,
-    uring: UringHandle,
+    io: IoHandle,
     executor: Executor,
     state: State,
 }
@@ -35,8 +35,8 @@ enum State {
 
 impl Stream {
     /// Creates the receiving side. Others may send on the same socket.
-    pub(crate) fn new(socket: Rc<OwnedFd>, tls: Option<SharedTls>, uring: UringHandle, executor: Executor) -> Self {
-        Self { socket, tls, uring, executor, state: State::Unknown }
+    pub(crate) fn new(socket: Rc<OwnedFd>, tls: Option<SharedTls>, io: IoHandle, executor: Executor) -> Self {
+        Self { socket, tls, io, executor, state: State::Unknown }
     }
 
     /// Receives available bytes, or waits for some. Returns 0 at the end of the stream.
@@ -50,7 +50,7 @@ impl Stream {
             match self.state {
                 // Queued here, and submitted together with other waits when the event loop goes to sleep.
                 State::Drained => {
-                    self.uring.poll_add(Fd::from(Rc::clone(&self.socket)), libc::POLLIN as u32).await?;
+                    self.io.poll_add(Fd::from(Rc::clone(&self.socket)), libc::POLLIN as u32).await?;
                 }
                 State::Flowing => self.executor.yield_now().await,
                 State::Unknown => {}

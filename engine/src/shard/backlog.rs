@@ -7,7 +7,7 @@ use super::{AttachedFile, BlockRange};
 use super::{Shard, ShardMessage};
 use crate::agent::{Node, subject_of};
 use crate::index::SectorCrcs;
-use crate::uring::{Span, SpanMut};
+use crate::io_queue::{Span, SpanMut};
 use bytes::Bytes;
 use citius_slow_log::Timer;
 use citius_wire::units::PAGE_BYTES;

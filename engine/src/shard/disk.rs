@@ -1,6 +1,6 @@
 //! A shard's part in the disk tiers: it reads from the files of blocks, and lends blocks in memory to the devices.
 //!
-//! A read from an open file costs one operation of the io_uring and no copy: the device fills the buffer that the reply is sent
+//! A read from an open file costs one operation of the I/O queue and no copy: the device fills the buffer that the reply is sent
 //! from, or the page of the block. Every failure is a miss.
 
 use super::read::ColdReply;
@@ -10,8 +10,8 @@ use super::{AttachedFile, BlockRange};
 use super::{Shard, add};
 use crate::cache::{EntryId, Event};
 use crate::index::{BlockState, sectors_of};
+use crate::io_queue::SpanMut;
 use crate::tier::disk::{DiskError, Piece, ReadBuffers, is_aligned, verify};
-use crate::uring::SpanMut;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, ReadMode, ReadReply, ResidentBlock, ResidentReply};
 use std::cell::{Cell, RefCell};
@@ -128,7 +128,7 @@ impl Shard {
         let read = async {
             let (descriptor, crcs) = self.open_disk_file(file).await?;
             let buffer = self.disk.buffers.take(range.len());
-            let sectors = folder.read_async(&self.uring, descriptor, buffer, u64::from(range.start)).await?;
+            let sectors = folder.read_async(&self.io, descriptor, buffer, u64::from(range.start)).await?;
             let (bytes, crcs) = (sectors.split_at(range.len()).0, &crcs[sectors_of(range)]);
             if mode == ReadMode::Refetch {
                 verify(bytes.bytes(), crcs)?;
@@ -152,7 +152,7 @@ impl Shard {
         let read = async {
             let (descriptor, crcs) = self.open_disk_file(file).await?;
             let read =
-                |into, at| file.stored.folder.read_async(&self.uring, descriptor, into, u64::from(range.start) + at);
+                |into, at| file.stored.folder.read_async(&self.io, descriptor, into, u64::from(range.start) + at);
             // The device fills whole, aligned sectors. The rest goes through a buffer.
             let whole = if is_aligned(into.bytes()) { range.len() / SECTOR_BYTES } else { 0 };
             let crcs = &crcs[sectors_of(range)];

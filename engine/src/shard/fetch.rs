@@ -1,12 +1,12 @@
 //! Fetches missing grains of a block into its pages. Each grain is fetched once, however many readers wait for it.
 //!
 //! ```text
-//! disk tier:          allocate pages -> io_uring read into the page -> verify the checksums -> valid
-//! local under-store:  allocate pages -> io_uring read into the page -> check the version -> checksums -> valid
+//! disk tier:          allocate pages -> read into the page -> verify the checksums -> valid
+//! local under-store:  allocate pages -> read into the page -> check the version -> checksums -> valid
 //! all others:         allocate pages -> lend the range to tokio: copy and checksum on its thread -> valid
 //! ```
 //! Only a file system on this machine counts as local. One that asks a server is treated like a network store, because
-//! neither this core nor the kernel threads of its io_uring may wait for a server: other files need them.
+//! neither this core nor the kernel threads of its I/O queue may wait for a server: other files need them.
 //!
 //! A worker that joined recently first asks the former owner of a block of a remote store, and one that copies a block
 //! of another worker asks that worker. A local store is as fast as any peer.
@@ -26,8 +26,8 @@ use crate::cache::{EntryId, Event, FilePath, Purpose};
 use crate::executor::catch_panic;
 use crate::fault;
 use crate::index::{Fetch, SectorCrcs};
+use crate::io_queue::{Fd, SpanMut};
 use crate::tier::mem::{self, Memory};
-use crate::uring::{Fd, SpanMut};
 use citius_slow_log::Timer;
 use citius_understore::{Bridge, FetchJob, ReadSink, Rejected, Stability, UnderStore};
 use citius_wire::units::GRAIN_BYTES;
@@ -385,7 +385,7 @@ impl Shard {
         let mut crcs = SectorCrcs::with_capacity(length);
         let (mut rest, mut done, mut at) = (into, Vec::new(), 0);
         while at < length {
-            let read = self.uring.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
+            let read = self.io.read_at(Fd::from(&open.descriptor), rest, offset + at as u64);
             let (count, span) = read.await;
             let count = count.map_err(|error| read_failure(&error, &file.right.path))?;
             let traffic = open.store.traffic();
@@ -450,9 +450,9 @@ impl Shard {
                 // The last close of a deleted file frees its blocks, which may take long.
                 let descriptor = Rc::into_inner(file).and_then(|file| Rc::into_inner(file.descriptor));
                 if let Some(descriptor) = descriptor
-                    && let Err(error) = self.uring.close_then(descriptor, |_| {})
+                    && let Err(error) = self.io.close_then(descriptor, |_| {})
                 {
-                    tracing::debug!(%error, "cannot close a file through io_uring");
+                    tracing::debug!(%error, "cannot close a file through the I/O queue");
                 }
             }
         }
@@ -615,7 +615,7 @@ pub(super) fn pieces(range: Range<u32>, bytes: u32) -> impl Iterator<Item = Rang
 fn read_failure(error: &std::io::Error, path: &str) -> Failure {
     let is_canceled = error.raw_os_error() == Some(Errno::CANCELED.raw_os_error());
     if is_canceled || error.kind() == std::io::ErrorKind::BrokenPipe {
-        // The io_uring is closed.
+        // The I/O queue is closed.
         return stopping();
     }
     let is_busy = error.kind() == std::io::ErrorKind::ResourceBusy;

@@ -1,4 +1,4 @@
-//! Open files of local under-stores, which the shard reads through io_uring.
+//! Open files of local under-stores, which the shard reads through the I/O queue.
 //!
 //! A file is open only while it is read: an open file keeps its disk space after it was deleted or replaced.
 

@@ -63,14 +63,13 @@ pub(crate) use shared_cache::SharedCache;
 pub(crate) use write::keeps_blocks;
 
 use crate::agent::{Node, View};
-use crate::error::{Error, Result};
-use crate::executor::{Executor, catch_panic_sync, clear_eventfd, new_eventfd, spawn_shard};
+use crate::executor::{Executor, ShardThread, catch_panic_sync, clear_eventfd, new_eventfd};
 use crate::inbox::Inbox;
 use crate::index::BlockIndex;
+use crate::io_queue::{IoEngine, IoHandle, IoQueue};
 use crate::journal::Journal;
 use crate::net::connection;
 use crate::tier::mem::{Changes, Grant, Limits, Loans, PagePool, Slab};
-use crate::uring::{Uring, UringHandle};
 use cached_block::{CacheLink, CachedBlock};
 use citius_understore::{Bridge, UnderStore};
 use citius_wire::{Counters, Failure, MountId, Status};
@@ -81,18 +80,19 @@ use in_flight::InFlight;
 use kept::KeptBlocks;
 use shared_block::{SHARED_BLOCKS_MAX, SharedBlocks};
 use std::cell::{Cell, OnceCell, RefCell};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::mpsc::SyncSender;
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use write::BlockWrites;
 
 /// Turns of the task queue between two reaps of completions while tasks stay busy.
 const TURNS_PER_REAP: u32 = 4;
-/// Submission entries of a shard's io_uring.
-const URING_ENTRIES: u32 = 512;
+/// Submission entries of a shard's I/O queue.
+const QUEUE_ENTRIES: u32 = 512;
 /// Blocks that a shard may keep open for each open file of a local under-store, and for each of a disk tier.
 const BLOCKS_PER_OPEN_FILE: usize = 4;
 /// How long a stopping shard waits for operations in flight.
@@ -102,6 +102,7 @@ pub(crate) struct ShardConfig {
     pub(crate) number: u16,
     pub(crate) shards: u16,
     pub(crate) core: Option<usize>,
+    pub(crate) io_engine: Option<IoEngine>,
     pub(crate) grant: Grant,
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) bridge: Bridge,
@@ -136,7 +137,7 @@ fn add(count: &Cell<u64>, more: u64) {
 /// The state of a shard. It lives on the shard's thread.
 pub(crate) struct Shard {
     pub(crate) executor: Executor,
-    pub(crate) uring: UringHandle,
+    pub(crate) io: IoHandle,
     pub(crate) counters: ShardCounters,
     number: u16,
     inbox: Arc<ShardInbox>,
@@ -161,40 +162,39 @@ pub(crate) struct Shard {
     is_stopping: Cell<bool>,
 }
 
-/// Starts a shard on a thread of its own, and sends its inbox through `started`.
-pub(crate) fn start(
-    config: ShardConfig,
-    started: SyncSender<Result<Arc<ShardInbox>>>,
-) -> Result<crate::executor::ShardThread> {
-    spawn_shard(config.number, config.core, move || async move {
-        match Shard::new(&config) {
-            Ok((shard, uring, eventfd)) => {
-                // If the receiver is gone, nobody needs this shard any more.
-                if started.send(Ok(Arc::clone(&shard.inbox))).is_ok() {
-                    shard.run(&uring, eventfd).await;
-                }
+/// Starts a shard on a thread of its own. If it cannot have an io_uring and may choose, it also returns why.
+pub(crate) fn start(config: ShardConfig) -> io::Result<(ShardThread, Arc<ShardInbox>, Option<io::Error>)> {
+    let (started, result) = sync_channel(1);
+    let thread = ShardThread::spawn(config.number, config.core, move || {
+        let (io, refusal) = match IoQueue::new(QUEUE_ENTRIES, config.io_engine.unwrap_or(IoEngine::IoUring)) {
+            Err(refusal) if config.io_engine.is_none() => (IoQueue::new(QUEUE_ENTRIES, IoEngine::Epoll), Some(refusal)),
+            io => (io, None),
+        };
+        match io.and_then(|io| Ok((Shard::new(&config, &io)?, io))) {
+            Ok(((shard, eventfd), io)) => {
+                drop(started.send(Ok((Arc::clone(&shard.inbox), refusal))));
+                shard.run(&io, eventfd);
+                // First, so that nothing frees the memory that the keeper holds.
+                drop(io);
+                shard.executor.shut_down();
             }
             Err(error) => drop(started.send(Err(error))),
         }
-    })
+    })?;
+    let (inbox, refusal) = result.recv().map_err(|_| io::Error::other("its thread has panicked"))??;
+    Ok((thread, inbox, refusal))
 }
 
 impl Shard {
-    fn new(config: &ShardConfig) -> Result<(Rc<Self>, Uring, OwnedFd)> {
-        let failed = |reason: String| Error::Shard {
-            shard: config.number,
-            reason,
-            advice: "Check that io_uring is allowed (sysctl kernel.io_uring_disabled=0) and `ulimit -l`, `ulimit -n`",
-        };
-        let uring = Uring::new(URING_ENTRIES).map_err(|error| failed(error.to_string()))?;
-        let pool = PagePool::new(uring.handle(), &config.grant);
-        let eventfd = new_eventfd().map_err(|error| failed(error.to_string()))?;
-        let duplicate = || eventfd.try_clone().map_err(|error| failed(error.to_string()));
+    fn new(config: &ShardConfig, io: &IoQueue) -> io::Result<(Rc<Self>, OwnedFd)> {
+        let pool = PagePool::new(io.handle(), &config.grant);
+        let eventfd = new_eventfd()?;
+        let duplicate = || eventfd.try_clone();
         let (inbox_eventfd, executor) = (duplicate()?, Executor::new(duplicate()?));
         let blocks_max = Limits::of_process().blocks_max(u32::from(config.shards));
         let shard = Self {
             executor,
-            uring: uring.handle(),
+            io: io.handle(),
             counters: ShardCounters::default(),
             number: config.number,
             inbox: Inbox::new(inbox_eventfd),
@@ -218,22 +218,22 @@ impl Shard {
             is_stopping: Cell::new(false),
         };
         config.cache.add_shard(Arc::clone(&shard.inbox));
-        Ok((Rc::new(shard), uring, eventfd))
+        Ok((Rc::new(shard), eventfd))
     }
 
-    /// The event loop. It sleeps in io_uring when no task is ready, and returns after [`ShardMessage::Stop`].
+    /// The event loop. It sleeps in the I/O queue when no task is ready, and returns after [`ShardMessage::Stop`].
     ///
     /// No wake-up is lost. A reap may make a task ready or complete the poll of the eventfd, so after each reap the
     /// loop checks the eventfd and runs the task queue until no task is ready, and only then sleeps again.
-    async fn run(self: &Rc<Self>, uring: &Uring, eventfd: OwnedFd) {
+    fn run(self: &Rc<Self>, io: &IoQueue, eventfd: OwnedFd) {
         let eventfd = Rc::new(eventfd);
-        let mut wakeup = uring.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
+        let mut wakeup = io.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
         let mut turns = 0_u32;
         while !self.is_stopping.get() {
-            let has_run = self.executor.run_ready_tasks().await;
+            let has_run = self.executor.run_ready_tasks();
             turns = if catch_panic_sync(|| self.return_pages()) == Some(true) || has_run { turns + 1 } else { 0 };
             match turns {
-                0 => uring.submit_and_wait(None),
+                0 => io.submit_and_wait(None),
                 // Busy tasks must not delay new completions.
                 TURNS_PER_REAP => self.submit_queued(),
                 _ => continue,
@@ -241,13 +241,13 @@ impl Shard {
             turns = 0;
             // Without the catch, a panic here would stop the shard and lose everything it holds. With it, one message
             // is lost.
-            catch_panic_sync(|| uring.reap());
+            catch_panic_sync(|| io.reap());
             if let Some(polled) = (&mut wakeup).now_or_never() {
                 if let Err(error) = polled {
                     tracing::error!(%error, "a shard cannot poll its eventfd");
                 }
                 clear_eventfd(&*eventfd);
-                wakeup = uring.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
+                wakeup = io.poll_add(Rc::clone(&eventfd), libc::POLLIN as u32);
                 self.executor.deliver_remote_wakes();
                 catch_panic_sync(|| self.release_returned());
                 for message in self.inbox.take() {
@@ -255,7 +255,7 @@ impl Shard {
                 }
             }
         }
-        if !uring.drain(DRAIN_TIMEOUT) {
+        if !io.drain(DRAIN_TIMEOUT) {
             tracing::warn!(shard = self.number, "a shard stopped with operations in flight");
         }
         self.leave_to_keeper();
@@ -319,8 +319,8 @@ impl Shard {
 
     /// Submits queued operations without sleeping.
     fn submit_queued(&self) {
-        if let Err(error) = self.uring.submit() {
-            tracing::error!(%error, "cannot submit queued io_uring operations");
+        if let Err(error) = self.io.submit() {
+            tracing::error!(%error, "cannot submit queued operations");
         }
     }
 

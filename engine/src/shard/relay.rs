@@ -11,7 +11,7 @@ use super::fetch::{Fetched, Use};
 use super::read::ColdReply;
 use super::{AttachedFile, BlockRange};
 use crate::agent::Node;
-use crate::uring::SpanMut;
+use crate::io_queue::SpanMut;
 use citius_understore::UnderStore;
 use citius_wire::{Failure, MountId, ReadMode, Status};
 use std::rc::Rc;

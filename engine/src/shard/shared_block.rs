@@ -8,7 +8,7 @@
 
 use crate::executor::signal_eventfd;
 use crate::index::verify_sectors;
-use crate::uring::Span;
+use crate::io_queue::Span;
 use std::any::Any;
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;

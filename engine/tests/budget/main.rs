@@ -9,6 +9,7 @@ mod cluster;
 #[path = "../worker/peer.rs"]
 mod peer;
 
+use citius_engine::io_queue::IoEngine;
 use citius_wire::{Handle, Read, ReadMode};
 use cluster::{Cluster, noise};
 use peer::Peer;
@@ -21,7 +22,7 @@ use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
 /// Number of measured batches.
 const BATCHES: u64 = 100;
-/// One receive, one send, and one call that submits the next wait and sleeps.
+/// One receive, one send, and one call that submits the next wait and sleeps. epoll takes two for that.
 const CALLS_PER_BATCH: u64 = 3;
 /// Shorter copies are headers, and moves of values, for which an unoptimised build calls memcpy, too. They are not counted.
 const PAYLOAD_BYTES_MIN: usize = READ_BYTES as usize / 2;
@@ -181,6 +182,7 @@ fn warm_reads_over_tcp_keep_to_their_budget() {
     let shard = shard_thread();
     let (_, copied) = memory_costs(shard, || drop(peer.read(handle, 0, 1 << 20).unwrap()));
     assert!(copied > 0, "copies are counted");
+    let calls_per_batch = CALLS_PER_BATCH + u64::from(IoEngine::of_environment() == IoEngine::Epoll);
     for depth in [1, 32] {
         read_batches(&mut peer, handle, depth, 20);
         let (allocations, copied) = memory_costs(shard, || read_batches(&mut peer, handle, depth, BATCHES));
@@ -194,7 +196,7 @@ fn warm_reads_over_tcp_keep_to_their_budget() {
         let what = format!("at depth {depth}: {calls:?}, {allocations} allocations, {copied} bytes copied");
         assert!((BATCHES..=BATCHES + rare).contains(&count("recvfrom")), "one receive a batch, {what}");
         assert!((BATCHES..=BATCHES + rare).contains(&count("sendmsg")), "one send a batch, {what}");
-        assert!(all <= BATCHES * CALLS_PER_BATCH + rare, "no other calls than that of the sleep, {what}");
+        assert!(all <= BATCHES * calls_per_batch + rare, "no other calls than that of the sleep, {what}");
         assert!(allocations <= rare, "none a request, {what}");
         assert_eq!(copied, 0, "no payload is copied, {what}");
     }

@@ -90,6 +90,7 @@ impl Cluster {
         });
         let socket = folder.path().join("socket");
         let mut config = WorkerConfig {
+            io_engine: Some(citius_engine::io_queue::IoEngine::of_environment()),
             keeper: None,
             worker: WORKER.0,
             incarnation: 1,

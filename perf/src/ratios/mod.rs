@@ -26,13 +26,16 @@ pub(crate) struct Ratio {
 }
 
 /// All ratios, in the order in which they run.
-pub(crate) const ALL: [Ratio; 31] = [
+pub(crate) const ALL: [Ratio; 34] = [
     Ratio { name: shm::READ_4K_P50.name, run: shm::read_4k_p50 },
     Ratio { name: shm::READ_1M.name, run: shm::read_1m },
     Ratio { name: tcp::READ_4K_D1_P50.name, run: tcp::read_4k_d1_p50 },
     Ratio { name: tcp::READ_4K_D32.name, run: tcp::read_4k_d32 },
     Ratio { name: tcp::READ_1M_D4.name, run: tcp::read_1m_d4 },
     Ratio { name: tcp::TLS_READ_1M_D4.name, run: tcp::tls_read_1m_d4 },
+    Ratio { name: tcp::EPOLL_4K.name, run: tcp::epoll_4k },
+    Ratio { name: tcp::EPOLL_1M.name, run: tcp::epoll_1m },
+    Ratio { name: tcp::EPOLL_MAPPED.name, run: tcp::epoll_mapped },
     Ratio { name: http::FLOOD.name, run: http::flood },
     Ratio { name: disk::READ_4K.name, run: disk::read_4k },
     Ratio { name: disk::READ_1M.name, run: disk::read_1m },

@@ -2,13 +2,19 @@
 
 use super::{Spec, side};
 use crate::child::Server;
+use crate::citius::Citius;
+use crate::citius::mapped::{Mapped, ReadLatency};
 use crate::citius::reads::{Calls, Pipeline};
 use crate::context::Context;
 use crate::cpu;
+use crate::measure::Side;
 use crate::raw::tcp::{Client, Metric, Reads, Workload};
 use crate::raw::{Serve, Service, tls};
 use crate::report::{Goal, Row};
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+
+const SMALL_READS: Workload = Workload { requests: 200_000, length: 4 << 10, depth: 32 };
+const LARGE_READS: Workload = Workload { requests: 2_000, length: 1 << 20, depth: 4 };
 
 pub(super) const READ_4K_D1_P50: Spec = Spec { name: "tcp.read.4k.d1.p50", unit: "ns", goal: Goal::AtMost(1.5) };
 
@@ -24,8 +30,7 @@ pub(super) const READ_4K_D32: Spec =
 
 /// 32 reads of 4 KiB in flight.
 pub(super) fn read_4k_d32(context: &Context) -> Result<Row> {
-    let workload = Workload { requests: 200_000, length: 4 << 10, depth: 32 };
-    pipelined(READ_4K_D32, context, workload, Metric::RequestsPerServerSecond)
+    pipelined(READ_4K_D32, context, SMALL_READS, Metric::RequestsPerServerSecond)
 }
 
 pub(super) const READ_1M_D4: Spec =
@@ -33,8 +38,7 @@ pub(super) const READ_1M_D4: Spec =
 
 /// Four reads of 1 MiB in flight.
 pub(super) fn read_1m_d4(context: &Context) -> Result<Row> {
-    let workload = Workload { requests: 2_000, length: 1 << 20, depth: 4 };
-    pipelined(READ_1M_D4, context, workload, Metric::BytesPerServerSecond)
+    pipelined(READ_1M_D4, context, LARGE_READS, Metric::BytesPerServerSecond)
 }
 
 pub(super) const TLS_READ_1M_D4: Spec =
@@ -42,7 +46,7 @@ pub(super) const TLS_READ_1M_D4: Spec =
 
 /// The same inside TLS, beside a bare rustls server.
 pub(super) fn tls_read_1m_d4(context: &Context) -> Result<Row> {
-    let (workload, metric) = (Workload { requests: 2_000, length: 1 << 20, depth: 4 }, Metric::BytesPerServerSecond);
+    let (workload, metric) = (LARGE_READS, Metric::BytesPerServerSecond);
     cpu::pin(context.cores.client)?;
     let set_bytes = context.working_set_bytes;
     let service = Service::Tls { bytes: set_bytes, pages: context.pages };
@@ -52,6 +56,39 @@ pub(super) fn tls_read_1m_d4(context: &Context) -> Result<Row> {
     // Such a server refuses plain TCP, so its clients use TLS.
     let mut citius = Pipeline::new(context, workload, metric, &["--tls=always"])?;
     TLS_READ_1M_D4.measure(context, side(&mut citius), &mut baseline)
+}
+
+pub(super) const EPOLL_4K: Spec = Spec { name: "epoll.read.4k.d32", goal: Goal::AtLeast(0.7), ..READ_4K_D32 };
+pub(super) const EPOLL_1M: Spec = Spec { name: "epoll.read.1m.d4", goal: Goal::AtLeast(0.9), ..READ_1M_D4 };
+pub(super) const EPOLL_MAPPED: Spec = Spec { name: "epoll.shm.read.4k.p50", unit: "ns", goal: Goal::AtMost(1.05) };
+
+pub(super) fn epoll_4k(context: &Context) -> Result<Row> {
+    engines(EPOLL_4K, context, |flag| Pipeline::new(context, SMALL_READS, Metric::RequestsPerServerSecond, &[flag]))
+}
+
+pub(super) fn epoll_1m(context: &Context) -> Result<Row> {
+    engines(EPOLL_1M, context, |flag| Pipeline::new(context, LARGE_READS, Metric::BytesPerServerSecond, &[flag]))
+}
+
+pub(super) fn epoll_mapped(context: &Context) -> Result<Row> {
+    engines(EPOLL_MAPPED, context, |flag| {
+        let citius = Citius::start_with(
+            context,
+            &[context.cores.server],
+            Citius::memory_bytes(context.working_set_bytes),
+            &[flag],
+        )?;
+        citius
+            .map(|citius| Ok(ReadLatency { mapped: Mapped::on(citius, context)?, length: 4 << 10, batches: 300 }))
+            .transpose()
+    })
+}
+
+/// A worker on epoll beside one on io_uring.
+fn engines<S: Side>(spec: Spec, context: &Context, start: impl Fn(&str) -> Result<Option<S>>) -> Result<Row> {
+    cpu::pin(context.cores.client)?;
+    let mut baseline = start("--io-engine=io_uring")?.context("both sides of this ratio need the program citius")?;
+    spec.measure(context, side(&mut start("--io-engine=epoll")?), &mut baseline)
 }
 
 fn pipelined(spec: Spec, context: &Context, workload: Workload, metric: Metric) -> Result<Row> {

@@ -120,6 +120,9 @@ pub(crate) struct WorkerFlags {
     /// Number of shards, each on a core of its own [default: all cores but one, at least one].
     #[arg(long, env = "CITIUS_SHARDS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
+    /// How shards talk to the kernel: io_uring or epoll [default: io_uring where it is allowed, which most containers do not].
+    #[arg(long, env = "CITIUS_IO_ENGINE", value_name = "NAME")]
+    pub(crate) io_engine: Option<citius_engine::io_queue::IoEngine>,
     /// Take memory from the system's hugepage pool, if it has one; false leaves the pool to other programs.
     #[arg(long, env = "CITIUS_HUGEPAGE_POOL", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) hugepage_pool: bool,

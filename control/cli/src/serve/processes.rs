@@ -363,6 +363,7 @@ async fn start_worker(
         host: host_name(),
         shards,
         cores: cores.shards.clone(),
+        io_engine: flags.io_engine,
         memory_bytes,
         backing: if flags.hugepage_pool { BackingChoice::Best } else { BackingChoice::OutsidePool },
         eviction,

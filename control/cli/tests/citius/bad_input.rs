@@ -452,10 +452,7 @@ fn low_limits_are_tolerated_or_reported() {
     assert!(said.contains("is ready"), "{said}");
     for limits in ["--memlock=0:0", "--memlock=65536:65536"] {
         let said = run_with_limits(&[limits]);
-        assert!(
-            said.contains("is ready") || said.contains("memlock") || said.contains("ulimit -l"),
-            "{limits}: {said}"
-        );
+        assert!(said.contains("is ready"), "{limits}: {said}");
     }
     for limits in ["--nofile=128:128", "--nofile=64:64", "--nofile=24:24"] {
         let said = run_with_limits(&[limits]);

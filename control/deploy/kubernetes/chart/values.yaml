@@ -40,7 +40,7 @@ worker:
   terminationGracePeriodSeconds: 300
   # The volume at /var/lib/citius, with the worker's id and its journal.
   storage: { size: 20Gi, className: "" }
-  # Workers need io_uring, which the default profiles of container runtimes block.
-  seccompProfile: { type: Unconfined }
+  # The default profiles forbid io_uring, so shards use epoll.
+  seccompProfile: { type: RuntimeDefault }
   nodeSelector: {}
   tolerations: []

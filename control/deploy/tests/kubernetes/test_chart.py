@@ -77,4 +77,4 @@ def test_install_creates_the_pods_and_an_upgrade_keeps_the_token(control_plane, 
 
     label = "pod-security.kubernetes.io/enforce=restricted"
     warnings = run("kubectl", "label", "--dry-run=server", "namespace", "citius", label, status=None)
-    assert "citius-worker-0 (and 2 other pods): seccompProfile\n" in f"{warnings}\n" and "master" not in warnings
+    assert warnings == "namespace/citius labeled (server dry run)"

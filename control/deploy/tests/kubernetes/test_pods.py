@@ -11,7 +11,6 @@ from commands import CITIUS, DEPLOY, Client, background, run, wait_until
 
 PODMAN = ["podman", "--runtime=crun", "--cgroup-manager=cgroupfs", "--events-backend=none", "--storage-driver=overlay"]
 PODMAN += ["--network-config-dir=/run/networks"]
-SECCOMP_OPTIONS = {"RuntimeDefault": [], "Unconfined": ["--security-opt=seccomp=unconfined"]}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -54,6 +53,7 @@ class Release:
         pod, name = pod_of(self.objects, role), f"citius-{role}-{ordinal}"
         (container,) = pod["containers"]
         security = pod["securityContext"] | container["securityContext"]
+        assert security["seccompProfile"] == {"type": "RuntimeDefault"}
         service = self.objects["StatefulSet", "citius-master"]["spec"]["serviceName"]
         return [
             *PODMAN,
@@ -64,7 +64,6 @@ class Release:
             f"--read-only={security['readOnlyRootFilesystem']}",
             f"--cap-drop={','.join(security['capabilities']['drop'])}",
             *([] if security["allowPrivilegeEscalation"] else ["--security-opt=no-new-privileges"]),
-            *SECCOMP_OPTIONS[security["seccompProfile"]["type"]],
             *[f"--env={variable['name']}={variable['value']}" for variable in container["env"]],
             *[f"--volume={self.volume(pod, name, mount['name'])}:{mount['mountPath']}" for mount in container["volumeMounts"]],
             container["image"],
@@ -100,8 +99,11 @@ def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, 
     assert identities[0] == identities[1]
 
 
-def test_worker_names_io_uring_when_the_default_seccomp_profile_blocks_it(new_host, shared, tmp_path):
-    release = Release({"seccompProfile": {"type": "RuntimeDefault"}}, new_host(), shared, tmp_path)
-    with background(*release.command("master", 0, release.master_host)):
-        output = run(*release.command("worker", 0, new_host()), status=1)
-    assert "io_uring" in output
+def test_local_serves_a_file_under_the_default_seccomp_profile(new_host, shared, tmp_path):
+    (shared / "file").write_text(content := "0123456789" * 500_000)
+    limits = ["--ulimit=memlock=65536", "--ulimit=nofile=1024", "--ulimit=nproc=1024", "--cap-drop=ALL", "--security-opt=no-new-privileges"]
+    options = ["--rm", "--cgroups=disabled", "--log-driver=none", "--name=local", f"--network=ns:{new_host().namespace}"]
+    command = [*PODMAN, "run", *options, *limits, f"--volume={shared}:/shared", REQUIRED["image"], "local", "--mount=/data=/shared"]
+    with (tmp_path / "log").open("w") as log, background(*command, stderr=log) as server:
+        wait_until(lambda: "shards use epoll, because" in (tmp_path / "log").read_text(), server)
+        assert run(*PODMAN, "exec", "local", "citius", "cat", "/data/file") == content

@@ -1,6 +1,6 @@
 //! Buffers for direct I/O, whose address and length are whole sectors.
 
-use crate::uring::SpanMut;
+use crate::io_queue::SpanMut;
 use citius_wire::units::SECTOR_BYTES;
 use core::ops::{Deref, DerefMut, Range};
 use core::ptr::NonNull;

@@ -2,7 +2,7 @@
 
 use super::DeviceConfig;
 use super::faults::Faults;
-use crate::uring::{SpanMut, UringHandle};
+use crate::io_queue::{IoHandle, SpanMut};
 use citius_wire::units::SECTOR_BYTES;
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
@@ -139,16 +139,16 @@ impl Folder {
         self.check_read(file.read_at(&mut into[..allowed], offset)?, wanted)
     }
 
-    /// Fills `into` through the io_uring of a shard. Address, length and offset must be whole sectors.
+    /// Fills `into` through the I/O queue of a shard. Address, length and offset must be whole sectors.
     pub(crate) async fn read_async(
         &self,
-        uring: &UringHandle,
+        io: &IoHandle,
         file: &Rc<File>,
         into: SpanMut,
         offset: u64,
     ) -> Result<SpanMut, DiskError> {
         let (wanted, allowed) = (into.len(), self.begin(into.len())?);
-        let (count, span) = uring.read_at(file, into.split_at(allowed).0, offset).await;
+        let (count, span) = io.read_at(file, into.split_at(allowed).0, offset).await;
         self.check_read(count?, wanted).map(|()| span)
     }
 

@@ -1,7 +1,7 @@
 //! Disk tiers: blocks as immutable files on SSDs and HDDs.
 //!
 //! ```text
-//!   shard ---- reads, O_DIRECT, through its io_uring ---->  DIR/citius-cache/
+//!   shard ---- reads, O_DIRECT, through its I/O queue ---->  DIR/citius-cache/
 //!     | jobs                                                  index              which file holds which block
 //!     v                                                       18c4f0d2a9e3b001   one block, or parts of it
 //!   thread of the device -- writes, deletes, index ------>    ...

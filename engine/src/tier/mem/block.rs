@@ -13,7 +13,7 @@ use super::local_write::check_immutable;
 use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::pool::PagePool;
 use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
-use crate::uring::{Span, SpanMut};
+use crate::io_queue::{Span, SpanMut};
 use crate::warm_restart::Record;
 use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;

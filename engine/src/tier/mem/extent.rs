@@ -7,7 +7,7 @@ use super::mapping::Mapping;
 use super::memfd::Memfd;
 use super::pages::Pages;
 use super::pool::PoolCore;
-use crate::uring::{Fd, Owner, Span};
+use crate::io_queue::{Fd, Owner, Span};
 use crate::warm_restart::HeldMemfd;
 use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;
@@ -198,12 +198,12 @@ impl Extent {
                 // SAFETY: the run lies within the mapping, which lives as long as the extent, which `memory` holds.
                 unsafe {
                     let start = map.start().as_ptr().add(bytes.start as usize);
-                    self.pool.uring().madvise_then(advice, start, len, memory, done)
+                    self.pool.io().madvise_then(advice, start, len, memory, done)
                 }
             }
             _ => {
                 let fd = Fd::from(parts.memfd.fd());
-                self.pool.uring().fallocate_then(fd, FallocateFlags::empty(), bytes, Some(memory), done)
+                self.pool.io().fallocate_then(fd, FallocateFlags::empty(), bytes, Some(memory), done)
             }
         }
     }
@@ -272,7 +272,7 @@ impl Extent {
     fn punch(self: &Rc<Self>, range: Range<u32>, done: impl FnOnce(io::Result<u32>) + 'static) -> io::Result<()> {
         let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let fd = Fd::from(self.parts().memfd.fd());
-        self.pool.uring().fallocate_then(fd, mode, bytes_of(&range), Some(Rc::clone(self) as Owner), done)
+        self.pool.io().fallocate_then(fd, mode, bytes_of(&range), Some(Rc::clone(self) as Owner), done)
     }
 }
 

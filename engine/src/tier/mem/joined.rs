@@ -15,7 +15,7 @@ use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::pages::Pages;
 use super::pool::PagePool;
 use crate::index::verify_sectors;
-use crate::uring::Span;
+use crate::io_queue::Span;
 use crate::warm_restart::{HeldMemfd, Keeper, MemfdId, Record};
 use citius_wire::units::{PAGE_BYTES, SECTOR_BYTES};
 use core::ops::Range;

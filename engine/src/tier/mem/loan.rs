@@ -20,7 +20,7 @@
 //! - The memory outlives `LoanedRange`, because an unreturned span is never dropped: a dropped `Loan` leaves it with
 //!   [`Loans`], and if [`Loans`] are dropped while ranges are lent, they leak them.
 
-use crate::uring::SpanMut;
+use crate::io_queue::SpanMut;
 use core::ptr::NonNull;
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::cell::{Cell, RefCell};

@@ -5,7 +5,7 @@ use super::error::MemError;
 use super::joined::FilePart;
 use super::pool::PagePool;
 use super::slab::{Slab, SlabObject};
-use crate::uring::{Span, SpanMut};
+use crate::io_queue::{Span, SpanMut};
 use citius_wire::units::{PAGE_BYTES, is_packed};
 use core::ops::Range;
 use std::rc::Rc;

@@ -22,7 +22,7 @@ use super::mapping::Mapping;
 use super::memfd::Memfd;
 use super::pages::Pages;
 use super::reservation::HugepageReservation;
-use crate::uring::{Fd, UringHandle};
+use crate::io_queue::{Fd, IoHandle};
 use citius_wire::units::PAGE_BYTES;
 use rustix::fs::{FallocateFlags, SealFlags};
 use std::cell::{Cell, RefCell};
@@ -96,7 +96,7 @@ pub struct PagePool {
 }
 
 pub(super) struct PoolCore {
-    uring: UringHandle,
+    io: IoHandle,
     backing: Backing,
     reservation: Option<Arc<Mutex<HugepageReservation>>>,
     free: Cell<u32>,
@@ -114,9 +114,9 @@ pub(super) struct PoolCore {
 
 impl PagePool {
     /// An empty pool. All pools of a grant together must never have more pages than it has.
-    pub fn new(uring: UringHandle, grant: &Grant) -> Self {
+    pub fn new(io: IoHandle, grant: &Grant) -> Self {
         let core = PoolCore {
-            uring,
+            io,
             backing: grant.backing,
             reservation: grant.reservation.clone(),
             free: Cell::new(0),
@@ -136,9 +136,9 @@ impl PagePool {
     ///
     /// # Errors
     /// As [`Grant::take`].
-    pub fn start(uring: UringHandle, choice: BackingChoice, bytes: u64) -> Result<(Self, Grant), MemError> {
+    pub fn start(io: IoHandle, choice: BackingChoice, bytes: u64) -> Result<(Self, Grant), MemError> {
         let grant = Grant::take(choice, bytes)?;
-        let pool = Self::new(uring, &grant);
+        let pool = Self::new(io, &grant);
         pool.add_pages(grant.pages);
         Ok((pool, grant))
     }
@@ -213,8 +213,8 @@ impl PagePool {
 }
 
 impl PoolCore {
-    pub(super) fn uring(&self) -> &UringHandle {
-        &self.uring
+    pub(super) fn io(&self) -> &IoHandle {
+        &self.io
     }
 
     pub(super) fn backing(&self) -> Backing {
@@ -325,11 +325,11 @@ impl PoolCore {
         let (pool, count, is_sealed) = (Rc::clone(self), pages.present_count(), is_sealed(&memfd));
         let done = move |_| pool.finish_return(count);
         let started = match Rc::try_unwrap(memfd.into_fd()) {
-            Ok(fd) if is_sealed => self.uring.close_then(fd, done),
+            Ok(fd) if is_sealed => self.io.close_then(fd, done),
             Ok(fd) => {
                 let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 let bytes = u64::from(pages.count()) * PAGE_BYTES as u64;
-                self.uring.fallocate_then(Fd::from(fd), mode, 0..bytes, None, done)
+                self.io.fallocate_then(Fd::from(fd), mode, 0..bytes, None, done)
             }
             Err(_shared) => unreachable!("no operation refers to an extent that is dropped"),
         };

@@ -10,7 +10,7 @@ use super::error::MemError;
 use super::extent::Extent;
 use super::pool::PagePool;
 use super::range_lock::{RangeLock, RangeLocked, RangeLocks};
-use crate::uring::{Span, SpanMut};
+use crate::io_queue::{Span, SpanMut};
 use crate::warm_restart::Record;
 use citius_wire::units::PAGE_BYTES;
 use core::ops::Range;

@@ -4,8 +4,8 @@
 
 use super::memfd::{Memfd, SEALS_IMMUTABLE};
 use super::*;
-use crate::uring::tests::block_on;
-use crate::uring::{Span, Uring};
+use crate::io_queue::tests::block_on;
+use crate::io_queue::{IoEngine, IoQueue, Span};
 use citius_wire::units::PAGE_BYTES;
 use rustix::fs::{self, FallocateFlags, Mode, OFlags, SealFlags};
 use rustix::io::Errno;
@@ -20,17 +20,17 @@ const WAIT: Duration = Duration::from_secs(20);
 static HUGEPAGES_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 /// Runs `test` with a pool of `pages` pages of each available backing, and checks that all pages are returned.
-fn on_each_backing(pages: u32, test: impl Fn(&Uring, &PagePool)) {
+fn on_each_backing(pages: u32, test: impl Fn(&IoQueue, &PagePool)) {
     let _guard = HUGEPAGES_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     for backing in [Backing::Hugetlb, Backing::Thp, Backing::Collapsed, Backing::Small] {
-        let uring = Uring::new(64).unwrap();
+        let io = IoQueue::new(64, IoEngine::of_environment()).unwrap();
         let bytes = u64::from(pages) * PAGE_BYTES as u64;
-        match PagePool::start(uring.handle(), BackingChoice::Only(backing), bytes) {
+        match PagePool::start(io.handle(), BackingChoice::Only(backing), bytes) {
             Ok((pool, grant)) if grant.pages == pages => {
                 println!("backing {backing}: {pages} pages");
-                test(&uring, &pool);
-                assert_eq!(trim(&uring, &pool), pages, "all pages come back: {:?}", pool.usage());
-                assert!(uring.drain(WAIT));
+                test(&io, &pool);
+                assert_eq!(trim(&io, &pool), pages, "all pages come back: {:?}", pool.usage());
+                assert!(io.drain(WAIT));
             }
             Ok((_, grant)) => println!("backing {backing}: skipped, only {} of {pages} pages", grant.pages),
             Err(error) => println!("backing {backing}: skipped, {error}"),
@@ -39,14 +39,14 @@ fn on_each_backing(pages: u32, test: impl Fn(&Uring, &PagePool)) {
 }
 
 /// The free pages after a trim.
-fn trim(uring: &Uring, pool: &PagePool) -> u32 {
-    block_on(uring, pool.trim());
+fn trim(io: &IoQueue, pool: &PagePool) -> u32 {
+    block_on(io, pool.trim());
     pool.usage().pages_free
 }
 
-fn filled_block(uring: &Uring, pool: &PagePool, length: usize, seed: u8) -> Rc<BlockMem> {
+fn filled_block(io: &IoQueue, pool: &PagePool, length: usize, seed: u8) -> Rc<BlockMem> {
     let block = BlockMem::new(pool, length).unwrap();
-    block_on(uring, block.allocate(0..length)).unwrap();
+    block_on(io, block.allocate(0..length)).unwrap();
     block
         .span_mut(0..length)
         .unwrap()
@@ -106,8 +106,8 @@ impl Drop for ClientMap {
 #[test]
 fn best_backing_is_granted_and_explained() {
     let _guard = HUGEPAGES_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let uring = Uring::new(8).unwrap();
-    let (pool, grant) = PagePool::start(uring.handle(), BackingChoice::Best, 64 << 20).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
+    let (pool, grant) = PagePool::start(io.handle(), BackingChoice::Best, 64 << 20).unwrap();
     println!("granted {grant:?}");
     assert_eq!(pool.backing(), grant.backing);
     assert_eq!(pool.usage().pages_free, grant.pages);
@@ -119,10 +119,10 @@ fn best_backing_is_granted_and_explained() {
 
 #[test]
 fn collapsed_pages_are_zeroed_hugepages_where_the_kernel_grants_them() {
-    let uring = Uring::new(8).unwrap();
-    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Collapsed), 16 << 20).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
+    let (pool, _) = PagePool::start(io.handle(), BackingChoice::Only(Backing::Collapsed), 16 << 20).unwrap();
     let block = BlockMem::new(&pool, 8 * PAGE_BYTES).unwrap();
-    block_on(&uring, block.allocate(0..8 * PAGE_BYTES)).unwrap();
+    block_on(&io, block.allocate(0..8 * PAGE_BYTES)).unwrap();
     let span = block.span(0..8 * PAGE_BYTES);
     assert!(copied(&span) == vec![0; 8 * PAGE_BYTES]);
     assert!(backing::is_hugepage_at(span.as_ptr()) || !backing::is_thp_granted(Backing::Collapsed));
@@ -131,22 +131,22 @@ fn collapsed_pages_are_zeroed_hugepages_where_the_kernel_grants_them() {
 #[test]
 fn start_touches_no_memory() {
     let _guard = HUGEPAGES_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     // Far more than this machine has. Small pages are only counted, and hugepages are granted as far as available.
-    let (pool, grant) = PagePool::start(uring.handle(), BackingChoice::Best, 1 << 42).unwrap();
+    let (pool, grant) = PagePool::start(io.handle(), BackingChoice::Best, 1 << 42).unwrap();
     println!("granted {} of {} pages", grant.pages, (1u64 << 42) / PAGE_BYTES as u64);
     assert_eq!(pool.usage().pages_used, 0);
 }
 
 #[test]
 fn pages_are_allocated_one_by_one_and_come_back() {
-    on_each_backing(8, |uring, pool| {
+    on_each_backing(8, |io, pool| {
         let block = BlockMem::new(pool, 4 * PAGE_BYTES).unwrap();
         assert_eq!(block.bytes_allocated(), 0, "making a block allocates nothing");
-        block_on(uring, block.allocate(PAGE_BYTES + 5..PAGE_BYTES + 6)).unwrap();
+        block_on(io, block.allocate(PAGE_BYTES + 5..PAGE_BYTES + 6)).unwrap();
         assert_eq!(block.bytes_allocated(), PAGE_BYTES as u64, "only the needed page is allocated");
         assert_eq!((pool.usage().pages_used, pool.usage().pages_free), (1, 7));
-        block_on(uring, block.allocate(PAGE_BYTES - 1..3 * PAGE_BYTES)).unwrap();
+        block_on(io, block.allocate(PAGE_BYTES - 1..3 * PAGE_BYTES)).unwrap();
         assert_eq!(pool.usage().pages_used, 3);
         let mut fill = block.span_mut(PAGE_BYTES..2 * PAGE_BYTES).unwrap();
         fill.bytes_mut().fill(7);
@@ -157,37 +157,37 @@ fn pages_are_allocated_one_by_one_and_come_back() {
 #[test]
 #[should_panic(expected = "not allocated")]
 fn touching_an_absent_page_is_a_panic_and_no_signal() {
-    let uring = Uring::new(8).unwrap();
-    let (pool, _) = PagePool::start(uring.handle(), BackingChoice::Only(Backing::Small), 1 << 23).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
+    let (pool, _) = PagePool::start(io.handle(), BackingChoice::Only(Backing::Small), 1 << 23).unwrap();
     let block = BlockMem::new(&pool, 2 * PAGE_BYTES).unwrap();
-    block_on(&uring, block.allocate(0..PAGE_BYTES)).unwrap();
+    block_on(&io, block.allocate(0..PAGE_BYTES)).unwrap();
     let _ = block.span(PAGE_BYTES - 1..PAGE_BYTES + 1);
 }
 
 #[test]
 fn full_pool_is_an_error_until_memory_is_released() {
-    on_each_backing(4, |uring, pool| {
+    on_each_backing(4, |io, pool| {
         let first = BlockMem::new(pool, 3 * PAGE_BYTES).unwrap();
-        block_on(uring, first.allocate(0..3 * PAGE_BYTES)).unwrap();
+        block_on(io, first.allocate(0..3 * PAGE_BYTES)).unwrap();
         let second = BlockMem::new(pool, 2 * PAGE_BYTES).unwrap();
-        let error = block_on(uring, second.allocate(0..2 * PAGE_BYTES)).unwrap_err();
+        let error = block_on(io, second.allocate(0..2 * PAGE_BYTES)).unwrap_err();
         assert!(matches!(error, MemError::NoPages { wanted_pages: 2, free_pages: 1 }), "{error}");
-        assert_eq!(trim(uring, pool), 1, "no page is being freed");
+        assert_eq!(trim(io, pool), 1, "no page is being freed");
         let lease = first.span(0..10);
         drop(first);
-        assert_eq!(trim(uring, pool), 1, "evicted, but a send still has it");
+        assert_eq!(trim(io, pool), 1, "evicted, but a send still has it");
         drop(lease);
-        trim(uring, pool);
-        block_on(uring, second.allocate(0..2 * PAGE_BYTES)).unwrap();
+        trim(io, pool);
+        block_on(io, second.allocate(0..2 * PAGE_BYTES)).unwrap();
     });
 }
 
 #[test]
 fn many_waiters_for_one_page_share_its_allocation() {
-    on_each_backing(4, |uring, pool| {
+    on_each_backing(4, |io, pool| {
         let block = BlockMem::new(pool, 4 * PAGE_BYTES).unwrap();
         let all = (0..50).map(|i| block.allocate((i % 4) * PAGE_BYTES..4 * PAGE_BYTES));
-        for result in block_on(uring, futures::future::join_all(all)) {
+        for result in block_on(io, futures::future::join_all(all)) {
             result.unwrap();
         }
         assert_eq!(pool.usage().pages_used, 4);
@@ -196,7 +196,7 @@ fn many_waiters_for_one_page_share_its_allocation() {
 
 #[test]
 fn dropped_allocation_loses_no_page() {
-    on_each_backing(4, |uring, pool| {
+    on_each_backing(4, |io, pool| {
         let block = BlockMem::new(pool, 4 * PAGE_BYTES).unwrap();
         {
             let mut allocate = Box::pin(block.allocate(0..4 * PAGE_BYTES));
@@ -204,7 +204,7 @@ fn dropped_allocation_loses_no_page() {
             assert!(allocate.as_mut().poll(&mut std::task::Context::from_waker(waker)).is_pending());
         }
         drop(block);
-        assert!(uring.drain(WAIT));
+        assert!(io.drain(WAIT));
         let usage = pool.usage();
         assert_eq!(usage.pages_free + usage.pages_recycled, 4, "{usage:?}");
     });
@@ -212,8 +212,8 @@ fn dropped_allocation_loses_no_page() {
 
 #[test]
 fn unexported_block_is_recycled_with_its_pages() {
-    on_each_backing(8, |uring, pool| {
-        let block = filled_block(uring, pool, 3 * PAGE_BYTES, 1);
+    on_each_backing(8, |io, pool| {
+        let block = filled_block(io, pool, 3 * PAGE_BYTES, 1);
         let address = block.span(0..1).as_ptr();
         drop(block);
         assert_eq!(pool.usage().pages_recycled, 3);
@@ -223,15 +223,15 @@ fn unexported_block_is_recycled_with_its_pages() {
         assert_eq!(again.bytes_allocated(), 3 * PAGE_BYTES as u64);
         assert_eq!(again.span(0..1).as_ptr(), address);
         drop(again);
-        assert_eq!(trim(uring, pool), 8, "a trim frees recycled pages");
+        assert_eq!(trim(io, pool), 8, "a trim frees recycled pages");
     });
 }
 
 #[test]
 fn exported_block_cannot_be_changed_by_anybody() {
-    on_each_backing(8, |uring, pool| {
+    on_each_backing(8, |io, pool| {
         let length = PAGE_BYTES + 4097;
-        let block = filled_block(uring, pool, length, 3);
+        let block = filled_block(io, pool, length, 3);
         let sending = block.span(0..length);
         block.export().unwrap();
         block.export().unwrap();
@@ -268,9 +268,9 @@ fn exported_block_cannot_be_changed_by_anybody() {
 
         // After the eviction the client can still read its mapping, and the memfd is not reused.
         drop((block, sending));
-        assert!(uring.drain(WAIT));
+        assert!(io.drain(WAIT));
         assert_eq!(pool.usage().pages_recycled, 0);
-        let next = filled_block(uring, pool, length, 99);
+        let next = filled_block(io, pool, length, 99);
         assert_pattern(&map.bytes()[..length], 3);
         drop(next);
     });
@@ -278,8 +278,8 @@ fn exported_block_cannot_be_changed_by_anybody() {
 
 #[test]
 fn export_fails_during_writes_and_zeroes_old_bytes() {
-    on_each_backing(4, |uring, pool| {
-        drop(filled_block(uring, pool, 2 * PAGE_BYTES, 0xAA));
+    on_each_backing(4, |io, pool| {
+        drop(filled_block(io, pool, 2 * PAGE_BYTES, 0xAA));
         let block = BlockMem::new(pool, PAGE_BYTES + 10).unwrap();
         assert_eq!(block.bytes_allocated(), 2 * PAGE_BYTES as u64, "recycled, with another file's bytes");
         let fill = block.span_mut(0..4096).unwrap();
@@ -299,18 +299,18 @@ fn export_fails_during_writes_and_zeroes_old_bytes() {
 
 #[test]
 fn disk_reads_go_directly_into_the_block() {
-    on_each_backing(4, |uring, pool| {
+    on_each_backing(4, |io, pool| {
         let file = tempfile::tempfile().unwrap();
         let content: Vec<u8> = (0..3_000_000).map(|i| pattern(i, 5)).collect();
         rustix::io::pwrite(&file, &content, 0).unwrap();
         let block = BlockMem::new(pool, content.len()).unwrap();
-        block_on(uring, block.allocate(0..content.len())).unwrap();
+        block_on(io, block.allocate(0..content.len())).unwrap();
         let file = Rc::new(file);
         let reads = (0..content.len()).step_by(1 << 20).map(|at| {
             let end = content.len().min(at + (1 << 20));
-            uring.read_at(&file, block.span_mut(at..end).unwrap(), at as u64)
+            io.read_at(&file, block.span_mut(at..end).unwrap(), at as u64)
         });
-        for (count, span) in block_on(uring, futures::future::join_all(reads)) {
+        for (count, span) in block_on(io, futures::future::join_all(reads)) {
             assert_eq!(count.unwrap(), span.len());
         }
         block.export().unwrap();
@@ -320,26 +320,25 @@ fn disk_reads_go_directly_into_the_block() {
 
 #[test]
 fn memory_outlives_eviction_while_the_kernel_writes_it() {
-    on_each_backing(2, |uring, pool| {
-        let (near, far) = std::os::unix::net::UnixStream::pair().unwrap();
+    on_each_backing(2, |io, pool| {
+        let file = tempfile::tempfile().unwrap();
+        rustix::io::write(&file, b"late").unwrap();
         let block = BlockMem::new(pool, PAGE_BYTES).unwrap();
-        block_on(uring, block.allocate(0..PAGE_BYTES)).unwrap();
-        let read = uring.read_at(Rc::new(near), block.span_mut(0..4096).unwrap(), 0);
-        uring.submit().unwrap();
+        block_on(io, block.allocate(0..PAGE_BYTES)).unwrap();
+        let read = io.read_at(Rc::new(file), block.span_mut(0..4096).unwrap(), 0);
         drop(block);
-        assert_eq!((pool.usage().pages_used, pool.usage().pages_recycled), (1, 0), "the receive still has it");
-        rustix::io::write(&far, b"late").unwrap();
-        let (count, span) = block_on(uring, read);
+        assert_eq!((pool.usage().pages_used, pool.usage().pages_recycled), (1, 0), "the read still has it");
+        let (count, span) = block_on(io, read);
         assert_eq!((count.unwrap(), &span.bytes()[..4]), (4, &b"late"[..]));
     });
 }
 
 #[test]
 fn loaned_range_survives_eviction_until_returned() {
-    on_each_backing(2, |uring, pool| {
+    on_each_backing(2, |io, pool| {
         let loans = Loans::default();
         let block = BlockMem::new(pool, PAGE_BYTES).unwrap();
-        block_on(uring, block.allocate(0..PAGE_BYTES)).unwrap();
+        block_on(io, block.allocate(0..PAGE_BYTES)).unwrap();
         let (mut loaned, loan) = loans.lend(block.span_mut(0..32 << 10).unwrap()).ok().unwrap();
         drop((loan, block));
         assert_eq!(pool.usage().pages_used, 1);
@@ -352,8 +351,8 @@ fn loaned_range_survives_eviction_until_returned() {
 
 #[test]
 fn local_writer_hands_over_a_block() {
-    on_each_backing(4, |uring, pool| {
-        let write = block_on(uring, LocalWrite::new(pool, 2 * PAGE_BYTES)).unwrap();
+    on_each_backing(4, |io, pool| {
+        let write = block_on(io, LocalWrite::new(pool, 2 * PAGE_BYTES)).unwrap();
         let client = write.descriptor().unwrap();
         assert!(fs::ftruncate(&client, 0).is_err() && fs::ftruncate(&client, 8 * PAGE_BYTES as u64).is_err());
         let map = ClientMap::new(&client, 2 * PAGE_BYTES, ProtFlags::READ | ProtFlags::WRITE).unwrap();
@@ -374,10 +373,10 @@ fn local_writer_hands_over_a_block() {
 
 #[test]
 fn refuses_invalid_blocks_of_local_writers() {
-    on_each_backing(4, |uring, pool| {
+    on_each_backing(4, |io, pool| {
         let fresh = || {
-            trim(uring, pool);
-            block_on(uring, LocalWrite::new(pool, 2 * PAGE_BYTES)).unwrap()
+            trim(io, pool);
+            block_on(io, LocalWrite::new(pool, 2 * PAGE_BYTES)).unwrap()
         };
         let refused = |write: LocalWrite, length: usize| match write.into_block(length) {
             Err((MemError::Refused { why }, _)) => why,
@@ -403,10 +402,10 @@ fn refuses_invalid_blocks_of_local_writers() {
 
 #[test]
 fn slab_objects_share_pages_and_give_them_back() {
-    on_each_backing(16, |uring, pool| {
+    on_each_backing(16, |io, pool| {
         let slab = Slab::new(pool.clone());
         let lengths: Vec<usize> = (0..600).map(|i| [1, 4096, 4097, 20_000][i % 4]).collect();
-        let objects: Vec<_> = lengths.iter().map(|length| block_on(uring, slab.object(*length)).unwrap()).collect();
+        let objects: Vec<_> = lengths.iter().map(|length| block_on(io, slab.object(*length)).unwrap()).collect();
         for (i, object) in objects.iter().enumerate() {
             object.span_mut(0..object.length()).unwrap().bytes_mut().fill(i as u8);
         }
@@ -419,25 +418,25 @@ fn slab_objects_share_pages_and_give_them_back() {
         assert!(usage.pages <= 6, "600 small files in {} pages", usage.pages);
         let lease = objects[3].span(0..10);
         drop(objects);
-        assert!(uring.drain(WAIT));
+        assert!(io.drain(WAIT));
         assert_eq!((slab.usage().objects, slab.usage().pages), (1, 1), "a page that a span refers to stays");
         drop(lease);
-        assert!(uring.drain(WAIT));
+        assert!(io.drain(WAIT));
         assert_eq!(slab.usage().pages, 0);
     });
 }
 
 #[test]
 fn slab_object_moves_to_a_block_to_be_mapped() {
-    on_each_backing(8, |uring, pool| {
+    on_each_backing(8, |io, pool| {
         let slab = Slab::new(pool.clone());
         let length = 3 * PAGE_BYTES + 123;
-        let object = block_on(uring, slab.object(length)).unwrap();
+        let object = block_on(io, slab.object(length)).unwrap();
         let mut fill = object.span_mut(0..length).unwrap();
         fill.bytes_mut().iter_mut().enumerate().for_each(|(i, byte)| *byte = pattern(i, 8));
-        assert!(matches!(block_on(uring, object.to_block()), Err(MemError::Busy)));
+        assert!(matches!(block_on(io, object.to_block()), Err(MemError::Busy)));
         drop(fill);
-        let block = block_on(uring, object.to_block()).unwrap();
+        let block = block_on(io, object.to_block()).unwrap();
         drop(object);
         block.export().unwrap();
         let map = ClientMap::new(&block.descriptor().unwrap(), 4 * PAGE_BYTES, ProtFlags::READ).unwrap();
@@ -447,15 +446,15 @@ fn slab_object_moves_to_a_block_to_be_mapped() {
 
 #[test]
 fn full_slab_refuses_and_recovers() {
-    on_each_backing(4, |uring, pool| {
+    on_each_backing(4, |io, pool| {
         let slab = Slab::new(pool.clone());
-        let first = block_on(uring, slab.object(5 << 20)).unwrap();
-        let error = block_on(uring, slab.object(5 << 20)).err().unwrap();
+        let first = block_on(io, slab.object(5 << 20)).unwrap();
+        let error = block_on(io, slab.object(5 << 20)).err().unwrap();
         assert!(matches!(error, MemError::NoPages { .. }), "{error}");
         assert_eq!(slab.usage().objects, 1, "a failed allocation holds no slot");
         drop(first);
-        trim(uring, pool);
-        block_on(uring, slab.object(5 << 20)).unwrap();
+        trim(io, pool);
+        block_on(io, slab.object(5 << 20)).unwrap();
     });
 }
 
@@ -467,10 +466,10 @@ fn stolen_hugepages_are_unreserved_and_nothing_faults() {
         println!("skipped: {available} hugepages available, 8 to 4096 needed");
         return;
     }
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     let bytes = u64::from(available) * PAGE_BYTES as u64;
     let choice = BackingChoice::Only(Backing::Hugetlb);
-    let (pool, grant) = PagePool::start(uring.handle(), choice, bytes).unwrap();
+    let (pool, grant) = PagePool::start(io.handle(), choice, bytes).unwrap();
     assert_eq!(grant.pages, available);
     assert_eq!(super::backing::hugepages_available(), 0, "all are reserved, though none is touched");
     let thief = Memfd::create(Backing::Hugetlb, "thief", PAGE_BYTES).unwrap();
@@ -482,15 +481,15 @@ fn stolen_hugepages_are_unreserved_and_nothing_faults() {
     let waker = std::task::Waker::noop();
     assert!(allocate.as_mut().poll(&mut std::task::Context::from_waker(waker)).is_pending());
     fs::fallocate(&thief, FallocateFlags::empty(), 0, PAGE_BYTES as u64).unwrap();
-    let error = block_on(&uring, allocate).unwrap_err();
+    let error = block_on(&io, allocate).unwrap_err();
     assert!(matches!(error, MemError::PagesLost { pages: 1, .. }), "{error}");
     assert_eq!((pool.usage().pages_unreserved, pool.usage().pages_free), (1, available - 1));
-    block_on(&uring, block.allocate(0..2 * PAGE_BYTES)).unwrap();
+    block_on(&io, block.allocate(0..2 * PAGE_BYTES)).unwrap();
     drop(thief);
-    assert_eq!(trim(&uring, &pool), available - 2, "returned pages are reserved again");
+    assert_eq!(trim(&io, &pool), available - 2, "returned pages are reserved again");
     assert_eq!(pool.usage().pages_unreserved, 0);
     drop(block);
-    assert_eq!(trim(&uring, &pool), available);
+    assert_eq!(trim(&io, &pool), available);
 }
 
 #[test]
@@ -504,8 +503,8 @@ fn seals_of_an_exported_block() {
 
 #[test]
 fn a_block_counts_as_mapped_until_the_last_mapping_ends() {
-    on_each_backing(2, |uring, pool| {
-        let block = filled_block(uring, pool, PAGE_BYTES, 1);
+    on_each_backing(2, |io, pool| {
+        let block = filled_block(io, pool, PAGE_BYTES, 1);
         block.export().unwrap();
         assert_eq!(block.mapped_inode(), None);
         let map = || ClientMap::new(&block.descriptor().unwrap(), PAGE_BYTES, ProtFlags::READ).unwrap();

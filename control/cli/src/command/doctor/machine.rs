@@ -1,7 +1,7 @@
 //! Diagnoses a machine as a place for a master or a worker.
 
 use super::finding::Finding;
-use super::finding::Severity::{Error, Note, Warning};
+use super::finding::Severity::{Note, Warning};
 use crate::output::{counted, human_bytes, human_nanos};
 use citius_client::raw::wire::units::PAGE_BYTES;
 use citius_engine::tier::mem::Backing;
@@ -12,7 +12,7 @@ const KERNEL_MIN: (u32, u32) = (5, 19);
 /// The kernel's default. A worker needs one mapping and one descriptor for each large or mapped block.
 const MAPPINGS_MIN: u64 = 65_530;
 const OPEN_FILES_MIN: u64 = MAPPINGS_MIN;
-/// Enough for the buffers of the executor.
+/// Enough for the io_urings of a dozen shards.
 const LOCKED_BYTES_MIN: u64 = 1 << 20;
 /// Room for the log to grow until its next snapshot.
 const HOME_FREE_BYTES_MIN: u64 = 1 << 30;
@@ -27,7 +27,7 @@ const PASSTHROUGH_FIX: &str = "`sudo citius fuse --allow-other --passthrough=tru
 pub(super) struct Machine {
     pub(super) is_debug_build: bool,
     pub(super) kernel: String,
-    /// The error includes the engine's advice.
+    /// The error names the cause.
     pub(super) io_uring: Result<(), String>,
     pub(super) cores: u64,
     pub(super) clock_source: Option<String>,
@@ -112,7 +112,11 @@ fn kernel(machine: &Machine) -> Finding {
 fn io_uring(machine: &Machine) -> Finding {
     match &machine.io_uring {
         Ok(()) => Finding::new("io-uring", "available"),
-        Err(advice) => Finding::new("io-uring", "not available").problem(Error, "no worker can start here", advice),
+        Err(cause) => Finding::new("io-uring", "not available").problem(
+            Note,
+            "shards use epoll, which costs more CPU time for small reads",
+            format!("allow it: {cause}"),
+        ),
     }
 }
 
@@ -168,7 +172,7 @@ fn locked_memory(machine: &Machine) -> Finding {
     let fact = Finding::new("locked-memory", format!("at most {}", human_bytes(bytes)));
     if bytes < LOCKED_BYTES_MIN {
         let fix = "`sudo prlimit --pid $$ --memlock=unlimited`, or LimitMEMLOCK in a systemd unit";
-        return fact.problem(Warning, "a worker may fail to start", fix);
+        return fact.problem(Note, "some shards may have to use epoll", fix);
     }
     fact
 }

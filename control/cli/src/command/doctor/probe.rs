@@ -6,8 +6,8 @@ use crate::args::GlobalArgs;
 use crate::error::CliError;
 use citius_client::Config;
 use citius_client::raw::wire::units::{PAGE_BYTES, SECTOR_BYTES};
+use citius_engine::io_queue::IoEngine;
 use citius_engine::tier::mem::{Backing, BackingChoice, Grant, Limits};
-use citius_engine::uring::Uring;
 use rustix::process::{Resource, getrlimit};
 use std::io::{self, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -28,7 +28,7 @@ pub(super) fn machine(home: Option<&Path>) -> Machine {
     Machine {
         is_debug_build: cfg!(debug_assertions),
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
-        io_uring: Uring::new(8).map(drop).map_err(|error| error.to_string()),
+        io_uring: IoEngine::check_io_uring().map_err(|error| error.to_string()),
         cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         clock_source: read("/sys/devices/system/clocksource/clocksource0/current_clocksource"),
         memory_bytes: bytes(system.totalram),

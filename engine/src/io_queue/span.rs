@@ -177,8 +177,8 @@ pub struct Fd {
 }
 
 impl Fd {
-    pub(super) fn raw(&self) -> io_uring::types::Fd {
-        io_uring::types::Fd(self.raw)
+    pub(super) fn raw(&self) -> RawFd {
+        self.raw
     }
 
     pub(super) fn into_owner(self) -> Owner {

@@ -19,7 +19,7 @@ use super::span::Owner;
 use std::io;
 use std::task::Waker;
 
-/// Operations in flight on one io_uring: one for each idle connection, and those that a stuck device may hold.
+/// Operations in flight on one I/O queue: one for each idle connection, and those that a stuck device may hold.
 pub(super) const OPS_IN_FLIGHT_MAX: usize = 65_536;
 
 /// Called with the result of a detached operation.
@@ -165,7 +165,7 @@ impl Slots {
         }
     }
 
-    /// Ends all operations that have not completed, when the [`Uring`](super::Uring) is dropped. Their futures get
+    /// Ends all operations that have not completed, when the [`IoQueue`](super::IoQueue) is dropped. Their futures get
     /// `ECANCELED`. The caller must leak the returned guards, because the kernel may still use their memory.
     pub(super) fn abandon(&mut self) -> Vec<Finished> {
         let mut left = Vec::new();

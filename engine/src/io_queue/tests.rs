@@ -16,11 +16,11 @@ impl Wake for NoWake {
     fn wake(self: std::sync::Arc<Self>) {}
 }
 
-/// Drives one future as an executor does: submit, sleep in io_uring, reap, poll again.
+/// Drives one future as an executor does: submit, sleep, reap, poll again.
 ///
 /// # Panics
 /// If nothing completes for 20 seconds.
-pub(crate) fn block_on<F: Future>(uring: &UringHandle, future: F) -> F::Output {
+pub(crate) fn block_on<F: Future>(io: &IoHandle, future: F) -> F::Output {
     let waker = Waker::from(std::sync::Arc::new(NoWake));
     let mut cx = Context::from_waker(&waker);
     let mut future = pin!(future);
@@ -28,10 +28,11 @@ pub(crate) fn block_on<F: Future>(uring: &UringHandle, future: F) -> F::Output {
         if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
             return output;
         }
-        uring.submit().unwrap();
-        if uring.reap() == 0 {
-            uring.submit_and_wait(Some(Duration::from_secs(20)));
-            assert!(uring.reap() > 0, "no completion came, {} in flight", uring.in_flight());
+        io.submit().unwrap();
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while io.reap() == 0 {
+            assert!(Instant::now() < deadline, "no completion came, {} in flight", io.in_flight());
+            io.submit_and_wait(Some(Duration::from_secs(20)));
         }
     }
 }
@@ -53,28 +54,28 @@ fn watched(len: usize) -> (SpanMut, std::rc::Weak<Vec<u8>>) {
 
 #[test]
 fn reads_and_writes_a_file() {
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     let file = Rc::new(tempfile::tempfile().unwrap());
     let text = Span::from(b"hello, ring".to_vec());
-    assert_eq!(block_on(&uring, uring.write_at(&file, &text, 5)).unwrap(), 11);
-    block_on(&uring, uring.fsync(&file)).unwrap();
-    let (count, into) = block_on(&uring, uring.read_at(&file, SpanMut::from(vec![9u8; 6]), 12));
+    assert_eq!(block_on(&io, io.write_at(&file, &text, 5)).unwrap(), 11);
+    block_on(&io, io.fsync(&file)).unwrap();
+    let (count, into) = block_on(&io, io.read_at(&file, SpanMut::from(vec![9u8; 6]), 12));
     assert_eq!(
         (count.unwrap(), into.bytes()),
         (4, &b"ring\x09\x09"[..]),
         "a read at the end is short and changes no further bytes"
     );
-    let (count, _) = block_on(&uring, uring.read_at(&file, SpanMut::from(vec![0u8; 6]), 1 << 30));
+    let (count, _) = block_on(&io, io.read_at(&file, SpanMut::from(vec![0u8; 6]), 1 << 30));
     assert_eq!(count.unwrap(), 0);
-    assert_eq!(uring.in_flight(), 0);
+    assert_eq!(io.in_flight(), 0);
 }
 
 #[test]
 fn errors_come_back_with_the_destination() {
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     let folder = Rc::new(std::fs::File::open("/").unwrap());
     let (into, weak) = watched(64);
-    let (result, into) = block_on(&uring, uring.read_at(&folder, into, 0));
+    let (result, into) = block_on(&io, io.read_at(&folder, into, 0));
     assert_eq!(result.unwrap_err().raw_os_error(), Some(libc::EISDIR));
     assert!(weak.upgrade().is_some());
     drop(into);
@@ -83,41 +84,48 @@ fn errors_come_back_with_the_destination() {
 
 #[test]
 fn dropped_future_keeps_its_memory_until_the_completion() {
-    let uring = Uring::new(8).unwrap();
-    let (near, mut far) = UnixStream::pair().unwrap();
-    let near = Rc::new(near);
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
+    let file = Rc::new(tempfile::tempfile().unwrap());
     let (into, weak) = watched(4096);
-    let mut read = uring.read_at(&near, into, 0);
+    let mut read = io.read_at(&file, into, 0);
     poll_pending(&mut read);
-    uring.submit().unwrap();
+    io.submit().unwrap();
     drop(read);
     assert!(weak.upgrade().is_some(), "the kernel may still write it");
-    assert_eq!(uring.in_flight(), 1, "an orphan");
-    far.write_all(b"late").unwrap();
-    assert!(uring.drain(Duration::from_secs(20)));
+    assert_eq!(io.in_flight(), 1, "an orphan");
+    assert!(io.drain(Duration::from_secs(20)));
     assert!(weak.upgrade().is_none(), "the completion frees the orphan's memory");
-    assert_eq!(Rc::strong_count(&near), 1, "and its descriptor");
+    assert_eq!(Rc::strong_count(&file), 1, "and its descriptor");
 }
 
 #[test]
-fn dropping_a_read_of_a_stream_cancels_it() {
-    let uring = Uring::new(8).unwrap();
-    let (near, _far) = UnixStream::pair().unwrap();
-    let (into, weak) = watched(64);
-    drop(uring.read_at(Rc::new(near), into, 0));
-    assert!(uring.drain(Duration::from_secs(20)), "the peer never sends, so only the cancellation can end it");
-    assert!(weak.upgrade().is_none());
+fn polls_of_one_socket_end_or_are_cancelled_one_by_one() {
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
+    // The second socket gets the number of the first.
+    for _ in 0..2 {
+        let (near, mut far) = UnixStream::pair().unwrap();
+        let near = Rc::new(near);
+        let [dropped, mut readable, writable] =
+            [libc::POLLIN, libc::POLLIN, libc::POLLOUT].map(|it| io.poll_add(&near, it as u32));
+        assert_eq!(block_on(&io, writable).unwrap(), libc::POLLOUT as u32);
+        drop(dropped);
+        assert!(io.drain(Duration::from_secs(20)), "the peer has not sent, so only the cancellation can end it");
+        poll_pending(&mut readable);
+        far.write_all(b"x").unwrap();
+        assert_ne!(block_on(&io, readable).unwrap() & libc::POLLIN as u32, 0);
+        assert_eq!(Rc::strong_count(&near), 1);
+    }
 }
 
 #[test]
 fn queued_operation_keeps_its_descriptor_open() {
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     let file = tempfile::tempfile().unwrap();
     let mut second = file.try_clone().unwrap();
-    let op = uring.write_at(Rc::new(file), &Span::from(b"kept".to_vec()), 0);
+    let op = io.write_at(Rc::new(file), &Span::from(b"kept".to_vec()), 0);
     // The operation now has the only reference to the file. Its number must not become free for another file.
     let _other = tempfile::tempfile().unwrap();
-    assert_eq!(block_on(&uring, op).unwrap(), 4);
+    assert_eq!(block_on(&io, op).unwrap(), 4);
     let mut text = String::new();
     second.read_to_string(&mut text).unwrap();
     assert_eq!(text, "kept");
@@ -125,87 +133,83 @@ fn queued_operation_keeps_its_descriptor_open() {
 
 #[test]
 fn one_submit_sends_all_queued_operations() {
-    let uring = Uring::new(64).unwrap();
+    let io = IoQueue::new(64, IoEngine::of_environment()).unwrap();
     let file = Rc::new(tempfile::tempfile().unwrap());
-    let before = uring.enters();
-    let writes: Vec<_> = (0..32u64).map(|i| uring.write_at(&file, &Span::from(vec![i as u8; 8]), i * 8)).collect();
-    assert_eq!(uring.enters(), before, "queueing makes no system call");
-    assert_eq!(uring.submit().unwrap(), 32);
-    assert_eq!(uring.enters(), before + 1);
-    for result in block_on(&uring, join_all(writes)) {
+    let writes: Vec<_> = (0..32u64).map(|i| io.write_at(&file, &Span::from(vec![i as u8; 8]), i * 8)).collect();
+    assert_eq!(file.metadata().unwrap().len(), 0, "queueing starts nothing");
+    assert_eq!(io.submit().unwrap(), 32);
+    for result in block_on(&io, join_all(writes)) {
         assert_eq!(result.unwrap(), 8);
     }
 }
 
 #[test]
 fn more_operations_than_entries() {
-    let uring = Uring::new(2).unwrap();
+    let io = IoQueue::new(2, IoEngine::of_environment()).unwrap();
     let file = Rc::new(tempfile::tempfile().unwrap());
     let count = 3_000u64;
-    let ops: Vec<_> = (0..count).map(|i| uring.write_at(&file, &Span::from(i.to_le_bytes().to_vec()), i * 8)).collect();
-    for result in block_on(&uring, join_all(ops)) {
+    let ops: Vec<_> = (0..count).map(|i| io.write_at(&file, &Span::from(i.to_le_bytes().to_vec()), i * 8)).collect();
+    for result in block_on(&io, join_all(ops)) {
         assert_eq!(result.unwrap(), 8);
     }
-    let reads = (0..count).map(|i| uring.read_at(&file, SpanMut::from(vec![0u8; 8]), i * 8));
-    for (i, (result, into)) in block_on(&uring, join_all(reads)).into_iter().enumerate() {
+    let reads = (0..count).map(|i| io.read_at(&file, SpanMut::from(vec![0u8; 8]), i * 8));
+    for (i, (result, into)) in block_on(&io, join_all(reads)).into_iter().enumerate() {
         assert_eq!(result.unwrap(), 8);
         assert_eq!(into.bytes(), (i as u64).to_le_bytes());
     }
-    assert_eq!(uring.in_flight(), 0);
+    assert_eq!(io.in_flight(), 0);
 }
 
 #[test]
 fn operation_past_the_limit_is_refused_and_releases_memory() {
-    let uring = Uring::new(256).unwrap();
+    let io = IoQueue::new(256, IoEngine::of_environment()).unwrap();
     let (near, far) = UnixStream::pair().unwrap();
     let near = Rc::new(near);
-    let polls: Vec<_> = (0..slots::OPS_IN_FLIGHT_MAX).map(|_| uring.poll_add(&near, libc::POLLIN as u32)).collect();
-    assert_eq!(uring.in_flight(), slots::OPS_IN_FLIGHT_MAX);
+    let polls: Vec<_> = (0..slots::OPS_IN_FLIGHT_MAX).map(|_| io.poll_add(&near, libc::POLLIN as u32)).collect();
+    assert_eq!(io.in_flight(), slots::OPS_IN_FLIGHT_MAX);
     let (into, weak) = watched(8);
-    let (result, into) = block_on(&uring, uring.read_at(&near, into, 0));
+    let (result, into) = block_on(&io, io.read_at(&near, into, 0));
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
     drop(into);
     assert!(weak.upgrade().is_none());
     // Far more completions at once than the completion queue has entries: none may be lost.
     drop(far);
-    for result in block_on(&uring, join_all(polls)) {
+    for result in block_on(&io, join_all(polls)) {
         assert_ne!(result.unwrap() & libc::POLLIN as u32, 0);
     }
 }
 
 #[test]
 fn detached_result_reaches_its_callback() {
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     let file = tempfile::tempfile().unwrap();
     let second = file.try_clone().unwrap();
     let seen = Rc::new(Cell::new(None));
     let done_flag = Rc::clone(&seen);
     let done = move |result: io::Result<u32>| done_flag.set(Some(result.unwrap()));
-    uring.fallocate_then(Rc::new(file).into(), FallocateFlags::empty(), 0..8192, None, done).unwrap();
-    assert!(uring.drain(Duration::from_secs(20)));
+    io.fallocate_then(Rc::new(file).into(), FallocateFlags::empty(), 0..8192, None, done).unwrap();
+    assert!(io.drain(Duration::from_secs(20)));
     assert_eq!(seen.get(), Some(0));
     assert_eq!(second.metadata().unwrap().len(), 8192);
 }
 
 #[test]
-fn dropped_uring_cancels_waiting_operations() {
-    let uring = Uring::new(8).unwrap();
-    let handle = uring.handle();
+fn dropped_queue_cancels_waiting_operations() {
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
+    let handle = io.handle();
     let (near, _far) = UnixStream::pair().unwrap();
-    let (into, weak) = watched(64);
-    let read = uring.read_at(Rc::new(near), into, 0);
-    drop(uring);
-    let (result, into) = block_on(&handle, read);
-    assert_eq!(result.unwrap_err().raw_os_error(), Some(libc::ECANCELED));
-    drop(into);
-    assert!(weak.upgrade().is_none(), "cancelled in time, so nothing was leaked");
+    let near = Rc::new(near);
+    let poll = io.poll_add(&near, libc::POLLIN as u32);
+    drop(io);
+    assert_eq!(block_on(&handle, poll).unwrap_err().raw_os_error(), Some(libc::ECANCELED));
+    assert_eq!(Rc::strong_count(&near), 1, "cancelled in time, so nothing was leaked");
     let refused = block_on(&handle, handle.fsync(Rc::new(tempfile::tempfile().unwrap())));
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
 }
 
 #[test]
 fn callback_may_queue_another_operation() {
-    struct Again(UringHandle, Rc<Cell<bool>>);
+    struct Again(IoHandle, Rc<Cell<bool>>);
     impl Drop for Again {
         fn drop(&mut self) {
             let done_flag = Rc::clone(&self.1);
@@ -214,12 +218,12 @@ fn callback_may_queue_another_operation() {
             self.0.fallocate_then(Rc::new(file).into(), mode, 0..4096, None, move |_| done_flag.set(true)).unwrap();
         }
     }
-    let uring = Uring::new(2).unwrap();
+    let io = IoQueue::new(2, IoEngine::of_environment()).unwrap();
     let done_flag = Rc::new(Cell::new(false));
-    let again: Owner = Rc::new(Again(uring.handle(), Rc::clone(&done_flag)));
+    let again: Owner = Rc::new(Again(io.handle(), Rc::clone(&done_flag)));
     let file = Rc::new(tempfile::tempfile().unwrap());
-    uring.fallocate_then(file.into(), FallocateFlags::empty(), 0..4096, Some(again), |_| ()).unwrap();
-    assert!(uring.drain(Duration::from_secs(20)));
+    io.fallocate_then(file.into(), FallocateFlags::empty(), 0..4096, Some(again), |_| ()).unwrap();
+    assert!(io.drain(Duration::from_secs(20)));
     assert!(done_flag.get(), "a guard may queue an operation when it is dropped");
 }
 
@@ -227,16 +231,16 @@ fn callback_may_queue_another_operation() {
 /// end.
 #[test]
 fn drain_does_not_wait_for_peers() {
-    let uring = Uring::new(8).unwrap();
+    let io = IoQueue::new(8, IoEngine::of_environment()).unwrap();
     let (near, _far) = UnixStream::pair().unwrap();
-    let mut poll = uring.poll_add(Rc::new(near), libc::POLLIN as u32);
+    let mut poll = io.poll_add(Rc::new(near), libc::POLLIN as u32);
     poll_pending(&mut poll);
     let file = Rc::new(tempfile::tempfile().unwrap());
-    let write = uring.write_at(&file, &Span::from(vec![7; 4096]), 0);
-    assert!(uring.drain(Duration::from_secs(20)));
-    assert_eq!(block_on(&uring, write).unwrap(), 4096, "operations without a peer have completed");
-    assert_eq!(uring.in_flight(), 1, "the poll still waits for its peer");
-    drop(uring);
+    let write = io.write_at(&file, &Span::from(vec![7; 4096]), 0);
+    assert!(io.drain(Duration::from_secs(20)));
+    assert_eq!(block_on(&io, write).unwrap(), 4096, "operations without a peer have completed");
+    assert_eq!(io.in_flight(), 1, "the poll still waits for its peer");
+    drop(io);
     assert_eq!(poll.now_or_never().unwrap().unwrap_err().raw_os_error(), Some(libc::ECANCELED));
 }
 
@@ -259,7 +263,7 @@ fn seccomp_profile_is_named_as_the_cause() {
                 + libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program)
         };
         assert_eq!(installed, 0, "{}", io::Error::last_os_error());
-        check_allowed().unwrap_err().to_string()
+        IoEngine::check_io_uring().unwrap_err().to_string()
     };
     let said = std::thread::spawn(forbidden).join().unwrap();
     assert!(said.contains("seccomp") && !said.contains("ulimit"), "{said}");

@@ -1,7 +1,7 @@
 //! The futures of operations. Dropping one never frees memory that the kernel still uses: its slot keeps the memory, as
 //! an orphan.
 
-use super::UringHandle;
+use super::IoHandle;
 use super::span::SpanMut;
 use core::future::Future;
 use core::pin::Pin;
@@ -25,14 +25,14 @@ pub struct Op {
 }
 
 enum State {
-    InFlight { uring: UringHandle, slot: u32 },
+    InFlight { io: IoHandle, slot: u32 },
     Refused(io::Error),
     Taken,
 }
 
 impl Op {
-    pub(super) fn in_flight(uring: UringHandle, slot: u32, on_drop: OnDrop) -> Self {
-        Self { state: State::InFlight { uring, slot }, on_drop }
+    pub(super) fn in_flight(io: IoHandle, slot: u32, on_drop: OnDrop) -> Self {
+        Self { state: State::InFlight { io, slot }, on_drop }
     }
 
     pub(super) fn refused(error: io::Error) -> Self {
@@ -44,8 +44,8 @@ impl Future for Op {
     type Output = io::Result<u32>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let State::InFlight { uring, slot } = &self.state {
-            let Some(result) = uring.poll_op(*slot, cx.waker()) else { return Poll::Pending };
+        if let State::InFlight { io, slot } = &self.state {
+            let Some(result) = io.poll_op(*slot, cx.waker()) else { return Poll::Pending };
             self.state = State::Taken;
             return Poll::Ready(result_of(result));
         }
@@ -58,8 +58,8 @@ impl Future for Op {
 
 impl Drop for Op {
     fn drop(&mut self) {
-        if let State::InFlight { uring, slot } = &self.state {
-            uring.orphan_op(*slot, self.on_drop);
+        if let State::InFlight { io, slot } = &self.state {
+            io.orphan_op(*slot, self.on_drop);
         }
     }
 }

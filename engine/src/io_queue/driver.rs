@@ -1,0 +1,96 @@
+//! The interface between a queue and the kernel.
+
+#![allow(unsafe_code)]
+
+use super::uring::Uring;
+use std::io;
+use std::os::fd::RawFd;
+use std::time::Duration;
+
+/// How the shards of a worker talk to the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IoEngine {
+    /// One system call for all operations of a turn.
+    IoUring,
+    /// epoll for sockets, and threads for disks and memory. It needs no locked memory, and every seccomp profile allows it.
+    Epoll,
+}
+
+impl IoEngine {
+    /// Checks that this process may have an io_uring.
+    ///
+    /// # Errors
+    /// The error of the kernel, with its cause.
+    pub fn check_io_uring() -> io::Result<()> {
+        // Closing an io_uring interrupts the next system call of the thread that has opened it.
+        let checked = std::thread::spawn(|| Uring::new(1).map(drop)).join();
+        checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// For tests, which run on both: the engine that `CITIUS_IO_ENGINE` names, or else io_uring.
+    pub fn of_environment() -> Self {
+        std::env::var("CITIUS_IO_ENGINE").ok().and_then(|name| name.parse().ok()).unwrap_or(Self::IoUring)
+    }
+}
+
+impl std::str::FromStr for IoEngine {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        match name {
+            "io_uring" | "io-uring" => Ok(Self::IoUring),
+            "epoll" => Ok(Self::Epoll),
+            _ => Err("expected io_uring or epoll"),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Request {
+    Poll { fd: RawFd, events: u32 },
+    Call(Call),
+}
+
+/// A system call that may block, but waits for no peer.
+#[derive(Clone, Copy)]
+pub(super) enum Call {
+    Read { fd: RawFd, into: *mut u8, len: u32, offset: u64 },
+    Write { fd: RawFd, from: *const u8, len: u32, offset: u64 },
+    Fsync(RawFd),
+    Fallocate { fd: RawFd, mode: i32, offset: u64, len: u64 },
+    Madvise { start: *const u8, len: usize, advice: i32 },
+    Close(RawFd),
+}
+
+// SAFETY: the pointers are only passed to the kernel, under the contract of `Driver::push`.
+unsafe impl Send for Call {}
+
+/// A slot, and the result of its request: a negative errno for an error.
+pub(super) type Completion = (u32, i32);
+
+/// Invariant: each request that was pushed completes exactly once, in any order.
+pub(super) trait Driver {
+    /// Queues a request.
+    ///
+    /// # Safety
+    /// Its memory and its descriptor must stay valid, and its destination unused, until its completion is taken: for ever if the driver is
+    /// dropped before that.
+    unsafe fn push(&mut self, slot: u32, request: Request) -> io::Result<()>;
+
+    /// Lets a request complete with `ECANCELED`, unless it is about to complete anyway.
+    fn cancel(&mut self, slot: u32);
+
+    /// The same for all that are submitted.
+    fn cancel_all(&mut self);
+
+    /// Returns the number of requests.
+    fn submit(&mut self) -> io::Result<usize>;
+
+    /// Returns at once if a completion is waiting to be taken.
+    fn submit_and_wait(&mut self, timeout: Option<Duration>);
+
+    /// Makes completions available that have arrived outside these two calls.
+    fn collect(&mut self) {}
+
+    fn next_completion(&mut self) -> Option<Completion>;
+}

@@ -1,0 +1,266 @@
+//! The driver for containers that forbid io_uring: epoll waits for sockets, and threads make the calls that block.
+//!
+//! Invariant: a descriptor is armed only while a request waits for it, and so keeps it open. A number that is used again therefore gets no
+//! event of its former file.
+//!
+//! Budget: an `epoll_ctl` for each wait of a socket, and an `epoll_wait` for each turn of the shard. A call costs two wake-ups.
+
+#![allow(unsafe_code)]
+
+use super::driver::{Call, Completion, Driver, Request};
+use crate::executor::{clear_eventfd, new_eventfd, signal_eventfd};
+use hashbrown::HashMap;
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::io::Errno;
+use rustix::thread::{sched_getaffinity, sched_setaffinity};
+use std::collections::VecDeque;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Runtime};
+
+/// Threads of a shard. They start when they are needed, and end when they are idle.
+const DISK_THREADS_MAX: usize = 32;
+/// Memory has threads of its own, so that a disk that hangs does not stop it.
+const MEMORY_THREADS_MAX: usize = 4;
+const EVENTS_MAX: usize = 256;
+/// Stands in the place of a descriptor, in the event that says that threads have results.
+const RESULTS_EVENT: u64 = u64::MAX;
+
+pub(super) struct Epoll {
+    epoll: OwnedFd,
+    queued: VecDeque<(u32, Request)>,
+    queued_max: usize,
+    /// An entry stays when nobody waits, so that waiting allocates nothing.
+    watches: HashMap<RawFd, Watch>,
+    /// The descriptor for which each slot waits.
+    polled: HashMap<u32, RawFd>,
+    disk_threads: Threads,
+    memory_threads: Threads,
+    results: Arc<Results>,
+    completions: VecDeque<Completion>,
+}
+
+#[derive(Default)]
+struct Watch {
+    /// Slots with their events. A socket has one for receiving and one for sending.
+    waiting: Vec<(u32, u32)>,
+    armed: u32,
+}
+
+/// The eventfd is signalled when the list gets its first entry.
+struct Results {
+    list: Mutex<Vec<Completion>>,
+    eventfd: OwnedFd,
+}
+
+/// Only the pool of blocking threads of this runtime is used.
+struct Threads(Option<Runtime>);
+
+impl Epoll {
+    pub(super) fn new(entries: u32) -> io::Result<Self> {
+        let (epoll, eventfd) = (epoll::create(CreateFlags::CLOEXEC)?, new_eventfd()?);
+        epoll::add(&epoll, &eventfd, EventData::new_u64(RESULTS_EVENT), EventFlags::IN)?;
+        Ok(Self {
+            epoll,
+            queued: VecDeque::new(),
+            queued_max: entries as usize,
+            watches: HashMap::new(),
+            polled: HashMap::new(),
+            disk_threads: Threads::new("citius-disk-io", DISK_THREADS_MAX)?,
+            memory_threads: Threads::new("citius-pages", MEMORY_THREADS_MAX)?,
+            results: Arc::new(Results { list: Mutex::default(), eventfd }),
+            completions: VecDeque::new(),
+        })
+    }
+
+    fn start_queued(&mut self) {
+        while let Some((slot, request)) = self.queued.pop_front() {
+            match request {
+                Request::Poll { fd, events } => {
+                    let watch = self.watches.entry(fd).or_default();
+                    watch.waiting.push((slot, events));
+                    self.polled.insert(slot, fd);
+                    if events & !watch.armed != 0 {
+                        self.arm(fd);
+                    }
+                }
+                Request::Call(call) => {
+                    let is_for_disk = matches!(call, Call::Read { .. } | Call::Write { .. } | Call::Fsync(_));
+                    let (threads, results) = (
+                        if is_for_disk { &self.disk_threads } else { &self.memory_threads },
+                        Arc::clone(&self.results),
+                    );
+                    // SAFETY: the caller of `push` keeps memory and descriptor until it has taken this result.
+                    threads.run(move || results.add((slot, unsafe { execute(call) })));
+                }
+            }
+        }
+    }
+
+    /// Asks for the next event that any request waits for. If the kernel refuses, they all fail.
+    fn arm(&mut self, raw: RawFd) {
+        let watch = self.watches.entry(raw).or_default();
+        let wanted = watch.waiting.iter().fold(0, |all, (_, events)| all | events);
+        if std::mem::replace(&mut watch.armed, wanted) == wanted {
+            return;
+        }
+        // SAFETY: a request for it is waiting, or has just been cancelled, and its completion has not been taken.
+        let fd = unsafe { BorrowedFd::borrow_raw(raw) };
+        // poll(2) and epoll have the same bits.
+        let (data, flags) =
+            (EventData::new_u64(raw as u64), EventFlags::from_bits_retain(wanted) | EventFlags::ONESHOT);
+        let armed = match wanted {
+            0 => epoll::delete(&self.epoll, fd),
+            _ => match epoll::modify(&self.epoll, fd, data, flags) {
+                Err(Errno::NOENT) => epoll::add(&self.epoll, fd, data, flags),
+                modified => modified,
+            },
+        };
+        if let Err(errno) = armed {
+            watch.armed = 0;
+            self.complete_polls(raw, |_, _| Some(-errno.raw_os_error()));
+        }
+    }
+
+    /// Completes the requests for a descriptor for whose slot and events there is a result. The others go on waiting.
+    fn complete_polls(&mut self, fd: RawFd, result_of: impl Fn(u32, u32) -> Option<i32>) {
+        self.watches.entry(fd).or_default().waiting.retain(|&(slot, events)| {
+            let Some(result) = result_of(slot, events) else { return true };
+            self.polled.remove(&slot);
+            self.completions.push_back((slot, result));
+            false
+        });
+        self.arm(fd);
+    }
+
+    fn wait(&mut self, timeout: Option<Duration>) {
+        let (mut events, timeout) =
+            ([MaybeUninit::uninit(); EVENTS_MAX], timeout.and_then(|time| time.try_into().ok()));
+        // Only a signal makes it fail.
+        let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, timeout.as_ref()) else { return };
+        for &mut epoll::Event { flags, data, .. } in events {
+            if data.u64() == RESULTS_EVENT {
+                clear_eventfd(&self.results.eventfd);
+                self.completions.extend(self.results.list.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
+                continue;
+            }
+            let (fd, always) = (data.u64() as RawFd, (EventFlags::ERR | EventFlags::HUP).bits());
+            self.watches.entry(fd).or_default().armed = 0;
+            self.complete_polls(fd, |_, events| {
+                Some((flags.bits() & (events | always)) as i32).filter(|bits| *bits != 0)
+            });
+        }
+    }
+}
+
+impl Driver for Epoll {
+    unsafe fn push(&mut self, slot: u32, request: Request) -> io::Result<()> {
+        if self.queued.len() >= self.queued_max {
+            self.start_queued();
+        }
+        self.queued.push_back((slot, request));
+        Ok(())
+    }
+
+    fn cancel(&mut self, slot: u32) {
+        self.start_queued();
+        if let Some(&fd) = self.polled.get(&slot) {
+            self.complete_polls(fd, |waiting, _| (waiting == slot).then_some(-libc::ECANCELED));
+        }
+    }
+
+    fn cancel_all(&mut self) {
+        for fd in std::mem::take(&mut self.polled).into_values() {
+            self.complete_polls(fd, |_, _| Some(-libc::ECANCELED));
+        }
+    }
+
+    fn submit(&mut self) -> io::Result<usize> {
+        let count = self.queued.len();
+        self.start_queued();
+        self.wait(Some(Duration::ZERO));
+        Ok(count)
+    }
+
+    fn submit_and_wait(&mut self, timeout: Option<Duration>) {
+        self.start_queued();
+        let (deadline, mut time_left) = (timeout.map(|time| Instant::now() + time), timeout);
+        while self.completions.is_empty() && time_left != Some(Duration::ZERO) {
+            self.wait(time_left);
+            time_left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
+        }
+    }
+
+    fn next_completion(&mut self) -> Option<Completion> {
+        self.completions.pop_front()
+    }
+}
+
+impl Results {
+    fn add(&self, completion: Completion) {
+        let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+        list.push(completion);
+        if list.len() == 1 {
+            drop(list);
+            signal_eventfd(&self.eventfd);
+        }
+    }
+}
+
+impl Threads {
+    fn new(name: &str, count_max: usize) -> io::Result<Self> {
+        // A new thread would stay on the core of its shard. It works there too, if this fails.
+        let unpin =
+            || _ = sched_getaffinity(Some(rustix::process::getpid())).and_then(|cores| sched_setaffinity(None, &cores));
+        Ok(Self(Some(
+            Builder::new_current_thread()
+                .max_blocking_threads(count_max)
+                .thread_name(name)
+                .on_thread_start(unpin)
+                .build()?,
+        )))
+    }
+
+    fn run(&self, work: impl FnOnce() + Send + 'static) {
+        drop(self.0.as_ref().map(|runtime| runtime.spawn_blocking(work)));
+    }
+}
+
+impl Drop for Threads {
+    /// A thread may hang in a disk.
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Returns what io_uring would.
+///
+/// # Safety
+/// As [`Driver::push`].
+unsafe fn execute(call: Call) -> i32 {
+    loop {
+        // SAFETY: the caller keeps the memory and the descriptor.
+        let result = unsafe {
+            match call {
+                Call::Read { fd, into, len, offset } => {
+                    libc::pread(fd, into.cast(), len as usize, offset as i64) as i32
+                }
+                Call::Write { fd, from, len, offset } => {
+                    libc::pwrite(fd, from.cast(), len as usize, offset as i64) as i32
+                }
+                Call::Fsync(fd) => libc::fsync(fd),
+                Call::Fallocate { fd, mode, offset, len } => libc::fallocate(fd, mode, offset as i64, len as i64),
+                Call::Madvise { start, len, advice } => libc::madvise(start.cast_mut().cast(), len, advice),
+                Call::Close(fd) => libc::close(fd),
+            }
+        };
+        match io::Error::last_os_error().raw_os_error().filter(|_| result < 0) {
+            // An interrupted close has closed its descriptor.
+            Some(libc::EINTR) if !matches!(call, Call::Close(_)) => {}
+            errno => return errno.map_or(result, |errno| -errno),
+        }
+    }
+}
