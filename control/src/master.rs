@@ -92,6 +92,8 @@ pub struct MasterConfig {
     pub advertise: Option<String>,
     /// Masters of a cluster to join, with commas between them. Without any, an empty home founds a new cluster.
     pub join: Option<String>,
+    /// Whether an empty home founds a new cluster in spite of `join`, if none of the other masters there answers.
+    pub is_founder: bool,
     /// The token that clients and workers must present.
     pub token: Token,
     /// The certificates of RPC and HTTP, and the connections that must have TLS.
@@ -147,6 +149,7 @@ impl MasterConfig {
             http_listen: any_port,
             advertise: None,
             join: None,
+            is_founder: false,
             tls: citius_tls::Acceptor::new(&token, []),
             token,
             root: None,
@@ -386,6 +389,10 @@ async fn inherited_home_root(config: &MasterConfig, raft_dir: &Path) -> Result<O
     let Some(masters) = config.join.as_ref().filter(|_| recorded.is_none() && !raft_dir.join("log").exists()) else {
         return Ok(recorded);
     };
+    let others = masters.split(',').filter(|address| Some(*address) != config.advertise.as_deref()).collect();
+    if config.is_founder && !join::any_answers(others, &config.token).await {
+        return Ok(None);
+    }
     let uri = join::home_root_of(masters, &config.token).await.map_err(Error::Join)?.unwrap_or_default();
     if !uri.is_empty() {
         tracing::warn!(
@@ -425,7 +432,7 @@ async fn open_member(
     let listen_file = raft_dir.join(home::LISTEN_FILE);
     let member = Member::new(raft, service_config(config, home_root), addresses, listen_file, config.token.clone());
     let Some(service) = member.new_service() else { return Ok((member, None)) };
-    let founded = if config.join.is_some() && !is_joining && member.is_alone() {
+    let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
         Err(Error::Join(Failure::new(Status::InvalidArgument, message)))
     } else {

@@ -8,5 +8,5 @@ COPY citius /usr/bin/citius
 USER 7700:7700
 # The home is below the volume, whose root may belong to another user. A keeper would end with its container.
 ENV CITIUS_HOME=/var/lib/citius/home CITIUS_KEEP_MEMORY=0
-EXPOSE 7700 7701 7702
+EXPOSE 7700 7701 7702 7703
 ENTRYPOINT ["citius"]

@@ -22,6 +22,13 @@ pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<
     Ok(list(&mut KnownMasters::new(masters), token).await?.1)
 }
 
+/// Whether one of these masters belongs to a cluster. One that waits to join does not answer yet.
+pub(crate) async fn any_answers(masters: Vec<&str>, token: &Token) -> bool {
+    let asked: Vec<_> = masters.into_iter().map(|address| transport::connect(address, token, Target::Master)).collect();
+    let is_silence = |failure: &Failure| matches!(failure.status, Status::Unavailable | Status::TimedOut);
+    !futures::future::join_all(asked).await.iter().all(|answer| answer.as_ref().is_err_and(is_silence))
+}
+
 async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo>, Option<String>), Failure> {
     let outcome = ask_leader(known, token, Operation::Masters(Box::new(MastersOperation::List))).await?;
     let Outcome::Masters(outcome) = outcome else { return Err(unexpected_reply()) };

@@ -125,6 +125,10 @@ pub(crate) fn run_master(
             return Err(CliError::usage("--join needs --token-file with the file token from the home of a master"));
         }
     }
+    let is_listed = |address: &String| args.join.iter().flat_map(|all| all.split(',')).any(|it| it == address);
+    if args.founder.as_ref().is_some_and(|founder| !is_listed(founder) || args.advertise.is_none()) {
+        return Err(CliError::usage("--founder needs --advertise, and must be one of the addresses of --join"));
+    }
     let token = master_token(global, &home)?;
     home.write_client_token(&token)?;
     let tls = Tls::prepare(&args.tls, &token)?;
@@ -133,6 +137,7 @@ pub(crate) fn run_master(
     run_on(&all, async {
         let mut config = MasterConfig::new(home.state(), token.clone()).without_worker();
         (config.join, config.advertise) = (args.join.clone(), args.advertise.clone());
+        config.is_founder = args.founder.is_some() && args.founder == args.advertise;
         let master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
         let endpoint = master.rpc_address().to_string();
         let client = if master.ready() {

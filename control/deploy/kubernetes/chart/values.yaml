@@ -17,6 +17,8 @@ volumes: []
 volumeMounts: []
 
 master:
+  # Each needs a node of its own. Before you lower it, remove the last ones with `citius masters rm`.
+  replicas: 3
   # Further options of `citius master`.
   args: []
   # The volume with the log.

@@ -67,9 +67,11 @@ def test_install_creates_the_pods_and_an_upgrade_keeps_the_token(control_plane, 
     (tmp_path / "citius.yaml").write_text(values)
     (tmp_path / "control").symlink_to(PROJECT / "control")
     run("bash", "-ec", install)
-    pods = ["pod/citius-master-0", "pod/citius-worker-0", "pod/citius-worker-1", "pod/citius-worker-2"]
+    pods = [f"pod/citius-{role}-{ordinal}" for role in ["master", "worker"] for ordinal in range(3)]
     wait_until(lambda: get("pods", "--output", "name").split() == pods)
-    assert get(pods[1], "--output", "jsonpath={.status.qosClass}") == "Guaranteed"
+    assert get(pods[3], "--output", "jsonpath={.status.qosClass}") == "Guaranteed"
+    assert get("service", "citius-s3", "--output", "jsonpath={.spec.trafficDistribution}") == "PreferSameNode"
+    assert get("poddisruptionbudgets", "--output", "jsonpath={.items[*].spec.maxUnavailable}") == "1 1"
     before = token()
     assert len(bytes.fromhex(before)) == 32
     run("bash", "-ec", install)

@@ -29,13 +29,19 @@ def image(tmp_path_factory):
 
 
 class Release:
-    def __init__(self, worker, master_host, shared, folder):
+    def __init__(self, worker, master_hosts, shared, folder):
         volumes = [{"name": "shared", "hostPath": {"path": str(shared)}}]
         mounts = [{"name": "shared", "mountPath": "/shared"}]
         self.objects = render({"volumes": volumes, "volumeMounts": mounts, "worker": worker})
-        self.master_host, self.folder = master_host, folder
+        self.master_hosts, self.folder = master_hosts, folder
         token = base64.b64decode(self.objects["Secret", "citius-token"]["data"]["token"]).decode()
-        self.client = Client(master_host.address, token, folder)
+        service = self.objects["StatefulSet", "citius-master"]["spec"]["serviceName"]
+        self.masters = [f"citius-master-{ordinal}.{service}.default.svc" for ordinal in range(len(master_hosts))]
+        # In the place of the cluster's DNS. Podman copies this file into containers.
+        lines = [f"{host.address} {name}\n" for host, name in zip(master_hosts, self.masters)]
+        (folder / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+        run("mount", "--bind", folder / "hosts", "/etc/hosts")
+        self.client = Client(self.masters[1], token, folder)
 
     def volume(self, pod, pod_name, name):
         """Prepares a volume as the kubelet does: it belongs to root, and to the pod's group."""
@@ -54,49 +60,71 @@ class Release:
         (container,) = pod["containers"]
         security = pod["securityContext"] | container["securityContext"]
         assert security["seccompProfile"] == {"type": "RuntimeDefault"}
-        service = self.objects["StatefulSet", "citius-master"]["spec"]["serviceName"]
         return [
             *PODMAN,
             *["run", "--rm", "--cgroups=disabled", "--ulimit=host", "--log-driver=none", "--read-only-tmpfs=false"],
             *[f"--name={name}", f"--hostname={name}", f"--network=ns:{host.namespace}"],
-            f"--add-host=citius-master-0.{service}:{self.master_host.address}",
             f"--user={security['runAsUser']}:{security['runAsGroup']}",
             f"--read-only={security['readOnlyRootFilesystem']}",
             f"--cap-drop={','.join(security['capabilities']['drop'])}",
             *([] if security["allowPrivilegeEscalation"] else ["--security-opt=no-new-privileges"]),
-            *[f"--env={variable['name']}={variable['value']}" for variable in container["env"]],
+            *[f"--env={variable['name']}={variable.get('value', name)}" for variable in container["env"]],
             *[f"--volume={self.volume(pod, name, mount['name'])}:{mount['mountPath']}" for mount in container["volumeMounts"]],
             container["image"],
-            *container["args"],
+            *[argument.replace("$(POD_NAME)", name) for argument in container["args"]],
         ]
 
-    def wait_for_probes(self, master):
+    def start_master(self, pods, ordinal):
+        return pods.enter_context(background(*self.command("master", ordinal, self.master_hosts[ordinal])))
+
+    def start_masters(self, pods):
+        masters = [self.start_master(pods, ordinal) for ordinal in range(len(self.masters))]
+        for master, host in zip(masters, self.master_hosts):
+            self.wait_for_probes(master, host)
+        return masters
+
+    def wait_for_probes(self, master, host):
         (container,) = pod_of(self.objects, "master")["containers"]
         ports = {port["name"]: port["containerPort"] for port in container["ports"]}
         for probe in "startupProbe", "livenessProbe", "readinessProbe":
             request = container[probe]["httpGet"]
-            url = f"http://{self.master_host.address}:{ports[request['port']]}{request['path']}"
+            url = f"http://{host.address}:{ports[request['port']]}{request['path']}"
             wait_until(lambda: run("curl", "--silent", "--output", os.devnull, "-w", "%{http_code}", url, status=None) == "200", master)
 
 
 def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, tmp_path):
-    release = Release({"args": ["--tier=ssd=/var/lib/citius/ssd:1GiB"]}, new_host(), shared, tmp_path)
+    release = Release({"args": ["--tier=ssd=/var/lib/citius/ssd:1GiB"]}, [new_host() for _ in range(3)], shared, tmp_path)
     identities = []
     for name in "first", "second":
         hosts = [new_host(), new_host()]
         with ExitStack() as pods:
-            master = pods.enter_context(background(*release.command("master", 0, release.master_host)))
+            masters = release.start_masters(pods)
             for ordinal, host in enumerate(hosts):
                 pods.enter_context(background(*release.command("worker", ordinal, host)))
-            release.wait_for_probes(master)
             wait_until(lambda: {worker["data"] for worker in release.client.workers()} == {f"{host.address}:7701" for host in hosts})
             release.client.check_round_trip(shared, name)
             identities.append({worker["id"] for worker in release.client.workers()})
             assert hosts[0].address in run(*PODMAN, "exec", "citius-master-0", "citius", "cluster")
+            (tmp_path / "ca.pem").write_text(release.client("tls", "ca"))
+            s3 = ["--cacert", tmp_path / "ca.pem", "--connect-to", f"::{hosts[0].address}:", "https://citius-s3.default.svc:7703"]
+            assert "AccessDenied" in run("curl", "--silent", *s3)
             link = run(*PODMAN, "exec", "citius-master-0", "citius", "--master", "127.0.0.1:7700", "ui")
             assert link.startswith("http://127.0.0.1:7702/")
-        assert master.returncode == 0
+        assert [master.returncode for master in masters] == [0] * 3
     assert identities[0] == identities[1]
+
+
+def test_the_first_master_founds_no_second_cluster_when_it_loses_its_volume(new_host, shared, tmp_path):
+    release = Release({}, [new_host() for _ in range(3)], shared, tmp_path)
+    with ExitStack() as pods:
+        first, *_ = release.start_masters(pods)
+        release.client("user", "add", "ada")
+        first.terminate()
+        first.wait()
+        shutil.rmtree(tmp_path / "citius-master-0/state")
+        release.client("masters", "rm", f"{release.masters[0]}:7700")
+        release.wait_for_probes(release.start_master(pods, 0), release.master_hosts[0])
+        assert "ada" in run(*PODMAN, "exec", "citius-master-0", "citius", "--master", "127.0.0.1:7700", "user", "ls")
 
 
 def test_local_serves_a_file_under_the_default_seccomp_profile(new_host, shared, tmp_path):

@@ -1,7 +1,13 @@
-{{/* What master and workers share. Except for the first, each takes a list: the chart's context, and the role. */}}
+{{/* What master and workers share. Except for the first two, each takes a list: the chart's context, and the role. */}}
 
 {{- define "citius.tokenSecret" -}}
 {{ .Values.tokenSecret | default (printf "%s-token" .Release.Name) }}
+{{- end }}
+
+{{- define "citius.masters" -}}
+{{- range $number := until (int .Values.master.replicas) }}
+{{- if $number }},{{ end }}{{ $.Release.Name }}-master-{{ $number }}.{{ $.Release.Name }}-master.{{ $.Release.Namespace }}.svc:7700
+{{- end }}
 {{- end }}
 
 {{- define "citius.labels" -}}
@@ -41,6 +47,13 @@ serviceAccountName: {{ quote . }}
 imagePullSecrets: {{ toJson $values.imagePullSecrets }}
 nodeSelector: {{ toJson $role.nodeSelector }}
 tolerations: {{ toJson $role.tolerations }}
+# Citius takes each pod for a host. Two votes, or the two copies of an async-through file, must not share a node.
+affinity:
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels: {{- include "citius.labels" . | nindent 12 }}
 securityContext:
   runAsNonRoot: true
   runAsUser: 7700
@@ -66,6 +79,9 @@ image: {{ required "set image to the one that you have built from the Dockerfile
 env:
   - name: CITIUS_TOKEN_FILE
     value: /etc/citius/token
+  - name: POD_NAME
+    valueFrom:
+      fieldRef: { fieldPath: metadata.name }
 envFrom: {{ toJson $values.envFrom }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:

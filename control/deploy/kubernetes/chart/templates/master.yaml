@@ -18,7 +18,7 @@ metadata:
   name: {{ .Release.Name }}-master
   labels: {{- include "citius.labels" $master | nindent 4 }}
 spec:
-  replicas: 1
+  replicas: {{ int .Values.master.replicas }}
   {{- include "citius.statefulSet" $master | nindent 2 }}
   template:
     metadata:
@@ -31,6 +31,9 @@ spec:
           args:
             - master
             - --listen=0.0.0.0:7700
+            - --advertise=$(POD_NAME).{{ .Release.Name }}-master.{{ .Release.Namespace }}.svc:7700
+            - --join={{ include "citius.masters" . }}
+            - --founder={{ include "citius.masters" . | splitList "," | first }}
             - --http-listen=0.0.0.0:7702
             - --http-host={{ .Release.Name }}-master
             - --http-host={{ .Release.Name }}-master.{{ .Release.Namespace }}.svc

@@ -30,8 +30,10 @@ spec:
           {{- include "citius.container" $worker | nindent 10 }}
           args:
             - worker
-            - --master={{ .Release.Name }}-master-0.{{ .Release.Name }}-master:7700
+            - --master={{ include "citius.masters" . }}
             - --data-listen=0.0.0.0:7701
+            - --s3-listen=0.0.0.0:7703
+            - --s3-domain={{ .Release.Name }}-s3.{{ .Release.Namespace }}.svc
             - --shards={{ int .Values.worker.shards }}
             - --memory={{ int .Values.worker.cacheMiB }}MiB
             {{- range .Values.worker.args }}
@@ -39,6 +41,7 @@ spec:
             {{- end }}
           ports:
             - { name: data, containerPort: 7701 }
+            - { name: s3, containerPort: 7703 }
           # Whole cores, with requests equal to limits: the kubelet's static CPU policy then gives the pod its own cores.
           resources:
             limits:
@@ -46,10 +49,3 @@ spec:
               memory: {{ add .Values.worker.cacheMiB .Values.worker.overheadMiB }}Mi
           readinessProbe:
             tcpSocket: { port: data }
-      # Citius takes each pod for a host. The two copies of an async-through file must not share a node.
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "citius.labels" $worker | nindent 18 }}
