@@ -13,8 +13,10 @@ mod files;
 mod jobs;
 mod lineage;
 mod mounts;
+mod permissions;
 mod sessions;
 mod site;
+mod users;
 
 use crate::Setting;
 use crate::listings::Listings;
@@ -178,6 +180,8 @@ fn routes() -> Routes {
         jobs::routes(),
         mounts::routes(),
         lineage::routes(),
+        permissions::routes(),
+        users::routes(),
     ];
     Routes::with_openapi(Document::openapi()).nest(PREFIX, groups.into_iter().fold(sessions::routes(), Routes::merge))
 }

@@ -1,7 +1,8 @@
 //! The results of all operations. Their doc comments are the descriptions in the OpenAPI document.
 //!
-//! Fields may be added within `/api/v1`, but are never renamed or removed. No type contains a secret.
+//! Fields may be added within `/api/v1`, but are never renamed or removed. Only [`IssuedToken`] contains a secret.
 
+mod access;
 mod cluster;
 mod file;
 mod health;
@@ -12,6 +13,7 @@ mod mount;
 mod sample;
 mod setting;
 
+pub use access::{IssuedToken, Permissions, TokenInfo, User};
 pub use cluster::{Backlog, Cluster, Device, Endpoints, Interface, Tier, Totals, Worker, WorkerTier};
 pub use file::{Block, BlockCopy, BlockPage, File, FileState, Kind, Metadata, Pin, Quota, Writer};
 pub use health::{Health, HealthState, Problem};

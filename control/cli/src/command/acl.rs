@@ -6,7 +6,7 @@ use crate::args::{GetfaclArgs, GlobalArgs, SetfaclArgs};
 use crate::error::CliError;
 use crate::output::{escape_unprintable, json_line};
 use citius_client::raw::wire::{AccessOperation, Failure, rights_text};
-use citius_client::{Acl, AclChange, AclEdit, AclEntry, AclTag, Client, EntryKind, Permissions};
+use citius_client::{AclChange, AclEdit, AclEntry, AclTag, Client, EntryKind, Permissions};
 use std::io::Write;
 
 pub(crate) fn getfacl(client: &Client, global: &GlobalArgs, args: &GetfaclArgs) -> Result<(), CliError> {
@@ -15,12 +15,7 @@ pub(crate) fn getfacl(client: &Client, global: &GlobalArgs, args: &GetfaclArgs) 
         if !global.json {
             return Ok(writeln!(out, "{}", text_of(path, &permissions))?);
         }
-        let entries = |acl: &Acl| acl.0.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let Permissions { owner, group, access, default, .. } = &permissions;
-        let value = serde_json::json!({
-            "path": path, "owner": owner, "group": group, "mode": permissions.mode(), "access": entries(access), "default": entries(default)
-        });
-        Ok(json_line(&mut out, &value)?)
+        Ok(json_line(&mut out, &citius_api::Permissions::new(path, permissions))?)
     })
 }
 

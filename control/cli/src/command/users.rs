@@ -4,7 +4,6 @@ use crate::args::{GlobalArgs, TokenCommand, UserArgs, UserCommand};
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable, format_time, json_line, print_list, table};
 use citius_client::{Client, TokenInfo, User, UserRole};
-use serde_json::json;
 use std::io::Write;
 
 pub(crate) fn user(client: &Client, global: &GlobalArgs, command: &UserCommand) -> Result<(), CliError> {
@@ -39,10 +38,7 @@ pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand
             let (token, mut out) =
                 (client.issue_token(user, note.as_deref().unwrap_or_default(), *expires)?, std::io::stdout());
             if global.json {
-                return Ok(json_line(
-                    &mut out,
-                    &json!({ "id": token.id().map(|id| id.to_string()), "token": token.to_hex() }),
-                )?);
+                return Ok(json_line(&mut out, &citius_api::IssuedToken::from(token))?);
             }
             Ok(writeln!(out, "{}", token.to_hex())?)
         }
@@ -50,12 +46,11 @@ pub(crate) fn token(client: &Client, global: &GlobalArgs, command: &TokenCommand
         TokenCommand::Ls => {
             let mut tokens = client.tokens()?;
             tokens.sort_by(|one, other| one.user.cmp(&other.user));
-            let value = |it: &TokenInfo| json!({ "id": it.id.to_string(), "user": it.user, "expires_ms": it.expires_ms, "note": it.note });
             let row = |it: &TokenInfo| {
                 let expires = it.expires_ms.map_or("never".to_owned(), format_time);
                 vec![it.id.to_string(), it.user.clone(), expires, escape_unprintable(&it.note)]
             };
-            let values: Vec<_> = tokens.iter().map(value).collect();
+            let values: Vec<_> = tokens.iter().cloned().map(citius_api::TokenInfo::from).collect();
             Ok(print_list(global, &values, |_| table(&["id", "user", "expires", "note"], tokens.iter().map(row)))?)
         }
     }
@@ -72,11 +67,10 @@ fn changed(user: User, UserArgs { role, groups, impersonate, .. }: &UserArgs) ->
 }
 
 fn print_users(global: &GlobalArgs, users: &[User]) -> Result<(), CliError> {
-    let value = |it: &User| json!({ "name": it.name, "role": it.role.name(), "groups": it.groups, "can_impersonate": it.can_impersonate });
     let row = |it: &User| {
         let more = if it.can_impersonate { ", impersonates" } else { "" };
         vec![it.name.clone(), format!("{}{more}", it.role.name()), it.groups.join(",")]
     };
-    let values: Vec<_> = users.iter().map(value).collect();
+    let values: Vec<_> = users.iter().cloned().map(citius_api::User::from).collect();
     Ok(print_list(global, &values, |_| table(&["name", "role", "groups"], users.iter().map(row)))?)
 }

@@ -137,6 +137,62 @@ fn a_link_signs_in_once_with_the_role_of_its_token() {
 }
 
 #[test]
+fn only_administrators_manage_users_and_a_token_is_shown_once() {
+    let (_data, local, api) = start();
+    let user = |role: &str| json!({ "name": "ada", "role": role, "groups": ["ml"], "can_impersonate": false });
+    api.expect(400, "POST /users", &user("root"));
+    api.expect(404, "PUT /users", &user("reader"));
+    api.expect(204, "POST /users", &user("reader"));
+    api.expect(409, "POST /users", &user("reader"));
+    let issued = api.expect(200, "POST /tokens", &json!({ "user": "ada", "note": "laptop" }));
+    let foreign = api.expect(200, "POST /tokens", &json!({ "user": "client", "lifetime_ms": 86_400_000 }));
+    let secret = issued["token"].as_str().unwrap();
+    let ada = api.with_token(secret);
+    api.expect(204, "PUT /users", &user("superuser"));
+    assert_eq!(ada.get("/whoami"), user("superuser"));
+    assert_eq!(api.get("/users")[0], user("superuser"));
+    assert_eq!(
+        ada.get("/tokens"),
+        json!([{ "id": issued["id"], "user": "ada", "note": "laptop", "expires_ms": null }])
+    );
+
+    ada.expect(403, "POST /users", &user("administrator"));
+    ada.expect(403, "PUT /users", &user("administrator"));
+    ada.expect(403, "POST /tokens", &json!({ "user": "ada" }));
+    assert_eq!(["GET /users", "DELETE /users?name=ada"].map(|request| ada.code_of(request)), [403; 2]);
+    let revoke = |id: &Value| format!("DELETE /tokens?id={}", id.as_str().unwrap());
+    assert!(!ada.expect(400, &revoke(&issued["token"]), &Value::Null).to_string().contains(secret));
+    assert_eq!([&foreign, &issued, &issued].map(|token| ada.code_of(&revoke(&token["id"]))), [404, 204, 401]);
+    assert_eq!(["DELETE /users?name=ada"; 2].map(|request| api.code_of(request)), [204, 404]);
+    assert!(!local.log().contains(secret));
+}
+
+#[test]
+fn an_owner_changes_the_mode_and_replaces_each_acl() {
+    let (_data, local, api) = start();
+    local.text(&["user", "add", "ada"]);
+    let (ada, path) = (api.with_token(&local.text(&["token", "add", "ada"])), "/data");
+    ada.expect(403, "PATCH /permissions", &json!({ "path": path, "mode": "700" }));
+    ada.expect(403, "PUT /acl", &json!({ "path": path, "access": [] }));
+    api.expect(204, "PATCH /permissions", &json!({ "path": path, "owner": "ada", "group": "ml" }));
+    for mode in ["", "8", "+7", "120777"] {
+        ada.expect(400, "PATCH /permissions", &json!({ "path": path, "mode": mode }));
+    }
+    ada.expect(204, "PATCH /permissions", &json!({ "path": path, "mode": "1750" }));
+    ada.expect(204, "PUT /acl", &json!({ "path": path, "access": ["user:cy:r"], "default": ["other::r"] }));
+    ada.expect(204, "PUT /acl", &json!({ "path": path, "access": ["user:bo:rwx"] }));
+    ada.expect(400, "PUT /acl", &json!({ "path": path, "access": [], "default": ["world"] }));
+    let expected = json!({
+        "path": path, "owner": "ada", "group": "ml", "mode": 0o1770,
+        "access": ["user::rwx", "user:bo:rwx", "group::r-x", "mask::rwx", "other::---"],
+        "default": ["user::rwx", "group::r-x", "other::r--"],
+    });
+    assert_eq!(ada.get("/permissions?path=/data"), expected);
+    assert_eq!(local.json(&["getfacl", path]), expected);
+    assert_eq!(ada.get("/permissions?path=/data/a")["mode"], 0o660);
+}
+
+#[test]
 fn a_download_link_reads_one_file_and_nothing_else() {
     let (data, _local, api) = start();
     put(data.path().join("b"), b"other");
