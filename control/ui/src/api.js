@@ -15,10 +15,9 @@ function setSession(value) {
   session.set(value);
 }
 
-/** Exchanges `{ code }` of a link, or `{ token }` of the cluster, for a session. */
+/** Exchanges `{ code }` of a link, or a `{ token }`, for a session. */
 export const signIn = async (proof) => setSession(await post(SESSIONS, proof));
 export const signOut = () => setSession(null);
-export const isAdministrator = () => session.value?.role === "administrator";
 
 const authorization = () => session.value && { Authorization: `Bearer ${session.value.token}` };
 
@@ -56,6 +55,7 @@ const json = async (response) => JSON.parse((await response.text()) || "null");
 
 export const get = (route, query, signal) => request("GET", route, { query, signal }).then(json);
 export const post = (route, body, signal) => request("POST", route, { body, signal }).then(json);
+export const put = (route, body) => request("PUT", route, { body }).then(json);
 export const patch = (route, body) => request("PATCH", route, { body }).then(json);
 export const remove = (route, query) => request("DELETE", route, { query }).then(json);
 

@@ -1,6 +1,7 @@
 // Numbers and times as people read them.
 
 export const NONE = "–";
+export const DAY_MS = 86_400_000;
 
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 const TIME_UNITS = Object.entries({
@@ -23,6 +24,9 @@ export const tierName = (tier) => ({ mem: "Memory", ssd: "SSD", hdd: "HDD" })[ti
 
 /** The server's messages begin in lower case, as is usual on a command line. URIs and options keep their case. */
 export const sentence = (text) => text?.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase());
+
+/** The items that a user has typed, with commas or white space between them. */
+export const splitList = (text) => text.split(/[\s,]+/).filter(Boolean);
 
 export function bytes(value) {
   const power = Math.max(0, Math.floor(Math.log2(value) / 10));

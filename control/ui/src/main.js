@@ -1,6 +1,7 @@
 // Starts the UI: signs in with the code of the link, if there is one, and renders the page of the address.
 
 import { session, signIn } from "./api.js";
+import { IdentityProvider } from "./identity.js";
 import { startLiveUpdates } from "./live.js";
 import { SignIn } from "./pages/sign-in.js";
 import { fileLink, redirect } from "./router.js";
@@ -21,7 +22,7 @@ async function followSignInLink() {
 function App() {
   const error = useStore(linkError);
   const token = useStore(session)?.token;
-  return token ? html`<${Shell} key=${token} />` : html`<${SignIn} linkError=${error} />`;
+  return token ? html`<${IdentityProvider} key=${token}><${Shell} /><//>` : html`<${SignIn} linkError=${error} />`;
 }
 
 session.subscribe(() => linkError.set(null));

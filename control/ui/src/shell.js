@@ -2,8 +2,9 @@
 
 import { signOut } from "./api.js";
 import { CurrentDialog, closeDialog } from "./components/dialog.js";
-import { Badge, Failure, Icon, IconButton, PageHeader } from "./components/elements.js";
+import { Badge, Failure, Icon, IconButton, Notice, PageHeader } from "./components/elements.js";
 import { Toasts } from "./components/toasts.js";
+import { hasRole, useUser } from "./identity.js";
 import { outage, useCluster } from "./live.js";
 import { Configuration } from "./pages/configuration.js";
 import { Files } from "./pages/files/index.js";
@@ -11,20 +12,22 @@ import { Jobs } from "./pages/jobs.js";
 import { Lineage } from "./pages/lineage/index.js";
 import { Mounts } from "./pages/mounts.js";
 import { Overview } from "./pages/overview.js";
+import { Users } from "./pages/users.js";
 import { Workers } from "./pages/workers.js";
 import { route } from "./router.js";
 import { useStore } from "./store.js";
 import { setTheme, theme } from "./theme.js";
 import { html, useErrorBoundary, useLayoutEffect } from "./vendor/preact.js";
 
-/** Each `view` is a component that gets the `path` of the address. */
+/** Each `view` is a component that gets the `path` of the address. Some pages need a `role`. */
 const PAGES = [
   { name: "overview", title: "Overview", icon: "Gauge", view: Overview },
-  { name: "files", title: "Files", icon: "Folder", view: Files },
-  { name: "jobs", title: "Jobs", icon: "Zap", view: Jobs },
+  { name: "files", title: "Files", icon: "Folder", view: Files, role: "reader" },
+  { name: "jobs", title: "Jobs", icon: "Zap", view: Jobs, role: "reader" },
   { name: "workers", title: "Workers", icon: "Server", view: Workers },
   { name: "mounts", title: "Mounts", icon: "Database", view: Mounts },
-  { name: "lineage", title: "Lineage", icon: "Workflow", view: Lineage },
+  { name: "lineage", title: "Lineage", icon: "Workflow", view: Lineage, role: "reader" },
+  { name: "users", title: "Users", icon: "Users", view: Users },
   { name: "configuration", title: "Configuration", icon: "SlidersHorizontal", view: Configuration },
 ];
 
@@ -36,6 +39,12 @@ const HEALTH = {
 
 const NotFound = () => html`<${PageHeader} title="No such page" subtitle="Choose one from the menu." />`;
 
+const canOpen = (user, { role }) => !role || hasRole(user, role);
+
+const Forbidden = ({ title, role }) => html`
+  <${PageHeader} title=${title} />
+  <${Notice} tone="neutral" title="This page needs the role ${role}" advice="An administrator can change your role." />`;
+
 const focusMain = () => document.querySelector("main").focus({ preventScroll: true });
 
 function Health() {
@@ -45,17 +54,22 @@ function Health() {
 }
 
 function Sidebar({ page }) {
+  const user = useUser();
   const [other, icon] = useStore(theme) === "dark" ? ["light", "Sun"] : ["dark", "Moon"];
   return html`
     <header class="sidebar">
       <button class="button skip" onClick=${focusMain}>Skip to content</button>
       <a class="brand" href="#/"><img src="ui/logo.svg" alt="" width="28" height="28" />Citius</a>
       <nav aria-label="Pages">
-        ${PAGES.map(
+        ${PAGES.filter((entry) => canOpen(user, entry)).map(
           ({ name, title, icon }) => html`
           <a href="#/${name}" aria-current=${name === page ? "page" : undefined}><${Icon} name=${icon} />${title}</a>`,
         )}
       </nav>
+      <a class="identity" href="#/users">
+        <span class="visually-hidden">Signed in as</span>
+        <strong class="ellipsis">${user.name}</strong><small class="wide-only">${user.role}</small>
+      </a>
       <div class="session">
         <${Health} />
         <${IconButton} icon=${icon} label="Use the ${other} theme" onClick=${() => setTheme(other)} />
@@ -66,13 +80,15 @@ function Sidebar({ page }) {
 
 function Page({ page, path }) {
   const [crash] = useErrorBoundary(console.error);
-  const view = PAGES.find(({ name }) => name === page)?.view ?? NotFound;
+  const user = useUser();
+  const entry = PAGES.find(({ name }) => name === page) ?? { view: NotFound };
   useLayoutEffect(() => {
     scrollTo(0, 0);
     focusMain();
     return closeDialog;
   }, []);
-  return crash ? html`<${Failure} error=${crash} />` : html`<${view} path=${path} />`;
+  if (!canOpen(user, entry)) return html`<${Forbidden} ...${entry} />`;
+  return crash ? html`<${Failure} error=${crash} />` : html`<${entry.view} path=${path} />`;
 }
 
 export function Shell() {

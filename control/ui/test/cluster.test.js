@@ -10,7 +10,7 @@ server.write("more/other.txt", "other");
 await server.start();
 const test = await browserTests(server);
 
-const TOKEN_FIELD = "Or paste the cluster's token";
+const TOKEN_FIELD = "Or paste a token";
 const mount = async (path) => (await server.json("mount", "ls")).find((mount) => mount.path === path);
 
 test(

@@ -20,6 +20,9 @@ await server.run("cat", "/data/trips.csv", "/data/trips.csv");
 await server.run("load", "--ttl=7d", "/data/2026-01");
 await server.run("cp", "/data/trips.csv", "/trips.csv");
 await server.run("load", "--detach", "/data/README.md", "/data/<b>missing");
+await server.run("user", "add", "ada", "--groups=staff,ml");
+await server.run("token", "add", "ada", "--note=laptop", "--expires=30d");
+await server.run("setfacl", "-m", "user:ada:rwx,mask::r-x,default:group:ml:r-x", "/data");
 const [{ workers, interfaces }] = await server.json("cluster");
 await (await fetch(interfaces[0].urls[0])).text();
 const test = await browserTests(server);
@@ -40,12 +43,14 @@ const VIEWS = [
     ],
   },
   { name: "directory", hash: "#/files/data", texts: ["7 items", "trips.csv"] },
+  { name: "permissions", button: "Permissions", texts: ["masked to r-x", "group:ml:r-x"] },
   { name: "table", hash: "#/files/data/trips.csv", texts: ["Bergen", "Persisted"] },
   { name: "blocks", hash: "#/files/data/models/weights.bin", texts: ["#2", workers[0].data, "Memory 2 MiB"] },
   { name: "job", hash: "#/jobs/3", texts: ["1 failure", "/data/<b>missing"] },
   { name: "jobs", hash: "#/jobs", texts: ["3 jobs", "to /trips.csv", "1 TTL"] },
   { name: "add-job", button: "New job", texts: ["Start a job"] },
   { name: "workers", hash: "#/workers", texts: [workers[0].id, server.path("ssd")] },
+  { name: "users", hash: "#/users", texts: ["3 users", "staff, ml", "laptop"] },
   { name: "configuration", hash: "#/configuration", texts: ["3GiB"] },
   { name: "no-lineage", hash: "#/lineage", texts: ["No lineage yet"] },
   { name: "mounts", hash: "#/mounts", texts: [server.path("data")] },

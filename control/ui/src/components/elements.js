@@ -80,8 +80,11 @@ export const Notice = ({ tone, title, advice, role, children }) => html`
     </div>
   </div>`;
 
+/** A refusal may begin with the name of a user, which keeps its case. */
+const messageOf = ({ code, message }) => (code === "PermissionDenied" ? message : sentence(message));
+
 export const Failure = ({ error }) =>
-  error && html`<${Notice} role="alert" tone="danger" title=${sentence(error.message)} advice=${error.advice} />`;
+  error && html`<${Notice} role="alert" tone="danger" title=${messageOf(error)} advice=${error.advice} />`;
 
 /** Stands in for data that has not arrived, or has failed to. */
 export const Pending = ({ error }) =>

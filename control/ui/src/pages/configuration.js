@@ -1,9 +1,10 @@
 // The settings of the master, with the source of each value.
 
-import { get, isAdministrator } from "../api.js";
+import { get } from "../api.js";
 import { Badge, Notice, PageHeader, Pending, Prose } from "../components/elements.js";
 import { Table } from "../components/table.js";
 import { NONE } from "../format.js";
+import { useRole } from "../identity.js";
 import { useQuery } from "../store.js";
 import { html } from "../vendor/preact.js";
 
@@ -37,8 +38,8 @@ function Settings() {
 
 const Restricted = () => html`
   <${Notice} tone="neutral" title="Only administrators can see the configuration"
-    advice=${"Sign in with the cluster's `token` instead of its `client-token`."} />`;
+    advice=${"Sign in with the cluster's `token` or that of an administrator."} />`;
 
 export const Configuration = () => html`
   <${PageHeader} title="Configuration" subtitle="Flags override the environment, which overrides the file" />
-  <${isAdministrator() ? Settings : Restricted} />`;
+  <${useRole("administrator") ? Settings : Restricted} />`;

@@ -1,12 +1,12 @@
 // Submitting and cancelling a job; setting and removing a TTL.
 
-import { post, remove, request } from "../api.js";
+import { post, put, remove } from "../api.js";
 import { openDialog } from "../components/dialog.js";
 import { Checkbox, Field } from "../components/elements.js";
 import { announce, track } from "../components/toasts.js";
+import { DAY_MS } from "../format.js";
 import { html, useState } from "../vendor/preact.js";
 
-const DAY_MS = 86_400_000;
 const KINDS = {
   load: "Load into memory",
   free: "Free from the cache",
@@ -68,7 +68,7 @@ export function addTtl() {
       <${Checkbox} label="Also delete it and its contents from the under-store" name="deletes" />`,
     async submit({ path, days, deletes }) {
       const body = { path, ttl_ms: Math.round(days * DAY_MS), action: deletes ? "delete" : "free" };
-      await request("PUT", "/ttls", { body });
+      await put("/ttls", body);
       announce(`Set the TTL of ${path}`);
     },
   });

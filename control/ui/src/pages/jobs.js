@@ -16,6 +16,7 @@ import {
 } from "../components/elements.js";
 import { Table } from "../components/table.js";
 import { bytes, count, duration, latency, plural, sentence } from "../format.js";
+import { ForRole } from "../identity.js";
 import { fileLink } from "../router.js";
 import { useLiveQuery } from "../store.js";
 import { html } from "../vendor/preact.js";
@@ -99,7 +100,7 @@ function JobList() {
   const { data: ttls = [] } = useLiveQuery((signal) => get("/ttls", {}, signal), []);
   return html`
     <${PageHeader} title="Jobs" subtitle="Long work that the cluster does by itself">
-      <${Button} onClick=${addTtl}>Set TTL<//>
+      <${ForRole} role="writer"><${Button} onClick=${addTtl}>Set TTL<//><//>
       <${Button} tone="good" icon="Plus" onClick=${addJob}>New job<//>
     <//>
     ${

@@ -1,9 +1,10 @@
 // The mounts, with the latency and the errors of their under-stores.
 
-import { get, isAdministrator } from "../api.js";
+import { get } from "../api.js";
 import { Badge, Button, IconButton, PageHeader, Pending } from "../components/elements.js";
 import { Table } from "../components/table.js";
 import { NONE, bytes, count, latency, plural } from "../format.js";
+import { useRole } from "../identity.js";
 import { fileLink } from "../router.js";
 import { useLiveQuery } from "../store.js";
 import { html } from "../vendor/preact.js";
@@ -70,10 +71,11 @@ const ACTIONS = {
 
 export function Mounts() {
   const { data: mounts, error } = useLiveQuery((signal) => get("/mounts", {}, signal), []);
-  const columns = isAdministrator() ? [...COLUMNS, ACTIONS] : COLUMNS;
+  const isAdministrator = useRole("administrator");
+  const columns = isAdministrator ? [...COLUMNS, ACTIONS] : COLUMNS;
   return html`
     <${PageHeader} title="Mounts" subtitle="The folders, buckets and file systems behind the namespace">
-      ${isAdministrator() && html`<${Button} tone="good" icon="Plus" onClick=${addMount}>Add mount<//>`}
+      ${isAdministrator && html`<${Button} tone="good" icon="Plus" onClick=${addMount}>Add mount<//>`}
     <//>
     ${
       mounts

@@ -5,6 +5,7 @@ import { Chart, binaryCeiling, decimalCeiling } from "../components/chart.js";
 import { Card, Figure, Notice, PageHeader, Pending, Usage, seriesColor } from "../components/elements.js";
 import { bytes, count, duration, percent, plural, rate, sentence, tierName } from "../format.js";
 import { outage, samples, useCluster } from "../live.js";
+import { ForRole } from "../identity.js";
 import { fileLink } from "../router.js";
 import { useLiveQuery, useStore } from "../store.js";
 import { html } from "../vendor/preact.js";
@@ -106,7 +107,7 @@ export function Overview() {
             color=${seriesColor(index)} />`,
         )}
       <//>
-      <${Card} title="Pins and quotas"><${CacheRules} /><//>
+      <${ForRole} role="reader"><${Card} title="Pins and quotas"><${CacheRules} /><//><//>
       <${Savings} ...${cluster.totals} />
       ${cluster.interfaces.map((traffic) => html`<${Interface} ...${traffic} />`)}
     </div>`;

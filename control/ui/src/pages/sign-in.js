@@ -13,8 +13,8 @@ export function SignIn({ linkError }) {
         <img src="ui/logo.svg" alt="Citius" width="40" height="40" />
         <${PageHeader} title="Sign in" subtitle=${html`Run <code>citius ui</code> and open the link that it prints.`} />
         <form class="stack" onSubmit=${form.onSubmit}>
-          <${Field} label="Or paste the cluster's token" name="token" type="password" required
-            hint="It is in the file token or client-token in the master's home." />
+          <${Field} label="Or paste a token" name="token" type="password" required
+            hint="Your own, or that in the file token in the master's home." />
           <${Failure} error=${form.error ?? linkError} />
           <${Button} type="submit" tone="good" aria-disabled=${form.isBusy}>Sign in<//>
         </form>

@@ -16,6 +16,7 @@ import {
 import { SortHeader } from "../../components/table.js";
 import { VirtualGrid } from "../../components/virtual-grid.js";
 import { NONE, bytes, count, plural, relativeTime, visible } from "../../format.js";
+import { ForRole, useRole } from "../../identity.js";
 import { join, parent } from "../../path.js";
 import { fileIcon } from "../../preview/index.js";
 import { fileLink, navigate, useRemembered } from "../../router.js";
@@ -38,6 +39,7 @@ function Writers({ path }) {
 }
 
 function Cells({ entry, isActive }) {
+  const canEdit = useRole("writer") && !entry.is_mount;
   const isFile = entry.kind === "file";
   const button = (icon, verb, action) => html`
     <${IconButton} icon=${icon} label="${verb} ${entry.name}" onClick=${() => action(entry)} />`;
@@ -55,7 +57,7 @@ function Cells({ entry, isActive }) {
     <div role="gridcell" class="entry-modified number muted wide-only"><${Time} ms=${entry.modified_ms} /></div>
     <div role="gridcell" class="entry-actions wide-only">
       ${isActive && isFile && button("Download", "Download", download)}
-      ${isActive && !entry.is_mount && [button("Pencil", "Rename", rename), button("Trash2", "Delete", confirmDelete)]}
+      ${isActive && canEdit && [button("Pencil", "Rename", rename), button("Trash2", "Delete", confirmDelete)]}
     </div>`;
 }
 
@@ -64,7 +66,8 @@ function Entries({ path, listing, order, onOrder }) {
   if (!total && error) return null;
   if (!total && !is_complete) return html`<${Pending} />`;
   if (!total && (view.filter || view.search)) return html`<${Empty} icon="Search" title="No name matches" />`;
-  if (!total) return html`<${Empty} icon="Folder" title="This folder is empty">Drop files here to upload them.<//>`;
+  if (!total)
+    return html`<${Empty} icon="Folder" title="This folder is empty"><${ForRole} role="writer">Drop files here to upload them.<//><//>`;
 
   function at(index) {
     const entry = listing.at(index);
@@ -137,7 +140,7 @@ function Browser({ path }) {
         <div class="row">
           <small>${page.entries && summary(page)}</small>
           <${IconButton} icon="RefreshCw" label="Refresh" onClick=${listing.reload} />
-          <${IconButton} icon="FolderPlus" label="New folder" onClick=${() => createDirectory(path)} />
+          <${ForRole} role="writer"><${IconButton} icon="FolderPlus" label="New folder" onClick=${() => createDirectory(path)} /><//>
         </div>
       </div>
       <${Entries} path=${path} listing=${listing} order=${order} onOrder=${setOrder} />
@@ -147,7 +150,7 @@ function Browser({ path }) {
 export const Directory = ({ file }) => html`
   <${PathHeader} path=${file.path}>
     <${PathButtons} file=${file} />
-    <${Button} tone="good" icon="Upload" onClick=${() => chooseUpload(file.path)}>Upload<//>
+    <${ForRole} role="writer"><${Button} tone="good" icon="Upload" onClick=${() => chooseUpload(file.path)}>Upload<//><//>
   <//>
   <${Writers} path=${file.path} />
   <${Browser} path=${file.path} />`;

@@ -16,6 +16,7 @@ const facts = (file) => ({
   "Pinned by": file.pinned_by && html`<a href=${fileLink(file.pinned_by)}>${file.pinned_by}</a>`,
   Owner: file.owner,
   Group: file.group,
+  Mode: file.mode?.replace(/^0/, ""),
   Version: file.version && html`<code class="version">${file.version}</code>`,
 });
 

@@ -2,10 +2,12 @@
 
 import { Badge, Button, Icon, IconButton, Notice, PageHeader } from "../../components/elements.js";
 import { relativeTime } from "../../format.js";
+import { ForRole } from "../../identity.js";
 import { ancestors, basename } from "../../path.js";
 import { fileLink } from "../../router.js";
 import { html } from "../../vendor/preact.js";
 import { confirmDelete, free, load, pin, rename, unpin } from "./actions.js";
+import { PermissionsButton } from "./permissions.js";
 
 const STATES = {
   persisted: { tone: "good", label: "Persisted" },
@@ -27,20 +29,22 @@ export function PathHeader({ path, children }) {
 }
 
 const EditButtons = ({ file }) => html`
-  <div class="row edit-buttons">
-    <${IconButton} icon="Pencil" label="Rename" onClick=${() => rename(file)} />
-    <${IconButton} icon="Trash2" label="Delete" onClick=${() => confirmDelete(file)} />
-  </div>`;
+  <${IconButton} icon="Pencil" label="Rename" onClick=${() => rename(file)} />
+  <${IconButton} icon="Trash2" label="Delete" onClick=${() => confirmDelete(file)} />`;
 
-export const PathButtons = ({ file, file: { path, pinned_by } }) => html`
-  ${!file.is_mount && path !== "/" && html`<${EditButtons} file=${file} />`}
+const PinButton = ({ file: { path, pinned_by } }) =>
+  pinned_by === path
+    ? html`<${Button} icon="PinOff" title="Allow eviction again" onClick=${() => unpin(path)}>Unpin<//>`
+    : html`<${Button} icon="Pin" title="Load, and never evict" onClick=${() => pin(path)}>Pin<//>`;
+
+export const PathButtons = ({ file, file: { path } }) => html`
+  <div class="row edit-buttons">
+    <${PermissionsButton} path=${path} kind=${file.kind} />
+    ${!file.is_mount && path !== "/" && html`<${ForRole} role="writer"><${EditButtons} file=${file} /><//>`}
+  </div>
   <${Button} icon="Zap" title="Load into the cache" onClick=${() => load(path)}>Load<//>
   <${Button} icon="Eraser" title="Drop from the cache" onClick=${() => free(path)}>Free<//>
-  ${
-    pinned_by === path
-      ? html`<${Button} icon="PinOff" title="Allow eviction again" onClick=${() => unpin(path)}>Unpin<//>`
-      : html`<${Button} icon="Pin" title="Load, and never evict" onClick=${() => pin(path)}>Pin<//>`
-  }`;
+  <${ForRole} role="writer"><${PinButton} file=${file} /><//>`;
 
 export const Writer = ({ path, client, address, write_type, started_ms }) => html`
   <${Notice} tone="neutral" title="${basename(path)} is being written"

@@ -7,9 +7,12 @@ import { html } from "../../vendor/preact.js";
 import { Directory } from "./directory.js";
 import { File } from "./file.js";
 import { PathHeader } from "./header.js";
+import { PermissionsButton } from "./permissions.js";
 
 export function Files({ path }) {
   const { data: file, error } = useLiveQuery((signal) => get("/files", { path }, signal), [path]);
-  if (!file) return html`<${PathHeader} path=${path} /><${Pending} error=${error} />`;
+  // The permissions of a file that cannot be read tell why, and let its owner change that.
+  const button = error?.code === "PermissionDenied" && html`<${PermissionsButton} path=${path} kind="file" />`;
+  if (!file) return html`<${PathHeader} path=${path}>${button}<//><${Pending} error=${error} />`;
   return html`<${file.kind === "directory" ? Directory : File} file=${file} />`;
 }
