@@ -2,6 +2,7 @@
 
 use crate::error::{Failure, call};
 use crate::handles;
+use citius_client::raw::wire::{ADMIN_USER, CLIENT_USER};
 use citius_client::{Client, Config, Location, WaitObserver};
 use core::time::Duration;
 use jni::objects::{JClass, JLongArray, JString};
@@ -9,7 +10,7 @@ use jni::{Env, EnvUnowned, jni_mangle};
 use std::io::Write;
 
 /// The version of the native methods. `Native.VERSION` in Java has the same number.
-const VERSION: i32 = 5;
+const VERSION: i32 = 6;
 
 #[jni_mangle("org.citius.hadoop.Native")]
 pub fn version<'local>(_env: EnvUnowned<'local>, _class: JClass<'local>) -> i32 {
@@ -23,6 +24,7 @@ pub fn connect<'local>(
     master: JString<'local>,
     home: JString<'local>,
     token_file: JString<'local>,
+    acts_for: JString<'local>,
     timeouts_ms: JLongArray<'local>,
 ) -> i64 {
     call(env, &class, |env| {
@@ -39,6 +41,7 @@ pub fn connect<'local>(
             given_ms.map(|ms| u64::try_from(ms).ok().map(Duration::from_millis));
         let default = Config::default();
         let config = Config {
+            acts_for: optional_text(env, &acts_for)?,
             interface: "hadoop",
             timeout: timeout.unwrap_or(default.timeout),
             transfer_timeout: transfer_timeout.unwrap_or(default.transfer_timeout),
@@ -48,6 +51,14 @@ pub fn connect<'local>(
             ..default
         };
         Ok(handles::keep(Client::connect(endpoint, config)?))
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn ignores_proxy_users<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> bool {
+    call(env, &class, |_| {
+        let user = handles::get::<Client>(client)?.whoami()?;
+        Ok([ADMIN_USER, CLIENT_USER].contains(&user.name.as_str()) && !user.can_impersonate)
     })
 }
 

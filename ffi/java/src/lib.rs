@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `client` | connecting to a cluster |
 //! | `namespace` | stat, listings, mkdirs, delete, rename, mounts |
+//! | `permissions` | modes, ACLs, checks of access |
 //! | `file` | open files: reads, block locations |
 //! | `writer` | files being written |
 //! | `lineage` | lineage records |
@@ -25,5 +26,6 @@ mod file;
 mod handles;
 mod lineage;
 mod namespace;
+mod permissions;
 mod record;
 mod writer;

@@ -99,14 +99,6 @@ pub fn rename<'local>(
 }
 
 #[jni_mangle("org.citius.hadoop.Native")]
-pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
-    call(env, &class, |env| {
-        let attributes = Attributes { mode: Some(mode.cast_unsigned()), ..Attributes::default() };
-        Ok(handles::get::<Client>(client)?.set_attributes(&path.try_to_string(env)?, attributes)?)
-    })
-}
-
-#[jni_mangle("org.citius.hadoop.Native")]
 pub fn set_owner<'local>(
     env: EnvUnowned<'local>,
     class: JClass<'local>,

@@ -6,12 +6,13 @@
 //!           | version, 16 bytes, zeros if there is none
 //! location  offset i64 | length i64 | name HOST | name HOST:PORT
 //! mount     name of the mount point | read-only u8
+//! permissions  mode i32 | name of owner | name of group | ACL and default ACL, as text in the form of names
 //! name      bytes u16 | UTF-8
 //! ```
 //!
 //! Numbers are big-endian.
 
-use citius_client::{BlockLocation, EntryKind, FileInfo, MountInfo};
+use citius_client::{BlockLocation, EntryKind, FileInfo, MountInfo, Permissions};
 
 pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     out.push(match info.kind {
@@ -35,6 +36,14 @@ pub(crate) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
     out.push(mount.read_only.into());
 }
 
+pub(crate) fn put_permissions(out: &mut Vec<u8>, permissions: &Permissions) {
+    out.extend(permissions.mode().to_be_bytes());
+    put_name(out, permissions.owner.as_deref().unwrap_or_default());
+    put_name(out, permissions.group.as_deref().unwrap_or_default());
+    put_name(out, &permissions.access.to_string());
+    put_name(out, &permissions.default.to_string());
+}
+
 pub(crate) fn put_location(out: &mut Vec<u8>, location: &BlockLocation) {
     out.extend(location.offset.to_be_bytes());
     out.extend(u64::from(location.length).to_be_bytes());
@@ -43,7 +52,7 @@ pub(crate) fn put_location(out: &mut Vec<u8>, location: &BlockLocation) {
 }
 
 fn put_name(out: &mut Vec<u8>, name: &str) {
-    let length = u16::try_from(name.len()).expect("paths and host names are at most 4096 bytes long");
+    let length = u16::try_from(name.len()).expect("paths, host names and ACLs have a few KiB at most");
     out.extend(length.to_be_bytes());
     out.extend(name.as_bytes());
 }

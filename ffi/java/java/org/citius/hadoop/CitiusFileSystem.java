@@ -23,6 +23,10 @@ import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.PathFilter;
 import org.apache.hadoop.fs.RemoteIterator;
+import org.apache.hadoop.fs.permission.AclEntry;
+import org.apache.hadoop.fs.permission.AclEntryScope;
+import org.apache.hadoop.fs.permission.AclStatus;
+import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.util.Progressable;
@@ -34,8 +38,8 @@ import org.slf4j.LoggerFactory;
  * The file system {@code citius://HOST:PORT/PATH}. Without a host, settings and environment name the cluster, as
  * {@link Cluster} describes.
  *
- * <p>The master enforces owners and permissions for the user of the token. Until they are set, they are shown to belong to the
- * current user and are open to everyone.
+ * <p>The master enforces owners and permissions for the user of the token, or for the user that it acts for. Until they are set,
+ * paths are shown to belong to the current user and are open to everyone.
  */
 public class CitiusFileSystem extends FileSystem {
     static final String SCHEME = Cluster.SCHEME;
@@ -45,6 +49,8 @@ public class CitiusFileSystem extends FileSystem {
     private static final long BLOCK_BYTES = 64 << 20;
     private static final FsPermission FILE_PERMISSION = new FsPermission((short) 0666);
     private static final FsPermission DIRECTORY_PERMISSION = new FsPermission((short) 0777);
+    /** The umask that the master applies. */
+    private static final int MASTER_UMASK = 022;
 
     private URI uri;
     private long client;
@@ -52,6 +58,8 @@ public class CitiusFileSystem extends FileSystem {
     private String writeType;
     private boolean uploadsAtCommit;
     private Path workingDirectory;
+    /** Null until it is needed. */
+    private volatile Boolean isSuperuser;
 
     @Override
     public void initialize(URI name, Configuration conf) throws IOException {
@@ -59,11 +67,16 @@ public class CitiusFileSystem extends FileSystem {
         setConf(conf);
         String authority = name.getAuthority();
         uri = URI.create(SCHEME + "://" + (authority == null ? "/" : authority));
-        user = UserGroupInformation.getCurrentUser().getShortUserName();
+        UserGroupInformation caller = UserGroupInformation.getCurrentUser();
+        user = caller.getShortUserName();
         workingDirectory = getHomeDirectory();
         writeType = Cluster.setting(conf::get, "fs.citius.write.type");
         uploadsAtCommit = conf.getBoolean("fs.citius.upload.at.commit", false);
-        client = connect(new Cluster(name, conf::get));
+        Cluster cluster = new Cluster(name, conf::get);
+        if (caller.getRealUser() != null) {
+            cluster.actForProxyUser(user);
+        }
+        client = connect(cluster);
     }
 
     /** Returns the client that {@link #close} releases. */
@@ -117,6 +130,8 @@ public class CitiusFileSystem extends FileSystem {
         return super.hasPathCapability(path, capability)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.ETAGS_AVAILABLE)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.FS_APPEND)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_ACLS)
+                || capability.equalsIgnoreCase(CommonPathCapabilities.FS_PERMISSIONS)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.FS_TRUNCATE)
                 || capability.equalsIgnoreCase(CommonPathCapabilities.ABORTABLE_STREAM);
     }
@@ -154,10 +169,11 @@ public class CitiusFileSystem extends FileSystem {
     private FSDataOutputStream create(Path path, FsPermission permission, boolean overwrite, boolean parents)
             throws IOException {
         String type = uploadsAtCommit && isUncommitted(makeQualified(path).getParent()) ? "async-through" : writeType;
+        boolean needsPermission = isChosen(permission, FILE_PERMISSION);
         CitiusOutputStream out = CitiusOutputStream.create(client, nameOf(path), overwrite, parents, type);
         statistics.incrementWriteOps(1);
-        if (isChosen(permission, FILE_PERMISSION)) {
-            out.setMode(masked(permission).toShort());
+        if (needsPermission) {
+            out.setInitialMode(masked(permission), unmasked(permission));
         }
         return new HadoopOutputStream(out, statistics, 0, getConf().getBoolean("fs.citius.syncable", false));
     }
@@ -293,18 +309,34 @@ public class CitiusFileSystem extends FileSystem {
             throw new FileAlreadyExistsException(error.getMessage());
         }
         if (needsPermission) {
-            setPermission(path, masked(permission));
+            Native.setInitialMode(client, nameOf(path), true, masked(permission), unmasked(permission));
         }
         return true;
     }
 
-    /** Whether the permission of a new path differs from the default. Storing that too would keep every file in the log. */
-    private boolean isChosen(FsPermission permission, FsPermission byDefault) {
-        return permission != null && masked(permission).toShort() != masked(byDefault).toShort();
+    /**
+     * Whether a new path may need another mode than the master gives it. The umask alone does not count for superusers, whose
+     * files would otherwise all stay in the log.
+     */
+    private boolean isChosen(FsPermission permission, FsPermission byDefault) throws IOException {
+        return permission != null && (unmasked(permission) != byDefault.toShort() || masked(permission) != masked(byDefault)
+                || masked(permission) != (byDefault.toShort() & ~MASTER_UMASK) && !isSuperuser());
     }
 
-    private FsPermission masked(FsPermission permission) {
-        return new FsPermission((short) (permission.toShort() & ~FsPermission.getUMask(getConf()).toShort()));
+    private boolean isSuperuser() throws IOException {
+        if (isSuperuser == null) {
+            isSuperuser = Native.isSuperuser(client);
+        }
+        return isSuperuser;
+    }
+
+    private int masked(FsPermission permission) {
+        return permission.toShort() & ~FsPermission.getUMask(getConf()).toShort();
+    }
+
+    /** Some of Hadoop's methods have applied the umask already. */
+    private static int unmasked(FsPermission permission) {
+        return (permission.getUnmasked() == null ? permission : permission.getUnmasked()).toShort();
     }
 
     @Override
@@ -391,7 +423,66 @@ public class CitiusFileSystem extends FileSystem {
     private FileStatus status(Record.Entry entry, Path path) {
         FsPermission unset = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
         FsPermission permission = entry.mode < 0 ? unset : new FsPermission((short) entry.mode);
-        return new CitiusFileStatus(entry, permission, user, path);
+        return new CitiusFileStatus(entry, permission, user, path, () -> hasAcl(path));
+    }
+
+    // --- ACLs
+
+    @Override
+    public AclStatus getAclStatus(Path path) throws IOException {
+        statistics.incrementReadOps(1);
+        return Acls.status(new Record(Native.permissions(client, nameOf(path))).nextPermissions(), user);
+    }
+
+    /** As in HDFS, the access or the default ACL stays if there is no entry for it. */
+    @Override
+    public void setAcl(Path path, List<AclEntry> entries) throws IOException {
+        changeAcl(path, Acls.REPLACE, entries);
+    }
+
+    @Override
+    public void modifyAclEntries(Path path, List<AclEntry> entries) throws IOException {
+        changeAcl(path, Acls.MODIFY, entries);
+    }
+
+    @Override
+    public void removeAclEntries(Path path, List<AclEntry> entries) throws IOException {
+        changeAcl(path, Acls.REMOVE, entries);
+    }
+
+    @Override
+    public void removeDefaultAcl(Path path) throws IOException {
+        statistics.incrementWriteOps(1);
+        Native.changeAcl(client, nameOf(path), Acls.REPLACE, null, "");
+    }
+
+    @Override
+    public void removeAcl(Path path) throws IOException {
+        statistics.incrementWriteOps(1);
+        Native.changeAcl(client, nameOf(path), Acls.REPLACE, "", "");
+    }
+
+    /** The inherited method knows neither ACLs nor the cluster's users and groups. */
+    @Override
+    public void access(Path path, FsAction rights) throws IOException {
+        statistics.incrementReadOps(1);
+        Native.access(client, nameOf(path), rights.ordinal());
+    }
+
+    private void changeAcl(Path path, int kind, List<AclEntry> entries) throws IOException {
+        statistics.incrementWriteOps(1);
+        Native.changeAcl(client, nameOf(path), kind, Acls.text(entries, AclEntryScope.ACCESS),
+                Acls.text(entries, AclEntryScope.DEFAULT));
+    }
+
+    private boolean hasAcl(Path path) {
+        try {
+            return !getAclStatus(path).getEntries().isEmpty();
+        } catch (IOException error) {
+            // A status cannot throw. In doubt the caller goes on to getAclStatus, which can.
+            LOG.debug("Cannot get the ACL of {}", path, error);
+            return !(error instanceof FileNotFoundException);
+        }
     }
 
     // --- trash

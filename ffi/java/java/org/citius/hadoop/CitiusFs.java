@@ -3,12 +3,16 @@ package org.citius.hadoop;
 import java.io.IOException;
 import java.net.URI;
 import java.net.URISyntaxException;
+import java.util.List;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.DelegateToFileSystem;
 import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.RemoteIterator;
+import org.apache.hadoop.fs.permission.AclEntry;
+import org.apache.hadoop.fs.permission.AclStatus;
+import org.apache.hadoop.fs.permission.FsAction;
 
 /** Citius for programs that use {@link org.apache.hadoop.fs.FileContext}. */
 public class CitiusFs extends DelegateToFileSystem {
@@ -34,6 +38,41 @@ public class CitiusFs extends DelegateToFileSystem {
     public RemoteIterator<LocatedFileStatus> listLocatedStatus(Path path) throws IOException {
         checkPath(path);
         return fsImpl.listLocatedStatus(path);
+    }
+
+    @Override
+    public AclStatus getAclStatus(Path path) throws IOException {
+        return fsImpl.getAclStatus(path);
+    }
+
+    @Override
+    public void setAcl(Path path, List<AclEntry> entries) throws IOException {
+        fsImpl.setAcl(path, entries);
+    }
+
+    @Override
+    public void modifyAclEntries(Path path, List<AclEntry> entries) throws IOException {
+        fsImpl.modifyAclEntries(path, entries);
+    }
+
+    @Override
+    public void removeAclEntries(Path path, List<AclEntry> entries) throws IOException {
+        fsImpl.removeAclEntries(path, entries);
+    }
+
+    @Override
+    public void removeDefaultAcl(Path path) throws IOException {
+        fsImpl.removeDefaultAcl(path);
+    }
+
+    @Override
+    public void removeAcl(Path path) throws IOException {
+        fsImpl.removeAcl(path);
+    }
+
+    @Override
+    public void access(Path path, FsAction rights) throws IOException {
+        fsImpl.access(path, rights);
     }
 
     /** Hadoop neither caches nor closes a FileContext, and Delta Lake makes a new one for each commit. */

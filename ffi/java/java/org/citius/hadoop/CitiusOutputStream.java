@@ -137,9 +137,9 @@ final class CitiusOutputStream extends OutputStream {
     }
 
     /** Sets the permission bits of the new file, or discards it if that fails. */
-    void setMode(int mode) throws IOException {
+    void setInitialMode(int masked, int unmasked) throws IOException {
         try {
-            Native.setMode(client, stagingPath, mode);
+            Native.setInitialMode(client, stagingPath, false, masked, unmasked);
         } catch (IOException error) {
             discard();
             throw error;

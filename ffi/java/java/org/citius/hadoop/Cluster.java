@@ -30,6 +30,8 @@ final class Cluster {
     private final String home;
     private final String tokenFile;
     private final long[] timeoutsMs;
+    /** Null for the user of the token. */
+    private String actsFor;
 
     /** The settings map a name to its value, or to null. */
     Cluster(URI uri, UnaryOperator<String> settings) throws IOException {
@@ -42,6 +44,8 @@ final class Cluster {
         }
         home = setting(settings, "fs.citius.home");
         tokenFile = setting(settings, "fs.citius.token.file");
+        String user = setting(settings, "fs.citius.act.for");
+        actsFor = user != null ? user : setting(System::getenv, "CITIUS_ACT_FOR");
         timeoutsMs = new long[] {
             durationMs(settings, "fs.citius.timeout"),
             durationMs(settings, "fs.citius.transfer.timeout"),
@@ -49,14 +53,34 @@ final class Cluster {
         };
     }
 
+    /**
+     * Gives later clients the rights of a proxy user, so they are refused unless the token may impersonate. The built-in users
+     * are the exception: Hive has proxy users by default, and must work on a cluster without users.
+     */
+    void actForProxyUser(String user) throws IOException {
+        if (actsFor != null || !ignoresProxyUsers()) {
+            actsFor = user;
+        }
+    }
+
+    /** Does not use the shared client, whose token may have been replaced in its file. */
+    private boolean ignoresProxyUsers() throws IOException {
+        long client = connect();
+        try {
+            return Native.ignoresProxyUsers(client);
+        } finally {
+            Native.release(client);
+        }
+    }
+
     /** Returns a new client, which the caller releases. */
     long connect() throws IOException {
-        return Native.connect(master, home, tokenFile, timeoutsMs);
+        return Native.connect(master, home, tokenFile, actsFor, timeoutsMs);
     }
 
     /** Returns a client that lives as long as the process, for file systems that are never closed. */
     long sharedClient() throws IOException {
-        List<String> key = Arrays.asList(master, home, tokenFile, Arrays.toString(timeoutsMs));
+        List<String> key = Arrays.asList(master, home, tokenFile, actsFor, Arrays.toString(timeoutsMs));
         if (!SHARED_CLIENTS.containsKey(key)) {
             long client = connect();
             if (SHARED_CLIENTS.putIfAbsent(key, client) != null) {

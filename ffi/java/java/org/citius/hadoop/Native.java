@@ -14,7 +14,7 @@ import java.nio.file.StandardCopyOption;
  */
 final class Native {
     /** Changes with the native functions. */
-    private static final int VERSION = 5;
+    private static final int VERSION = 6;
     /** System property with the path of a library to load instead of the one in this jar. */
     private static final String LIBRARY_PROPERTY = "citius.library";
     private static final Cleaner CLEANER = Cleaner.create();
@@ -73,7 +73,14 @@ final class Native {
      * Connects to a cluster. What is null comes from the environment, as for the {@code citius} command. The time limits are
      * those of calls, of transfers and of connecting; a negative one stands for the default.
      */
-    static native long connect(String master, String home, String tokenFile, long[] timeoutsMs) throws IOException;
+    static native long connect(String master, String home, String tokenFile, String actsFor, long[] timeoutsMs)
+            throws IOException;
+
+    /** Whether the user of a client is built in, and was not given {@code --impersonate}. */
+    static native boolean ignoresProxyUsers(long client) throws IOException;
+
+    /** Whether modes and ACLs do not apply to the user of a client. */
+    static native boolean isSuperuser(long client) throws IOException;
 
     /** Forgets a client, listing, file or writer. A writer that was not completed discards its file. */
     static native void release(long handle);
@@ -104,6 +111,22 @@ final class Native {
 
     /** Sets the permission bits. */
     static native void setMode(long client, String path, int mode) throws IOException;
+
+    /**
+     * Sets the permission bits of a path that was just created: the masked ones, or, if its directory has a default ACL, the
+     * unmasked ones that the ACL allows.
+     */
+    static native void setInitialMode(long client, String path, boolean isDirectory, int masked, int unmasked)
+            throws IOException;
+
+    /** Returns the {@link Record} permissions that are in force at a path. */
+    static native byte[] permissions(long client, String path) throws IOException;
+
+    /** Changes both ACLs of a path at once; see {@link Acls}. Null leaves one as it is. */
+    static native void changeAcl(long client, String path, int kind, String access, String defaults) throws IOException;
+
+    /** Throws unless the user of the client has these rights, which are a digit of a mode. */
+    static native void access(long client, String path, int rights) throws IOException;
 
     /** Sets owner and group. Null leaves one as it is. */
     static native void setOwner(long client, String path, String owner, String group) throws IOException;

@@ -27,6 +27,10 @@ final class Record {
         return new Mount(nextName(), bytes.get() != 0);
     }
 
+    Permissions nextPermissions() {
+        return new Permissions(this);
+    }
+
     private String nextName() {
         byte[] name = new byte[bytes.getShort() & 0xffff];
         bytes.get(name);
@@ -62,6 +66,23 @@ final class Record {
             group = record.nextName();
             versionHigh = record.bytes.getLong();
             versionLow = record.bytes.getLong();
+        }
+    }
+
+    /** The mode, owner, group and ACLs of a path. Missing ones are empty. */
+    static final class Permissions {
+        final int mode;
+        final String owner;
+        final String group;
+        final String access;
+        final String defaults;
+
+        private Permissions(Record record) {
+            mode = record.bytes.getInt();
+            owner = record.nextName();
+            group = record.nextName();
+            access = record.nextName();
+            defaults = record.nextName();
         }
     }
 

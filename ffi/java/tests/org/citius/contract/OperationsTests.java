@@ -20,7 +20,7 @@ import org.junit.jupiter.api.Test;
 public final class OperationsTests {
     private static final URI ROOT = URI.create("citius:///");
 
-    private static final String NO_PERMISSIONS = "Citius does not enforce permissions";
+    private static final String NO_PERMISSIONS = "the suite runs as a superuser, to whom permissions do not apply";
     private static final String NO_DEFAULT_PERMISSIONS = "Citius does not store default permissions";
     private static final String VISIBLE_WHEN_CLOSED = "a file is visible once it is closed";
 

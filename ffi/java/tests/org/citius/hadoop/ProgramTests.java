@@ -43,8 +43,12 @@ final class ProgramTests {
         fs.mkdirs(new Path(FOLDER));
     }
 
-    /** Runs {@code hadoop fs} with these arguments, and returns what it prints. */
     private String shell(int status, String... arguments) throws Exception {
+        return shell(conf, status, arguments);
+    }
+
+    /** Runs {@code hadoop fs} with these arguments, and returns what it prints. */
+    static String shell(Configuration conf, int status, String... arguments) throws Exception {
         PrintStream out = System.out;
         ByteArrayOutputStream printed = new ByteArrayOutputStream();
         System.setOut(new PrintStream(printed, true));

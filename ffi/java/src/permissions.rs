@@ -1,0 +1,155 @@
+//! Modes, ACLs, and the rights of the user of a client.
+
+use crate::client::optional_text;
+use crate::error::{Exception, Failure, call, finding};
+use crate::{handles, record};
+use citius_client::raw::wire::{WRITE, rights_text};
+use citius_client::{
+    Acl, AclChange, AclEdit, AclTag, Attributes, Client, EntryKind, Error, NamespacePath, Permissions, Status, User,
+    UserRole,
+};
+use jni::objects::{JByteArray, JClass, JString};
+use jni::{EnvUnowned, jni_mangle};
+
+/// Hadoop cannot express this bit of a mode, so its changes keep it on directories.
+const SETGID: u32 = 0o2000;
+
+// The kinds of a change of ACLs besides a modification. `Acls` in Java has the same numbers.
+const REPLACE: i32 = 1;
+const REMOVE: i32 = 2;
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn permissions<'local>(
+    env: EnvUnowned<'local>,
+    class: JClass<'local>,
+    client: i64,
+    path: JString<'local>,
+) -> JByteArray<'local> {
+    call(env, &class, |env| {
+        let found = handles::get::<Client>(client)?.permissions(&path.try_to_string(env)?).map_err(finding)?;
+        let mut bytes = Vec::new();
+        record::put_permissions(&mut bytes, &found);
+        Ok(env.byte_array_from_slice(&bytes)?)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn change_acl<'local>(
+    env: EnvUnowned<'local>,
+    class: JClass<'local>,
+    client: i64,
+    path: JString<'local>,
+    kind: i32,
+    access: JString<'local>,
+    defaults: JString<'local>,
+) {
+    call(env, &class, |env| {
+        let change = AclChange {
+            access: edit_of(kind, optional_text(env, &access)?.as_deref())?,
+            default: edit_of(kind, optional_text(env, &defaults)?.as_deref())?,
+        };
+        Ok(handles::get::<Client>(client)?.change_acl(&path.try_to_string(env)?, change)?)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn access<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, rights: i32) {
+    call(env, &class, |env| {
+        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        // The master checks the directories above the path.
+        let (found, user) = (client.permissions(&path).map_err(finding)?, client.whoami()?);
+        let (name, wanted) = (&user.name, rights as u8);
+        let refusal = if wanted & WRITE != 0 && user.role < UserRole::Writer {
+            format!("{name} has the role {}, and writing {path} needs the role writer", user.role.name())
+        } else if allows(&found, &user, wanted) {
+            return Ok(());
+        } else {
+            let letters = rights_text(wanted).replace('-', "");
+            format!("{name} lacks the right {letters} on {path}: see `citius getfacl {path}`")
+        };
+        Err(Failure::new(Exception::AccessControl, refusal))
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn is_superuser<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64) -> bool {
+    call(env, &class, |_| Ok(handles::get::<Client>(client)?.whoami()?.is_superuser()))
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn set_mode<'local>(env: EnvUnowned<'local>, class: JClass<'local>, client: i64, path: JString<'local>, mode: i32) {
+    call(env, &class, |env| {
+        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let old = match client.stat(&path) {
+            Ok(info) if info.kind == EntryKind::Directory => info.attributes.and_then(|set| set.mode),
+            // A file that is being written is not found, but can get a mode.
+            Err(error) if error.status() != Status::NotFound => return Err(error.into()),
+            _ => None,
+        };
+        Ok(chmod(&client, &path, mode.cast_unsigned() | (old.unwrap_or(0) & SETGID))?)
+    })
+}
+
+#[jni_mangle("org.citius.hadoop.Native")]
+pub fn set_initial_mode<'local>(
+    env: EnvUnowned<'local>,
+    class: JClass<'local>,
+    client: i64,
+    path: JString<'local>,
+    is_directory: bool,
+    masked: i32,
+    unmasked: i32,
+) {
+    call(env, &class, |env| {
+        let (client, path) = (handles::get::<Client>(client)?, path.try_to_string(env)?);
+        let parent = permissions_above(&client, &path)?;
+        // The mode that the master gives is the same for all users.
+        let given = parent.of_new_entry(&User::new("", UserRole::Writer), is_directory);
+        let mode = match parent.default.0.is_empty() {
+            true => given.flags | masked.cast_unsigned(),
+            false => given.flags | (unmasked.cast_unsigned() & (0o7000 | parent.default.mode())),
+        };
+        if mode == given.mode() {
+            return Ok(());
+        }
+        match chmod(&client, &path, mode) {
+            // The file of another owner is being overwritten, and keeps its mode as with open(2).
+            Err(error) if error.status() == Status::PermissionDenied && !is_directory && client.stat(&path).is_ok() => {
+                Ok(())
+            }
+            changed => Ok(changed?),
+        }
+    })
+}
+
+/// The permissions of the nearest directory that exists. In an object store, new parents may appear only with their file.
+fn permissions_above(client: &Client, path: &str) -> Result<Permissions, Error> {
+    let mut directory = NamespacePath::parse(path)?;
+    loop {
+        directory = directory.parent().unwrap_or_else(NamespacePath::root);
+        match client.permissions(directory.as_str()) {
+            Err(error) if error.status() == Status::NotFound && directory.parent().is_some() => {}
+            found => return found,
+        }
+    }
+}
+
+fn chmod(client: &Client, path: &str, mode: u32) -> Result<(), Error> {
+    client.set_attributes(path, Attributes { mode: Some(mode), ..Attributes::default() })
+}
+
+fn allows(Permissions { owner, group, access, .. }: &Permissions, user: &User, wanted: u8) -> bool {
+    match owner {
+        _ if user.is_superuser() => true,
+        Some(owner) if *owner == user.name => access.get(&AclTag::Owner).unwrap_or(0) & wanted == wanted,
+        _ => access.allows(user, group.as_deref(), wanted),
+    }
+}
+
+fn edit_of(kind: i32, entries: Option<&str>) -> Result<AclEdit, Error> {
+    let Some(Acl(entries)) = entries.map(str::parse::<Acl>).transpose()? else { return Ok(AclEdit::default()) };
+    Ok(match kind {
+        REMOVE => AclEdit { remove: entries.into_iter().map(|entry| entry.tag).collect(), ..AclEdit::default() },
+        _ => AclEdit { strip: kind == REPLACE, set: entries, ..AclEdit::default() },
+    })
+}
