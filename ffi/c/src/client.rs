@@ -74,7 +74,9 @@ pub unsafe extern "C" fn citius_connect(options: *const CitiusConnectOptions, cl
 }
 
 fn config(options: &CitiusConnectOptions) -> Config {
-    let mut config = Config { interface: "c", ..Config::default() };
+    let user = std::env::var_os("CITIUS_ACT_FOR").filter(|user| !user.is_empty());
+    let acts_for = user.map(|user| user.to_string_lossy().into_owned());
+    let mut config = Config { acts_for, interface: "c", ..Config::default() };
     let milliseconds = |given: u32, default| if given == 0 { default } else { Duration::from_millis(given.into()) };
     config.timeout = milliseconds(options.timeout_ms, config.timeout);
     config.transfer_timeout = milliseconds(options.transfer_timeout_ms, config.transfer_timeout);

@@ -34,10 +34,20 @@ pub(crate) struct Client(pub(crate) Arc<Connection>);
 impl Client {
     /// Connects to a master.
     #[new]
-    #[pyo3(signature = (address=None, token=None, *, timeout=None))]
-    fn new(py: Python<'_>, address: Option<&str>, token: Option<&str>, timeout: Option<f64>) -> PyResult<Self> {
-        let mut config =
-            Config { interface: "python", on_wait: Some(WaitObserver::reporting(log_warning)), ..Config::default() };
+    #[pyo3(signature = (address=None, token=None, *, timeout=None, acts_for=None))]
+    fn new(
+        py: Python<'_>,
+        address: Option<&str>,
+        token: Option<&str>,
+        timeout: Option<f64>,
+        acts_for: Option<String>,
+    ) -> PyResult<Self> {
+        let mut config = Config {
+            acts_for,
+            interface: "python",
+            on_wait: Some(WaitObserver::reporting(log_warning)),
+            ..Config::default()
+        };
         if let Some(seconds) = timeout {
             config.timeout = Duration::try_from_secs_f64(seconds)
                 .map_err(|error| PyValueError::new_err(format!("timeout {seconds}: {error}")))?;

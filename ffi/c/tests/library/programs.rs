@@ -105,6 +105,11 @@ fn examples_run_as_c_and_cxx_with_the_shared_and_the_static_library() {
     let error = String::from_utf8(missing.stderr).unwrap();
     assert!(missing.status.code() == Some(1) && error.contains("/data/none"), "{error}");
 
+    let mut acting = installation.command(installation.0.path().join("checksum"), &server);
+    let refused = acting.env("CITIUS_ACT_FOR", "stranger").arg("/data/new/x").output().unwrap();
+    let error = String::from_utf8(refused.stderr).unwrap();
+    assert!(refused.status.code() == Some(1) && error.contains("stranger"), "{error}");
+
     // Without the shared library, the linker takes the static one.
     for name in ["libcitius.so", "libcitius.so.1"] {
         fs::remove_file(installation.lib().join(name)).unwrap();

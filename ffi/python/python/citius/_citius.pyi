@@ -13,7 +13,9 @@ __all__ = ["Calls", "Client", "FileInfo", "Lineage", "MappedFile", "Reader", "Wr
 class Client:
     """A connection to a Citius cluster, for any number of threads. A forked process connects by itself."""
 
-    def __new__(cls, address: str | None = None, token: str | None = None, *, timeout: float | None = None) -> Client: ...
+    def __new__(
+        cls, address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None
+    ) -> Client: ...
     @property
     def address(self) -> str:
         """`HOST:PORT` of the master."""

@@ -17,16 +17,19 @@ class Client(_citius.Client):
     `citius` command finds it: by the environment variables CITIUS_MASTER, CITIUS_TOKEN_FILE and CITIUS_HOME, and then in the
     user's data directory. `timeout` limits each call, in seconds.
 
+    With `acts_for`, or else CITIUS_ACT_FOR, all calls have the rights of that user. The token must be allowed to impersonate.
+
     Failures are raised as `OSError` or its subclass for the error number, such as `FileNotFoundError`. Ctrl-C ends a call
     as its time limit would, with `KeyboardInterrupt`.
     """
 
-    _arguments: tuple[str | None, str | None, float | None]
+    _arguments: tuple[str | None, str | None, float | None, str | None]
 
-    def __new__(cls, address: str | None = None, token: str | None = None, *, timeout: float | None = None):
+    def __new__(cls, address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None):
+        acts_for = user_or_environment(acts_for)
         host = split_url(address)[0] if address and address.startswith(SCHEME) else address
-        client = super().__new__(cls, host, token, timeout=timeout)
-        client._arguments = (address, token, timeout)
+        client = super().__new__(cls, host, token, timeout=timeout, acts_for=acts_for)
+        client._arguments = (address, token, timeout, acts_for)
         return client
 
     def __reduce__(self):
@@ -45,10 +48,15 @@ class Client(_citius.Client):
         return File(self, path, mode, write_type=write_type)
 
 
-def connect(address: str | None = None, token: str | None = None, *, timeout: float | None = None) -> Client:
+def connect(address: str | None = None, token: str | None = None, *, timeout: float | None = None, acts_for: str | None = None) -> Client:
     """Connects to a cluster; see `Client`."""
-    return Client(address, token, timeout=timeout)
+    return Client(address, token, timeout=timeout, acts_for=acts_for)
 
 
-def _connect(cls: type[Client], address: str | None, token: str | None, timeout: float | None) -> Client:
-    return cls(address, token, timeout=timeout)
+def user_or_environment(acts_for: str | None) -> str | None:
+    """The user to act for. An empty argument is kept, so that a service that has lost a name is refused."""
+    return (os.environ.get("CITIUS_ACT_FOR") or None) if acts_for is None else acts_for
+
+
+def _connect(cls: type[Client], address: str | None, token: str | None, timeout: float | None, acts_for: str | None) -> Client:
+    return cls(address, token, timeout=timeout, acts_for=acts_for)

@@ -18,12 +18,13 @@ from datetime import datetime, timezone
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
+from fsspec.config import apply_config
 from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike, stringify_path
 
 from citius import overlap, selection
-from citius.client import Client
+from citius.client import Client, user_or_environment
 from citius.closing import Reason, reason_of_upload
 from citius.file import TO_THE_END, File, report_discarded
 from citius.url import SCHEME, ambiguous, check_address, possible_directory, split_url
@@ -34,8 +35,17 @@ BUFFER_BYTES = 64 << 10
 ARROW_READ_BYTES_MIN = 8 << 10
 
 
-class CitiusFileSystem(AbstractFileSystem):
-    """Files of a Citius cluster. `address`, `token` and `timeout` are those of `citius.Client`, `write_type` that of its `open`.
+class _CachedByUser(type(AbstractFileSystem)):  # type: ignore[misc]
+    """fsspec caches, compares and pickles instances by their arguments, so a user from the environment must become one."""
+
+    def __call__(cls, *args, **kwargs):
+        if (user := user_or_environment(apply_config(cls, kwargs).get("acts_for"))) is not None:
+            kwargs["acts_for"] = user
+        return super().__call__(*args, **kwargs)
+
+
+class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
+    """Files of a Citius cluster. `address`, `token`, `timeout` and `acts_for` are those of `citius.Client`, `write_type` that of its `open`.
 
     With `asynchronous=True` it also has the coroutines of fsspec. Nothing is cached here: the client caches metadata, under leases.
     """
@@ -50,11 +60,11 @@ class CitiusFileSystem(AbstractFileSystem):
             return super().__new__(AsyncCitiusFileSystem)
         return super().__new__(cls)
 
-    def __init__(self, address=None, token=None, timeout=None, write_type=None, *, _directory=None, **storage_options):
+    def __init__(self, address=None, token=None, timeout=None, write_type=None, *, acts_for=None, _directory=None, **storage_options):
         super().__init__(**storage_options)
         self.address = address
         self.write_type = write_type
-        self.client = Client(address, token, timeout=timeout)
+        self.client = Client(address, token, timeout=timeout, acts_for=acts_for)
         # fsspec calls these on the class to find the file system of a URL, and on an instance to use a path. Only the instance can
         # tell whether the address is its own.
         self._strip_protocol = self._own_path
