@@ -107,6 +107,7 @@ fn stat_batch(c: &mut Criterion) {
         mount: MountId(1),
         is_mount: false,
         attributes: None,
+        has_acl: false,
     };
     let reply: Result<BatchReply, _> =
         Ok(BatchReply { results: (0..STATS).map(|i| Ok(Outcome::Info(info(i)))).collect() });

@@ -181,6 +181,10 @@ impl AttributeTable {
         self.by_mount.get(&mount)?.get(path)
     }
 
+    pub(super) fn has_extended(&self) -> bool {
+        self.extended_bytes > 0
+    }
+
     /// Whether a path or one below it has an entry. It is not the root of the mount.
     pub(super) fn has_tree(&self, mount: MountId, path: &str) -> bool {
         let prefix = format!("{path}/");

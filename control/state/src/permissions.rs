@@ -180,6 +180,15 @@ impl Rights<'_> {
         (!attributes.is_empty()).then(|| attributes.into())
     }
 
+    /// Whether the permissions of a path have more than a mode can express.
+    pub fn has_acl(&self, mount: MountId, store_path: &str) -> bool {
+        let mount =
+            self.state.mount(mount).filter(|it| self.state.attributes.has_extended() || it.has_folder_permissions());
+        mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| {
+            found.extended_acl().is_some() || found.default_acl().is_some_and(|acl| !acl.0.is_empty())
+        })
+    }
+
     /// Checks that a user may pass through the directories above a path, and has the `wanted` rights on it. It need not exist.
     ///
     /// # Errors

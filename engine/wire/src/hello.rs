@@ -104,7 +104,7 @@ pub struct Login {
     /// The kind of program, such as `python`, for the audit log. It is not verified.
     pub interface: String,
     /// The address of the client whose requests a server passes on, for the audit log. It is not verified.
-    #[rkyv(with = crate::Added<20>)]
+    #[rkyv(with = crate::Added<15>)]
     pub forwarded_for: Option<IpAddr>,
 }
 

@@ -592,6 +592,9 @@ pub struct FileInfo {
     pub is_mount: bool,
     /// Owner, group and mode as they are in force, and times that a user has set.
     pub attributes: Option<Box<Attributes>>,
+    /// Whether an ACL that its mode cannot express is in force, or it has a default ACL.
+    #[rkyv(with = Added<16>)]
+    pub has_acl: bool,
 }
 
 /// A file opened for reading.

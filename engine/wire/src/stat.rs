@@ -60,10 +60,8 @@ impl<'a> SingleStat<'a> {
     #[inline]
     pub fn reply(&self, encoder: &mut Encoder, out: &mut Vec<u8>, info: FileInfo) {
         match info.attributes {
-            None => self.reply_directly(out, &info),
-            Some(_) => {
-                self.reply_with(encoder, out, Ok(Outcome::Info(FileInfo { path: self.path.to_owned(), ..info })))
-            }
+            None if !info.has_acl => self.reply_directly(out, &info),
+            _ => self.reply_with(encoder, out, Ok(Outcome::Info(FileInfo { path: self.path.to_owned(), ..info }))),
         }
     }
 
@@ -86,6 +84,7 @@ impl<'a> SingleStat<'a> {
             mount,
             is_mount,
             attributes: _,
+            has_acl: _,
         } = info;
         let header_len = (self.path.len() + RESULT_BYTES + POINTER_BYTES).next_multiple_of(HEADER_ALIGN);
         let start = out.len();
@@ -174,6 +173,7 @@ mod tests {
                 mount: MountId(0x4142_4344),
                 is_mount: length % 3 == 0,
                 attributes: (length % 101 == 0).then(Box::default),
+                has_acl: length % 103 == 0,
             };
             let (mut direct, mut general) = (vec![9], vec![9]);
             stat.reply(&mut Encoder::default(), &mut direct, FileInfo { path: String::new(), ..info.clone() });

@@ -149,6 +149,7 @@ fn exchange(depth: usize) -> Exchange {
         mount: MountId(1),
         is_mount: false,
         attributes: None,
+        has_acl: false,
     };
     encoder.reply::<Batch>(&mut reply, 1, &Ok(BatchReply { results: vec![Ok(Outcome::Info(info))] }));
     let sizes = Sizes { request_bytes: requests.len() / depth, reply_bytes: reply.len() };

@@ -84,6 +84,7 @@ impl Service {
         {
             info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
             info.attributes = Some(attributes);
+            info.has_acl = self.rights_in(state, |rights| rights.has_acl(info.mount, store_path));
         }
     }
 

@@ -361,5 +361,6 @@ fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
         mount,
         is_mount: false,
         attributes: None,
+        has_acl: false,
     }
 }

@@ -457,6 +457,7 @@ fn file_info() -> FileInfo {
         mount: MountId(1),
         is_mount: false,
         attributes: Some(attributes()),
+        has_acl: false,
     }
 }
 
@@ -472,6 +473,7 @@ fn directory_info() -> FileInfo {
         mount: MountId(0),
         is_mount: true,
         attributes: None,
+        has_acl: false,
     }
 }
 

@@ -371,6 +371,7 @@ mod tests {
             mount: MountId(1),
             is_mount: false,
             attributes: None,
+            has_acl: false,
         };
         let opened = Opened {
             info,

@@ -38,6 +38,7 @@ impl State {
                 mount: MountId(1),
                 is_mount: true,
                 attributes: None,
+                has_acl: false,
             })),
             Operation::Stat { path } => Ok(Outcome::Info(info(path, &find(path)?))),
             Operation::Ring { epoch } => Ok(Outcome::Ring(Box::new(self.ring_of(*epoch)?))),
@@ -189,6 +190,7 @@ pub(super) fn info(path: &str, stored: &Stored) -> FileInfo {
         mount: MountId(1),
         is_mount: false,
         attributes: None,
+        has_acl: false,
     }
 }
 
