@@ -145,3 +145,21 @@ def test_a_cold_file_is_fetched_ahead_of_reads_that_overtake_each_other(here, bu
             assert os.pread(file.fileno(), 4096, offset) == DATA[offset : offset + 4096]
         wait_until(lambda: int(os.getxattr(here / "f", "user.citius.cached_bytes")) >= MIB)
         assert int(os.getxattr(here / "f", "user.citius.cached_bytes")) < 2 * MIB and not is_passed_through(file)
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_the_first_open_after_a_foreign_overwrite_gets_the_new_content(here, bucket, directory):
+    """The master still knew the listed version, whose bytes were nowhere, so the first `cat` failed with ESTALE."""
+    lengths, prefix = {"same": (9, 9), "longer": (9, MIB), "shorter": (MIB, 9), "gone": (9, 0)}, directory.removeprefix("/s3/")
+    for name, (old, _) in lengths.items():
+        bucket.put_object(Key=f"{prefix}/{name}", Body=b"o" * old)
+    wait_until(lambda: len(os.listdir(here.path)) == len(lengths))
+    for name, (old, new) in lengths.items():
+        assert (here / name).stat().st_size == old
+        bucket.put_object(Key=f"{prefix}/{name}", Body=DATA[:new])
+    bucket.Object(f"{prefix}/gone").delete()
+    with raises(errno.ENOENT):
+        open(here / "gone")
+    for name in "same", "longer", "shorter":
+        with open(here / name, "rb") as file:
+            assert file.read(os.fstat(file.fileno()).st_size) == DATA[: lengths[name][1]]

@@ -7,6 +7,7 @@ use super::locks::LockState;
 use super::metadata::{NS_PER_MS, now_ns};
 use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
+use super::reads::Preread;
 use super::saved::Record;
 use super::{BackingId, Call, Entry, Metadata, NewNode, NodeId, Vfs};
 use crate::draft::{Base, Draft, FILE_BYTES_MAX, OpenMode};
@@ -86,6 +87,7 @@ pub(super) struct Content {
     /// There while the node is open, but not before its first use by this process.
     pub(super) draft: Arc<RwLock<Option<Box<Draft>>>>,
     pub(super) locks: Mutex<LockState>,
+    pub(super) preread: parking_lot::Mutex<Option<Preread>>,
 }
 
 /// Exclusive access to the content of a node. Dropping it brings the node up to date, also if the call was cancelled.
@@ -107,7 +109,7 @@ impl Vfs {
             Some(_) if flags.is_retry && !known.follows_versions() => true,
             Some(_) if path.is_none() => flags.is_retry,
             None if path.is_none() => false,
-            _ => file.revalidate().await? && (flags.is_retry || file.draft()?.length() == known.metadata.length),
+            _ => file.open_newest(flags).await? && (flags.is_retry || file.draft()?.length() == known.metadata.length),
         };
         if !is_current {
             if flags.can_write {
@@ -333,6 +335,22 @@ impl Editor<'_> {
         Ok(detach_if_moved(draft, &mut self.vfs.nodes.lock(), self.id))
     }
 
+    /// As [`Editor::revalidate`]. The first open of a version also makes sure that it can still be read.
+    async fn open_newest(&mut self, flags: OpenFlags) -> Result<bool> {
+        let known = self.record()?;
+        if !self.revalidate().await? {
+            return Ok(false);
+        }
+        let is_new = self.draft()?.base().map(|base| (base.version, base.length)) != known.version;
+        if is_new && known.handles == 0 && !flags.truncates && Box::pin(self.is_replaced_in_store()).await? {
+            *self.draft = None;
+            // The kernel has the time of the old version.
+            self.vfs.nodes.lock().update(self.id, |node| node.record.has_stale_pages = true)?;
+            return Box::pin(self.switch_to_newest()).await;
+        }
+        Ok(true)
+    }
+
     /// Returns whether the node still is the newest version of the file with its name.
     pub(super) async fn revalidate(&mut self) -> Result<bool> {
         Ok(!self.has_left().await? && self.switch_to_newest().await?)
@@ -437,6 +455,7 @@ impl Drop for Editor<'_> {
             self.vfs.close_unused_backing(&mut nodes, self.id);
             nodes.forget(self.id, 0);
             drop(nodes);
+            *self.content.preread.lock() = None;
             *self.draft = None;
         }
     }

@@ -45,9 +45,10 @@ use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
 use rustix::io::Errno;
 use saved::SavedNodes;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io;
+use std::time::Instant;
 
 const NAME_BYTES_MAX: usize = 255;
 
@@ -119,6 +120,8 @@ pub struct Vfs {
     listings: directories::Listings,
     leases: leases::Leases,
     mounts_without_links: Mutex<HashSet<MountId>>,
+    /// In milliseconds, with the time of the answer.
+    sync_intervals: Mutex<HashMap<MountId, (i64, Instant)>>,
     /// Whether the user of the client may give files away, once the master has been asked.
     is_superuser: std::sync::OnceLock<bool>,
 }
@@ -142,6 +145,7 @@ impl Vfs {
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
             mounts_without_links: Mutex::default(),
+            sync_intervals: Mutex::default(),
             is_superuser: std::sync::OnceLock::new(),
             client,
             config,
