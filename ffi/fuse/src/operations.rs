@@ -4,7 +4,7 @@ use crate::protocol::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BY
 use crate::server::Server;
 use citius_rpc::{Backoff, System};
 use citius_vfs::{
-    Entry, Error, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, ReadBytes, Write,
+    Entry, Error, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, ReadBytes, Vfs, Write,
 };
 use citius_wire::Lock;
 use core::time::Duration;
@@ -18,8 +18,9 @@ use tokio::sync::Notify;
 
 type Answer = Result<Reply, Error>;
 
-/// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`, `MAX_PAGES`.
-const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 22;
+/// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `DONT_MASK`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`,
+/// `POSIX_ACL`, `MAX_PAGES`.
+const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 20 | 1 << 22;
 /// `INIT_EXT`: a second word of features follows.
 const MORE_FEATURES: u32 = 1 << 30;
 /// In the second word.
@@ -34,6 +35,7 @@ const OPEN_KEEP_CACHE: u32 = 2;
 const OPEN_CACHE_DIRECTORY: u32 = 1 << 3;
 const OPEN_NO_FLUSH: u32 = 1 << 5;
 const OPEN_PASSTHROUGH: u32 = 1 << 7;
+const SETATTR_HAS_HANDLE: u32 = 1 << 6;
 const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
 const RELEASE_FLOCK: u32 = 2;
@@ -49,34 +51,66 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Server {
     /// `signalled` tells that the caller has got a signal.
-    pub(crate) fn execute<'a>(
+    pub(crate) async fn execute(self: &Arc<Self>, request: &Request, signalled: &Notify) -> Answer {
+        let vfs = match self.user_of(request)? {
+            // A file must be closed even if the cluster no longer knows its user.
+            Some(uid) if request.opcode == Opcode::Release => {
+                self.vfs.for_user(uid).await.unwrap_or_else(|_| self.vfs.clone())
+            }
+            Some(uid) => self.vfs.for_user(uid).await?,
+            None => return self.answer_at_once(request),
+        };
+        self.dispatch(&vfs, request, signalled).await
+    }
+
+    /// The user whose rights a request needs, if any. The kernel writes pages and releases handles in the name of root.
+    fn user_of(&self, request: &Request) -> Result<Option<u32>, Errno> {
+        use Opcode::*;
+        let mut arguments = request.arguments();
+        let handle = match request.opcode {
+            Init | StatFs | ReleaseDir => return Ok(None),
+            Read | Write | Fallocate | Flush | Fsync | Release | GetLock | SetLock | WaitForLock => {
+                arguments.u64s::<1>()?[0]
+            }
+            CopyRange | CopyRange64 => arguments.u64s::<4>()?[3],
+            SetAttr if arguments.u32s::<2>()?[0] & SETATTR_HAS_HANDLE != 0 => arguments.u64s::<1>()?[0],
+            GetAttr => return Ok(self.vfs.user_of_open(request.node).or(Some(request.uid))),
+            // It precedes each write, also through an inherited descriptor, and is never there.
+            GetXattr if arguments.0.get(8..) == Some(b"security.capability\0") => return Err(Errno::OPNOTSUPP),
+            _ => return Ok(Some(request.uid)),
+        };
+        Ok(Some(Handle(handle).uid()))
+    }
+
+    fn dispatch<'a>(
         self: &'a Arc<Self>,
+        vfs: &'a Vfs,
         request: &'a Request,
         signalled: &'a Notify,
     ) -> BoxFuture<'a, Answer> {
-        let (node, arguments, vfs) = (request.node, request.arguments(), &self.vfs);
+        let (node, arguments) = (request.node, request.arguments());
         match request.opcode {
-            Opcode::Lookup => self.lookup(node, arguments).boxed(),
+            Opcode::Lookup => self.lookup(vfs, node, arguments).boxed(),
             Opcode::GetAttr => vfs.metadata(node).map(|entry| Ok(self.attributes(&entry?))).boxed(),
-            Opcode::SetAttr => self.set_attributes(node, arguments).boxed(),
+            Opcode::SetAttr => self.set_attributes(vfs, node, arguments).boxed(),
             Opcode::ReadLink => vfs.read_link(node).map(|target| target.map(Reply::from)).boxed(),
-            Opcode::Symlink | Opcode::Mkdir | Opcode::Link => self.add_name(request).boxed(),
-            Opcode::Create | Opcode::Mknod => self.create(request).boxed(),
-            Opcode::Unlink | Opcode::Rmdir => self.remove(request).boxed(),
-            Opcode::Rename | Opcode::Rename2 => self.rename(request).boxed(),
-            Opcode::Open => self.open(request).boxed(),
-            Opcode::Read => self.read(node, arguments).boxed(),
-            Opcode::Write => self.write(node, arguments).boxed(),
-            Opcode::Fallocate => self.allocate(node, arguments).boxed(),
-            Opcode::CopyRange | Opcode::CopyRange64 => self.copy(request).boxed(),
-            Opcode::Flush | Opcode::Fsync => self.flush(request).boxed(),
-            Opcode::Release => self.release(request).boxed(),
-            Opcode::GetXattr | Opcode::ListXattr => self.get_extended(request).boxed(),
-            Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(request).boxed(),
-            Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(request, signalled).boxed(),
-            Opcode::OpenDir => self.open_directory(node).boxed(),
-            Opcode::ReadDirPlus => self.read_directory(node, arguments).boxed(),
-            _ => ready(self.answer_at_once(request)).boxed(),
+            Opcode::Symlink | Opcode::Mkdir | Opcode::Link => self.add_name(vfs, request).boxed(),
+            Opcode::Create | Opcode::Mknod => self.create(vfs, request).boxed(),
+            Opcode::Unlink | Opcode::Rmdir => self.remove(vfs, request).boxed(),
+            Opcode::Rename | Opcode::Rename2 => self.rename(vfs, request).boxed(),
+            Opcode::Open => self.open(vfs, request).boxed(),
+            Opcode::Read => self.read(vfs, node, arguments).boxed(),
+            Opcode::Write => self.write(vfs, node, arguments).boxed(),
+            Opcode::Fallocate => self.allocate(vfs, node, arguments).boxed(),
+            Opcode::CopyRange | Opcode::CopyRange64 => self.copy(vfs, request).boxed(),
+            Opcode::Flush | Opcode::Fsync => self.flush(vfs, request).boxed(),
+            Opcode::Release => self.release(vfs, request).boxed(),
+            Opcode::GetXattr | Opcode::ListXattr => self.get_extended(vfs, request).boxed(),
+            Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(vfs, request).boxed(),
+            Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(vfs, request, signalled).boxed(),
+            Opcode::OpenDir => self.open_directory(vfs, node).boxed(),
+            Opcode::ReadDirPlus => self.read_directory(vfs, node, arguments).boxed(),
+            _ => ready(Err(Errno::NOSYS.into())).boxed(),
         }
     }
 
@@ -105,18 +139,18 @@ impl Server {
     }
 
     fn entry(&self, entry: &Entry) -> Reply {
-        Reply::default().entry(entry, self.attribute_timeout)
+        Reply::default().entry(entry, self.timeouts)
     }
 
     fn attributes(&self, entry: &Entry) -> Reply {
-        Reply::default().attributes(entry, self.attribute_timeout)
+        Reply::default().attributes(entry, self.timeouts)
     }
 
-    async fn lookup(&self, parent: NodeId, mut arguments: Fields<'_>) -> Answer {
-        Ok(self.entry(&self.vfs.lookup(parent, arguments.name().map_err(|_| Errno::NOENT)?).await?))
+    async fn lookup(&self, vfs: &Vfs, parent: NodeId, mut arguments: Fields<'_>) -> Answer {
+        Ok(self.entry(&vfs.lookup(parent, arguments.name().map_err(|_| Errno::NOENT)?).await?))
     }
 
-    async fn set_attributes(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn set_attributes(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([valid, _], [handle, length, owner, accessed, modified, _]) = (arguments.u32s()?, arguments.u64s()?);
         let [accessed_ns, modified_ns, _, mode, _, uid, gid] = arguments.u32s()?;
         let [has_mode, has_uid, has_gid, has_length, has_accessed, has_modified, has_handle, _, _, has_owner] =
@@ -134,17 +168,17 @@ impl Server {
             modified_ns: (has_modified && !has_length).then(|| time(modified, modified_ns)),
         };
         let (handle, author) = (has_handle.then_some(Handle(handle)), has_owner.then_some(owner));
-        Ok(self.attributes(&self.vfs.set_metadata(node, handle, author, change).await?))
+        Ok(self.attributes(&vfs.set_metadata(node, handle, author, change).await?))
     }
 
-    async fn add_name(&self, request: &Request) -> Answer {
+    async fn add_name(&self, vfs: &Vfs, request: &Request) -> Answer {
         let mut arguments = request.arguments();
         let entry = match request.opcode {
-            Opcode::Symlink => self.vfs.symlink(new_node(request, 0, arguments.name()?), arguments.text()?).await,
-            Opcode::Mkdir => self.vfs.mkdir(new_node(request, arguments.u32s::<2>()?[0], arguments.name()?)).await,
+            Opcode::Symlink => vfs.symlink(new_node(request, [0; 2], arguments.name()?), arguments.text()?).await,
+            Opcode::Mkdir => vfs.mkdir(new_node(request, arguments.u32s()?, arguments.name()?)).await,
             _ => {
                 let source = NodeId(arguments.u64s::<1>()?[0]);
-                let linked = self.vfs.link(source, (request.node, arguments.name()?)).await;
+                let linked = vfs.link(source, (request.node, arguments.name()?)).await;
                 self.device.invalidate(source, false);
                 linked
             }
@@ -152,29 +186,33 @@ impl Server {
         Ok(self.entry(&entry?))
     }
 
-    async fn create(&self, request: &Request) -> Answer {
+    async fn create(&self, vfs: &Vfs, request: &Request) -> Answer {
         let mut arguments = request.arguments();
         let (flags, mode) = match arguments.u32s()? {
-            [flags, mode, _, _] if request.opcode == Opcode::Create => (OFlags::from_bits_retain(flags), mode),
-            [mode, ..] if FileType::from_raw_mode(mode) == FileType::RegularFile => (OFlags::EXCL, mode),
+            [flags, mode, umask, _] if request.opcode == Opcode::Create => {
+                (OFlags::from_bits_retain(flags), [mode, umask])
+            }
+            [mode, _, umask, _] if FileType::from_raw_mode(mode) == FileType::RegularFile => {
+                (OFlags::EXCL, [mode, umask])
+            }
             _ => return Err(Errno::PERM.into()),
         };
         let (entry, file) =
-            self.vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
+            vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
         if request.opcode == Opcode::Create {
             return Ok(opened(self.entry(&entry), file, flags));
         }
-        self.vfs.release(entry.node, file.handle, None, request.call()).await.map(|()| self.entry(&entry))
+        vfs.release(entry.node, file.handle, None, request.call()).await.map(|()| self.entry(&entry))
     }
 
-    async fn remove(&self, request: &Request) -> Answer {
-        match self.vfs.remove((request.node, request.arguments().name()?)).await {
+    async fn remove(&self, vfs: &Vfs, request: &Request) -> Answer {
+        match vfs.remove((request.node, request.arguments().name()?)).await {
             Err(error) if error.errno() != Errno::NOENT || !request.call().is_resent => Err(error),
             _ => Ok(Reply::default()),
         }
     }
 
-    async fn rename(self: &Arc<Self>, request: &Request) -> Answer {
+    async fn rename(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
         let mut arguments = request.arguments();
         let [directory] = arguments.u64s()?;
         let [flags, _] = if request.opcode == Opcode::Rename2 { arguments.u32s()? } else { [0; 2] };
@@ -182,19 +220,19 @@ impl Server {
             return Err(Errno::INVAL.into());
         }
         let (from, to) = ((request.node, arguments.name()?), (NodeId(directory), arguments.name()?));
-        self.vfs.rename(from, to, flags == 0, request.call()).await?;
-        self.drop_names(self.vfs.moved_lease(to.0, to.1).into_iter().collect());
+        vfs.rename(from, to, flags == 0, request.call()).await?;
+        self.drop_names(vfs.moved_lease(to.0, to.1).into_iter().collect());
         Ok(Reply::default())
     }
 
-    async fn open(self: &Arc<Self>, request: &Request) -> Answer {
+    async fn open(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
         let flags = OFlags::from_bits_retain(request.arguments().u32s::<1>()?[0]);
         let is_retry = {
             let mut refused = self.stale_opens.lock();
             refused.retain(|_, at| at.elapsed() < RETRY_TIMEOUT);
             refused.remove(&request.thread).is_some()
         };
-        let file = self.vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
+        let file = vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
         if !is_retry && file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
             self.stale_opens.lock().insert(request.thread, Instant::now());
         }
@@ -205,9 +243,9 @@ impl Server {
         Ok(opened(Reply::default(), file?, flags))
     }
 
-    async fn read(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn read(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
-        let bytes = self.vfs.read(node, offset, length as usize).await?;
+        let bytes = vfs.read(node, offset, length as usize).await?;
         self.meter.count_read(bytes.as_ref().len());
         Ok(match bytes {
             ReadBytes::Mapped(view) => view.into(),
@@ -215,40 +253,40 @@ impl Server {
         })
     }
 
-    async fn write(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn write(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([handle, offset], [length, kind], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
         let [flags, _] = arguments.u32s()?;
         let appends = flags & OFlags::APPEND.bits() != 0 && kind & WRITE_OF_PAGE_CACHE == 0;
         let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
-        self.vfs.write(node, Handle(handle), Write { bytes: arguments.0, offset, author }).await?;
+        vfs.write(node, Handle(handle), Write { bytes: arguments.0, offset, author }).await?;
         self.meter.count_written(arguments.0.len());
         Ok(Reply::default().u32s(&[length, 0]))
     }
 
     /// Only extends the file. Without this, the C library would write one byte into each block.
-    async fn allocate(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn allocate(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([handle, offset, length], [0]) = (arguments.u64s()?, arguments.u32s()?) else {
             return Err(Errno::OPNOTSUPP.into());
         };
-        let length = offset.saturating_add(length).max(self.vfs.metadata(node).await?.metadata.length);
+        let length = offset.saturating_add(length).max(vfs.metadata(node).await?.metadata.length);
         let change = MetadataChange { length: Some(length), ..MetadataChange::default() };
-        self.vfs.set_metadata(node, Some(Handle(handle)), None, change).await.map(|_| Reply::default())
+        vfs.set_metadata(node, Some(Handle(handle)), None, change).await.map(|_| Reply::default())
     }
 
-    async fn copy(&self, request: &Request) -> Answer {
+    async fn copy(&self, vfs: &Vfs, request: &Request) -> Answer {
         let [_, 0, to, handle, 0, length] = request.arguments().u64s()? else { return Err(Errno::OPNOTSUPP.into()) };
         let is_wide = request.opcode == Opcode::CopyRange64;
         let bytes_max = if is_wide { length } else { length.min(u32::MAX.into()) };
-        let copied = self.vfs.copy(request.node, NodeId(to), Handle(handle), bytes_max).await?;
+        let copied = vfs.copy(request.node, NodeId(to), Handle(handle), bytes_max).await?;
         Ok(if is_wide { Reply::default().u64s(&[copied]) } else { Reply::default().u32s(&[copied as u32, 0]) })
     }
 
-    async fn flush(self: &Arc<Self>, request: &Request) -> Answer {
+    async fn flush(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
         let (node, mut arguments) = (request.node, request.arguments());
         let handle = Handle(arguments.u64s::<2>()?[0]);
         let result = match request.opcode {
-            Opcode::Flush => self.vfs.flush(node, handle, arguments.u64s::<1>()?[0]).await,
-            _ => self.vfs.sync(node, handle).await,
+            Opcode::Flush => vfs.flush(node, handle, arguments.u64s::<1>()?[0]).await,
+            _ => vfs.sync(node, handle).await,
         };
         if handle.can_write() {
             self.drop_stale_pages(node).await;
@@ -256,21 +294,21 @@ impl Server {
         result.map(|()| Reply::default())
     }
 
-    async fn release(&self, request: &Request) -> Answer {
+    async fn release(&self, vfs: &Vfs, request: &Request) -> Answer {
         let (node, mut arguments) = (request.node, request.arguments());
         let ([handle], [_, flags], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
-        self.vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
+        vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
         Ok(Reply::default())
     }
 
-    async fn get_extended(&self, request: &Request) -> Answer {
+    async fn get_extended(&self, vfs: &Vfs, request: &Request) -> Answer {
         let mut arguments = request.arguments();
         let [room, _] = arguments.u32s()?;
         let bytes = if request.opcode == Opcode::GetXattr {
-            self.vfs.extended_attribute(request.node, arguments.name()?).await?
+            vfs.extended_attribute(request.node, arguments.name()?).await?
         } else {
-            let all = self.vfs.extended_attributes(request.node).await?;
-            all.iter().flat_map(|(name, _)| name.bytes().chain([0])).collect()
+            let all = vfs.extended_names(request.node).await?;
+            all.iter().flat_map(|name| name.bytes().chain([0])).collect()
         };
         match room as usize {
             0 => Ok(Reply::default().u32s(&[bytes.len() as u32, 0])),
@@ -279,22 +317,22 @@ impl Server {
         }
     }
 
-    async fn set_extended(&self, request: &Request) -> Answer {
+    async fn set_extended(&self, vfs: &Vfs, request: &Request) -> Answer {
         let (mut arguments, is_set) = (request.arguments(), request.opcode == Opcode::SetXattr);
         let [_, flags] = if is_set { arguments.u32s()? } else { [0; 2] };
         let (name, value) = (arguments.name()?, is_set.then_some(arguments.0));
-        self.vfs.set_extended_attribute(request.node, name, value, XattrFlags::from_bits_retain(flags)).await?;
+        vfs.set_extended_attribute(request.node, name, value, XattrFlags::from_bits_retain(flags)).await?;
         Ok(Reply::default())
     }
 
-    async fn lock(self: &Arc<Self>, request: &Request, signalled: &Notify) -> Answer {
+    async fn lock(self: &Arc<Self>, vfs: &Vfs, request: &Request, signalled: &Notify) -> Answer {
         let (node, mut arguments) = (request.node, request.arguments());
         let ([handle, owner, first, last], [kind, pid, flags]) = (arguments.u64s()?, arguments.u32s()?);
         let lock =
             Lock { owner, first, last, pid, is_exclusive: kind == WRITE_LOCK, is_flock: flags & LOCK_IS_FLOCK != 0 };
         match request.opcode {
             Opcode::GetLock => {
-                let other = self.vfs.conflicting_lock(node, lock).await?;
+                let other = vfs.conflicting_lock(node, lock).await?;
                 let (kind, lock) = other.map_or((UNLOCKED, lock), |other| (other.is_exclusive.into(), other));
                 return Ok(Reply::default().u64s(&[lock.first, lock.last]).u32s(&[kind, lock.pid]));
             }
@@ -302,41 +340,48 @@ impl Server {
                 if Handle(handle).can_write() {
                     self.drop_pages(node).await;
                 }
-                self.vfs.unlock(node, lock).await?
+                vfs.unlock(node, lock).await?
             }
-            Opcode::SetLock => self.vfs.try_lock(node, Handle(handle), lock).await?,
-            _ => self.wait_for_lock(node, Handle(handle), lock, signalled).await?,
+            Opcode::SetLock => vfs.try_lock(node, Handle(handle), lock).await?,
+            _ => self.wait_for_lock(vfs, node, Handle(handle), lock, signalled).await?,
         }
         self.drop_stale_pages(node).await;
         Ok(Reply::default())
     }
 
     /// Any signal ends the wait, because programs limit it by an alarm.
-    async fn wait_for_lock(&self, node: NodeId, handle: Handle, lock: Lock, signalled: &Notify) -> Result<(), Error> {
+    async fn wait_for_lock(
+        &self,
+        vfs: &Vfs,
+        node: NodeId,
+        handle: Handle,
+        lock: Lock,
+        signalled: &Notify,
+    ) -> Result<(), Error> {
         let mut backoff = LOCK_BACKOFF;
         loop {
-            match self.vfs.try_lock(node, handle, lock).await {
+            match vfs.try_lock(node, handle, lock).await {
                 Err(Error::Refused(Errno::AGAIN)) => {}
                 result => return result,
             }
             if lock.is_flock {
                 // As on a local disk. Two readers that both want to write would wait for each other.
-                self.vfs.unlock(node, lock).await?;
+                vfs.unlock(node, lock).await?;
             }
             // Asking costs no log entry.
             loop {
                 if tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_ok() {
                     return Err(Errno::INTR.into());
                 }
-                if self.vfs.conflicting_lock(node, lock).await?.is_none() {
+                if vfs.conflicting_lock(node, lock).await?.is_none() {
                     break;
                 }
             }
         }
     }
 
-    async fn open_directory(&self, node: NodeId) -> Answer {
-        let (handle, cache) = self.vfs.open_directory(node).await?;
+    async fn open_directory(&self, vfs: &Vfs, node: NodeId) -> Answer {
+        let (handle, cache) = vfs.open_directory(node).await?;
         let mode = match cache {
             ListingCache::Bypass => 0,
             ListingCache::Refill => OPEN_CACHE_DIRECTORY,
@@ -345,15 +390,15 @@ impl Server {
         Ok(Reply::default().u64s(&[handle]).u32s(&[mode, 0]))
     }
 
-    async fn read_directory(&self, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn read_directory(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([handle, offset], [room]) = (arguments.u64s()?, arguments.u32s()?);
         let mut used = 0;
         let fits = |name: &str| {
             used += Reply::listed_bytes(name);
             used <= room as usize
         };
-        let entries = self.vfs.read_directory(node, handle, offset, fits).await?;
-        Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.attribute_timeout)))
+        let entries = vfs.read_directory(node, handle, offset, fits).await?;
+        Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.timeouts)))
     }
 
     async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
@@ -367,8 +412,8 @@ impl Server {
     }
 }
 
-fn new_node<'a>(request: &Request, mode: u32, name: &'a str) -> NewNode<'a> {
-    NewNode { parent: request.node, name, mode, uid: request.uid, gid: request.gid }
+fn new_node<'a>(request: &Request, [mode, umask]: [u32; 2], name: &'a str) -> NewNode<'a> {
+    NewNode { parent: request.node, name, mode, umask, uid: request.uid, gid: request.gid }
 }
 
 fn open_flags(flags: OFlags) -> OpenFlags {

@@ -105,6 +105,19 @@ impl<'a> Fields<'a> {
     }
 }
 
+/// How long the kernel may cache without a lease.
+#[derive(Clone, Copy)]
+pub(crate) struct Timeouts {
+    pub(crate) names: Duration,
+    pub(crate) attributes: Duration,
+}
+
+impl Timeouts {
+    fn of_attributes(self, entry: &Entry) -> Duration {
+        if entry.is_draft { Duration::ZERO } else { self.attributes.max(entry.leased_for) }
+    }
+}
+
 /// The result of a request: its own bytes, and then those in the memory of a worker.
 pub(crate) struct Reply(Vec<u8>, Option<View>);
 
@@ -144,21 +157,20 @@ impl Reply {
     }
 
     /// `fuse_entry_out`, which the kernel may cache for `valid`, or for its lease.
-    pub(crate) fn entry(self, entry: &Entry, valid: Duration) -> Self {
-        let valid = valid.max(entry.leased_for);
-        let both = [valid, if entry.is_draft { Duration::ZERO } else { valid }];
+    pub(crate) fn entry(self, entry: &Entry, valid: Timeouts) -> Self {
+        let both = [valid.names.max(entry.leased_for), valid.of_attributes(entry)];
         let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
         reply.u32s(&both.map(|time| time.subsec_nanos())).stat(entry)
     }
 
     /// `fuse_attr_out`.
-    pub(crate) fn attributes(self, entry: &Entry, valid: Duration) -> Self {
-        let valid = if entry.is_draft { Duration::ZERO } else { valid.max(entry.leased_for) };
+    pub(crate) fn attributes(self, entry: &Entry, valid: Timeouts) -> Self {
+        let valid = valid.of_attributes(entry);
         self.u64s(&[valid.as_secs()]).u32s(&[valid.subsec_nanos(), 0]).stat(entry)
     }
 
     /// `fuse_direntplus`.
-    pub(crate) fn listed(self, entry: &DirEntry, valid: Duration) -> Self {
+    pub(crate) fn listed(self, entry: &DirEntry, valid: Timeouts) -> Self {
         let end = self.0.len() + Self::listed_bytes(&entry.name);
         let head = match &entry.found {
             Some(found) => self.entry(found, valid),

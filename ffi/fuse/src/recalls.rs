@@ -19,7 +19,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 impl Server {
     /// Leases are no use if the user wants changes to show sooner than a lost recall is noticed.
     pub(crate) fn enable_leases(&self) {
-        if self.attribute_timeout >= citius_wire::SESSION_TERM {
+        if self.timeouts.attributes >= citius_wire::SESSION_TERM {
             self.vfs.enable_leases();
         }
     }

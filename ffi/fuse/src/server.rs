@@ -6,7 +6,7 @@
 use crate::accounts::HostAccounts;
 use crate::interrupts::until_stop_is_wanted;
 use crate::passthrough::KernelBackingFiles;
-use crate::protocol::{Device, Opcode, Request};
+use crate::protocol::{Device, Opcode, Request, Timeouts};
 use crate::recalls::DIRECTORIES_MAX;
 use citius_client::{AsyncClient, NamespacePath, TrafficMeter, WriteType};
 use citius_rpc::Spin;
@@ -42,12 +42,14 @@ pub struct ServerConfig {
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
+    /// Whether each user of this host but root has the rights of the cluster's user of that name.
+    pub acts_for_callers: bool,
 }
 
 pub(crate) struct Server {
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
-    pub(crate) attribute_timeout: Duration,
+    pub(crate) timeouts: Timeouts,
     pub(crate) wants_passthrough: bool,
     /// The threads whose last open has got `ESTALE`, and when.
     pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
@@ -72,7 +74,7 @@ struct Calls {
 /// # Errors
 /// If the mount cannot be taken over, or /dev/fuse cannot be read.
 pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
-    let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough } = config;
+    let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, acts_for_callers } = config;
     let mut terminate = signal(SignalKind::terminate())?;
     let (users, groups) = (Box::new(HostAccounts::users()), Box::new(HostAccounts::groups()));
     let (device, saved) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
@@ -80,13 +82,24 @@ pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> 
     let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
     let vfs = Vfs::new(
         client.clone(),
-        citius_vfs::Config { root, write_type, spool, users, groups, backing_files },
+        citius_vfs::Config {
+            root,
+            write_type,
+            spool,
+            users,
+            groups,
+            backing_files,
+            acts_for_callers,
+            attribute_timeout,
+        },
         saved.into(),
     )?;
     let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
     let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
-    let server =
-        Arc::new(Server { vfs, device, attribute_timeout, wants_passthrough, stale_opens, recall_turns, meter, calls });
+    // The kernel has one cache for all users.
+    let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
+    let timeouts = Timeouts { names: attribute_timeout, attributes };
+    let server = Arc::new(Server { vfs, device, timeouts, wants_passthrough, stale_opens, recall_turns, meter, calls });
     if server.vfs.is_taken_over() {
         if let Err(error) = server.vfs.abort_lost_drafts().await {
             tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
@@ -157,7 +170,8 @@ impl Server {
             passed_on.notify_one();
             until_stop_is_wanted(request.thread).await;
         };
-        let mut call = AssertUnwindSafe(self.execute(&request, &passed_on)).catch_unwind().map(|result| {
+        let executed = core::pin::pin!(self.execute(&request, &passed_on));
+        let mut call = AssertUnwindSafe(executed).catch_unwind().map(|result| {
             let result = result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()));
             let failure = result.as_ref().err().filter(|error| !error.is_routine());
             self.meter.count_request(failure.is_some());

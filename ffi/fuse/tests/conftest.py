@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -132,12 +133,20 @@ def stored(cluster, store, directory, request, tmp_path):
 
 
 @pytest.fixture
-def fuse(cluster, directory, tmp_path):
+def public():
+    """A folder on tmpfs that all users can reach."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as top:
+        os.chmod(top, 0o755)
+        yield Path(top)
+
+
+@pytest.fixture
+def fuse(cluster, directory, tmp_path, public):
     """Mounts the directory, with flags."""
     mounts = []
 
-    def start(*flags, below=tmp_path):
-        path = below / f"mount-{next(NUMBERS)}"
+    def start(*flags):
+        path = (public if {"--allow-other", "--multi-user"} & set(flags) else tmp_path) / f"mount-{next(NUMBERS)}"
         with open(tmp_path / f"{path.name}.log", "w") as log:
             supervisor = subprocess.Popen([cluster.program, "fuse", path, "--path", directory, *flags], stderr=log)
         mounts.append(Mount(path, supervisor, Path(log.name)))

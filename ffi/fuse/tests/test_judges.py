@@ -3,13 +3,15 @@
 import os
 import re
 import subprocess
-import tempfile
+import tomllib
 from pathlib import Path
 
+import pytest
 from conftest import on_a_folder
 
 HERE = Path(__file__).parent
 PJDFSTEST_CASES = 398
+PERMISSION_CASE, PERMISSION_CASES = re.compile("^ch(mod|own)::|eacces|perm|sticky|uid|gid|nobody|owner|_fail"), 49
 # A million operations are 100 runs, because fsx 0.3.2 gets slower and slower, and aborts before the end of a single long one.
 FSX_OPERATIONS, FSX_RUNS = 10_000, 100 if os.environ.get("CITIUS_FULL_SIZE") else 1
 
@@ -24,17 +26,16 @@ def pjdfstest(folder):
 
 
 @on_a_folder
-def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(fuse):
+@pytest.mark.parametrize("flag", ["--allow-other", "--multi-user"])
+def test_pjdfstest_passes_as_on_tmpfs_but_for_the_listed_cases(cluster, fuse, public, flag):
     listed = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
-    # Other users must reach the mount.
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as top:
-        os.chmod(top, 0o755)
-        on_tmpfs, mount = pjdfstest(top), fuse("--allow-other", below=Path(top))
-        try:
-            assert on_tmpfs - pjdfstest(mount.path) == listed
-        finally:
-            mount.supervisor.terminate()
-            mount.supervisor.wait()
+    if flag == "--multi-user":
+        groups = dict(tomllib.loads((HERE / "pjdfstest.toml").read_text())["dummy_auth"]["entries"])
+        for user, group in groups.items():
+            cluster.run("user", "add", user, f"--groups={group}")
+    on_tmpfs, passed = pjdfstest(public), pjdfstest(fuse(flag).path)
+    assert on_tmpfs - passed == listed
+    assert sum(bool(PERMISSION_CASE.search(case)) for case in passed) == PERMISSION_CASES
 
 
 def test_fsx(here, tmp_path):

@@ -57,6 +57,10 @@ pub(crate) struct FuseServerArgs {
     /// Let programs read large cached files straight from the memory of the worker. This needs root and Linux 6.9.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) passthrough: bool,
+    /// Share the mount with all users of this machine, each with the rights of the cluster's user of the same name.
+    /// Root has those of the token, which must be allowed to impersonate.
+    #[arg(long)]
+    pub(crate) multi_user: bool,
 }
 
 /// Translates `citius citius://[MASTERS]/PATH DIR -o OPTION,…` to a `fuse` command. Leaves other command lines as they are.

@@ -5,7 +5,7 @@ use crate::args::{FuseArgs, FuseServerArgs, GlobalArgs};
 use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::signals::StopSignals;
-use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, WaitObserver, WriteType};
+use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, UserRole, WaitObserver, WriteType};
 use citius_fuse::{MountOptions, ServerConfig, SpoolSpace, Supervisor, is_mounted};
 use clap::Parser;
 use std::ffi::OsString;
@@ -50,6 +50,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
         spool: SpoolSpace::new(spool_dir(args), args.spool_size),
         attribute_timeout: args.attribute_timeout,
         wants_passthrough: args.passthrough,
+        acts_for_callers: args.multi_user,
     };
     run_on(std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX), async {
         let mut has_warned = false;
@@ -115,7 +116,11 @@ pub(super) async fn unmount(supervisor: Supervisor, stop: &mut StopSignals) -> R
 async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliError> {
     let dir = prepare(global, args).await?;
     let source = format!("citius://{}", args.server.path);
-    let options = MountOptions { source, is_read_only: args.read_only, allows_others: args.allow_other };
+    let options = MountOptions {
+        source,
+        is_read_only: args.read_only,
+        allows_others: args.allow_other || args.server.multi_user,
+    };
     let supervisor = Supervisor::start(&dir, &options, server_command(global, &args.server)?);
     let supervisor = supervisor.map_err(|error| refusal(&dir, error))?;
     if !global.quiet {
@@ -128,6 +133,16 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
 async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliError> {
     let (client, dir, spool) =
         (connect(global, Config::without_leases()).await?, resolve(&args.dir)?, spool_dir(&args.server));
+    if args.server.multi_user {
+        if global.act_for.is_some() {
+            return Err(CliError::usage("--multi-user acts for each caller, so it cannot be used with --act-for"));
+        }
+        let user = client.whoami().await?;
+        if !user.can_impersonate && user.role != UserRole::Administrator {
+            let advice = "--multi-user needs the token of a user from `citius user add NAME --impersonate`";
+            return Err(refusal(&dir, format!("{} may not act for others; {advice}", user.name)));
+        }
+    }
     if client.stat(&args.server.path).await?.kind != EntryKind::Directory {
         return Err(CliError::usage(format!("{} is a file: --path must name a directory", args.server.path)));
     }
@@ -183,6 +198,7 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
     command
         .env(citius_client::TlsMode::VARIABLE, global.tls.name())
         .arg("fuse-server")
+        .args(args.multi_user.then_some("--multi-user"))
         .args(flags.into_iter().filter_map(|(flag, value)| Some([flag.into(), value?])).flatten());
     Ok(command)
 }

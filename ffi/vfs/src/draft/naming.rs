@@ -2,7 +2,7 @@
 
 use super::spool::Need;
 use super::{Base, CHUNK_BYTES, Change, Draft, open_if_there};
-use citius_client::{AsyncFile, Attributes, CreateOptions, Error, NamespacePath, StableId, Status};
+use citius_client::{AsyncClient, AsyncFile, Attributes, CreateOptions, Error, NamespacePath, StableId, Status};
 
 impl Draft {
     /// Creates a file that was missing just now. Another client may be doing the same.
@@ -137,6 +137,32 @@ impl Draft {
             self.attributes.modified_ms = change.modified_ms.take().or(self.attributes.modified_ms);
         }
         self.store_attributes(change).await
+    }
+
+    /// Gives the master the attributes of a new file before its publication. Returns false if the master does not know the file.
+    pub(crate) async fn announce_attributes(&self) -> Result<bool, Error> {
+        if self.base.is_some() || !self.holds_path() {
+            return Ok(self.base.is_some());
+        }
+        self.store_attributes(Attributes { modified_ms: None, ..self.attributes.clone() }).await.map(|()| true)
+    }
+
+    /// Whether the master has allowed it to write, and keeps other writers away.
+    pub(crate) fn holds_path(&self) -> bool {
+        self.writer.is_some()
+    }
+
+    /// Goes on with the rights of another client. Returns false if it has changes, which stay with their client.
+    pub(crate) fn switch_client(&mut self, client: &AsyncClient) -> bool {
+        if !self.is_private() {
+            self.client = client.clone();
+        }
+        !self.is_private()
+    }
+
+    /// Reads its base with the capability of a newer open of the same content.
+    pub(crate) fn read_through(&mut self, file: AsyncFile) {
+        self.base = Some(Base::of(file));
     }
 
     /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can.

@@ -106,7 +106,7 @@ impl Vfs {
     pub async fn open_directory(&self, id: NodeId) -> Result<(u64, ListingCache)> {
         let known = self.listings.leased.lock().get(&id).cloned();
         let leased = match known.filter(|it| self.is_listing_current(id, it)) {
-            None => Box::pin(self.lease_listing(id)).await?,
+            None if !self.config.acts_for_callers => Box::pin(self.lease_listing(id)).await?,
             known => known,
         };
         let mut handles = self.listings.by_handle.lock();
@@ -188,7 +188,7 @@ impl Vfs {
     async fn lease_listing(&self, id: NodeId) -> Result<Option<Arc<LeasedListing>>> {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else { return Ok(None) };
         let asked_at = self.nodes.lock().stamp;
-        let Some(lease) = self.client.lease_directory(&path).await? else { return Ok(None) };
+        let Some(lease) = self.client().lease_directory(&path).await? else { return Ok(None) };
         self.nodes.lock().update(id, |node| node.record.was_leased = true)?;
         let (listing, is_in_kernel, has_unpersisted_files) = Default::default();
         let leased = Arc::new(LeasedListing { lease, asked_at, listing, is_in_kernel, has_unpersisted_files });
@@ -217,13 +217,13 @@ impl Vfs {
 
     /// Whether there has been none.
     fn is_listing_current(&self, id: NodeId, leased: &LeasedListing) -> bool {
-        self.client.is_current(&leased.lease) && self.is_listing_valid(id, leased)
+        self.client().is_current(&leased.lease) && self.is_listing_valid(id, leased)
     }
 
     async fn list(&self, id: NodeId, path: &str) -> Result<Listing> {
         // Drafts first: one that is published meanwhile would be in neither list.
         let (mut by_offset, asked_at) = self.local_entries(id)?;
-        let mut published = self.client.list_from(path, "", Some(u64::MAX))?;
+        let mut published = self.client().list_from(path, "", Some(u64::MAX))?;
         while let Some(info) = published.next().await.transpose()? {
             if by_offset.len() == ENTRIES_MAX {
                 let text = format!("a mount lists at most {ENTRIES_MAX} entries of a directory: use `citius ls`");

@@ -21,8 +21,10 @@ use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
 
 /// A shorter file is copied faster through the cache than by its under-store.
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
+/// The bits of an epoch or a call that a handle has room for.
+const NUMBER_MASK: u64 = (1 << 30) - 1;
 
-/// An open file. It has no state of its own, so it is valid in the next process too: the epoch of its node, and a bit each for
+/// An open file. It has no state of its own, so it is valid in the next process too: its user, the epoch of its node, and a bit each for
 /// `O_TRUNC` and for writing. A reader needs no epoch, and has the id of its call instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle(pub u64);
@@ -33,13 +35,18 @@ impl Handle {
         self.0 & 1 == 1
     }
 
+    /// The user who has opened it. Calls with it act for that user, whoever makes them.
+    pub fn uid(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
     fn has_truncated(self) -> bool {
         self.0 & 2 == 2
     }
 
     /// Fails if bytes that it may have written are lost.
     fn check(self, node: &Node) -> Result<()> {
-        let is_valid = !self.can_write() || self.0 >> 2 == u64::from(node.record.epoch);
+        let is_valid = !self.can_write() || self.0 >> 2 & NUMBER_MASK == u64::from(node.record.epoch) & NUMBER_MASK;
         if is_valid { Ok(()) } else { Err(node.failure.unwrap_or(Errno::IO).into()) }
     }
 }
@@ -103,6 +110,7 @@ impl Vfs {
     pub async fn open(&self, id: NodeId, flags: OpenFlags, call: Call) -> Result<Opened> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
+        Box::pin(file.authorize(flags)).await?;
         let known = file.record()?;
         let is_current = match file.draft_if_open() {
             // Another process has opened it since the lookup. The caller does not retry twice.
@@ -130,22 +138,25 @@ impl Vfs {
     /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let mut draft = Draft::new(&self.client, &path, None, self.create_options(), self.config.spool.clone());
+        let (metadata, attributes) = Box::pin(self.describe_new(FileType::RegularFile, &new)).await?;
+        let mut draft = Draft::new(self.client(), &path, None, self.create_options(), self.config.spool.clone());
         match flags.is_exclusive {
             true => draft = self.create_exclusively(&path).await?,
             false => draft.create_unless_there().await?,
+        }
+        if !draft.holds_path() && (flags.can_write || flags.truncates) {
+            self.authorize_write(&path).await?;
         }
         if flags.appends {
             // A log stays open for long, and other hosts append too.
             draft.yield_path().await;
         }
-        let metadata = self.metadata_of_new(FileType::RegularFile, &new)?;
         if draft.base().is_none() {
-            draft.set_attributes(metadata.to_attributes(&self.config)).await?;
+            draft.set_attributes(attributes).await?;
         }
         let id = self.insert_new(&new, metadata)?;
         let mut file = self.edit(id).await?;
-        *file.draft = Some(Box::new(draft));
+        file.begin(self, draft);
         let opened = file.add_handle(flags, call).await?;
         drop(file);
         Ok((self.nodes.lock().get(id)?.entry(), opened))
@@ -159,6 +170,7 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         file.check(handle)?;
+        file.adopt()?;
         file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         self.nodes.lock().change(id, |node| {
             node.record.metadata.touch();
@@ -259,14 +271,16 @@ impl Vfs {
         let mut file = Editor { vfs: self, id, draft: Arc::clone(&content.draft).write_owned().await, content };
         // The previous process has opened it.
         if file.draft.is_none()
-            && let Record { handles: 1.., version: Some((key, length)), stable_id, .. } = file.record()?
+            && let Record { handles: 1.., version: Some((key, length)), stable_id, draft_uid, .. } = file.record()?
         {
+            // The file must still be closed if its user is gone.
+            let user = self.for_user(draft_uid).await.unwrap_or_else(|_| self.clone());
             if let Some(stable_id) = stable_id.filter(|_| self.last_path(id).is_none()) {
-                let path = Box::pin(self.client.locate(stable_id)).await?;
+                let path = Box::pin(user.client().locate(stable_id)).await?;
                 self.nodes.lock().update(id, |node| node.last_path = path)?;
             }
             if let Some(path) = self.last_path(id) {
-                file.begin_with(&path, Base::new(key, length), stable_id);
+                file.begin_with(&user, &path, Base::new(key, length), stable_id);
             }
         }
         Ok(file)
@@ -274,11 +288,7 @@ impl Vfs {
 
     pub(super) async fn create_exclusively(&self, path: &str) -> Result<Draft> {
         let (options, spool) = (self.create_options(), self.config.spool.clone());
-        Draft::open(&self.client, path, OpenMode::Create, options, spool).await.map_err(exists_if_busy)
-    }
-
-    pub(super) fn metadata_of_new(&self, kind: FileType, new: &NewNode<'_>) -> Result<Metadata> {
-        Ok(self.nodes.lock().get(new.parent)?.record.metadata.of_child(kind, new))
+        Draft::open(self.client(), path, OpenMode::Create, options, spool).await.map_err(exists_if_busy)
     }
 
     pub(super) fn insert_new(&self, new: &NewNode<'_>, metadata: Metadata) -> Result<NodeId> {
@@ -290,7 +300,7 @@ impl Vfs {
 
     /// Programs expect this error from `open`. The cluster would give it only for the publication.
     async fn check_writable(&self, path: &str) -> Result<()> {
-        let mounts = Box::pin(self.client.mounts()).await?;
+        let mounts = Box::pin(self.client().mounts()).await?;
         let above = mounts.iter().filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')));
         let is_read_only = above.max_by_key(|mount| mount.path.len()).is_some_and(|mount| mount.read_only);
         if is_read_only { Err(Errno::ROFS.into()) } else { Ok(()) }
@@ -363,7 +373,7 @@ impl Editor<'_> {
         let Some(path) = vfs.last_path(id) else { return Ok(false) };
         let newer = match self.draft_if_open() {
             Some(draft) => draft.newer_version().await,
-            None => Box::pin(vfs.client.open(&path)).await.map(Some),
+            None => Box::pin(vfs.client().open(&path)).await.map(Some),
         };
         let can_switch =
             self.draft.as_ref().is_none_or(|draft| draft.has_only_appended()) || self.record()?.follows_versions();
@@ -386,12 +396,16 @@ impl Editor<'_> {
         })?;
         match self.draft_if_open() {
             Some(draft) => draft.switch_to(file)?,
-            None => self.begin_with(&path, Base::of(file), None),
+            None => self.begin_with(vfs, &path, Base::of(file), None),
         }
         Ok(true)
     }
 
     pub(super) async fn truncate(&mut self, handle: Option<Handle>, length: u64) -> Result<()> {
+        if handle.is_none() {
+            Box::pin(self.authorize(OpenFlags { truncates: true, ..OpenFlags::default() })).await?;
+        }
+        self.adopt()?;
         match handle {
             Some(handle) => self.check(handle)?,
             None if self.vfs.path((self.id, None)).is_none() || !self.revalidate().await? => {
@@ -404,10 +418,14 @@ impl Editor<'_> {
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
 
-    fn begin_with(&mut self, path: &str, base: Base, stable_id: Option<StableId>) {
-        let Vfs { client, config, .. } = self.vfs;
-        let draft = Draft::new(client, path, Some(base), self.vfs.create_options(), config.spool.clone());
-        *self.draft = Some(Box::new(draft.with_stable_id(stable_id)));
+    fn begin_with(&mut self, user: &Vfs, path: &str, base: Base, stable_id: Option<StableId>) {
+        let draft = Draft::new(user.client(), path, Some(base), user.create_options(), user.config.spool.clone());
+        self.begin(user, draft.with_stable_id(stable_id));
+    }
+
+    fn begin(&mut self, user: &Vfs, draft: Draft) {
+        *self.draft = Some(Box::new(draft));
+        drop(user.nodes.lock().update(self.id, |node| node.record.draft_uid = user.caller.uid));
     }
 
     async fn add_handle(&mut self, flags: OpenFlags, call: Call) -> Result<Opened> {
@@ -430,7 +448,12 @@ impl Editor<'_> {
             record.has_failed &= !flags.can_write;
             record.is_mutable = flags.can_write && flags.appends || record.is_mutable && !flags.truncates;
             let number = if flags.can_write { record.epoch.into() } else { call.id };
-            let handle = Handle(number << 2 | u64::from(flags.truncates) << 1 | u64::from(flags.can_write));
+            let handle = Handle(
+                u64::from(self.vfs.caller.uid) << 32
+                    | (number & NUMBER_MASK) << 2
+                    | u64::from(flags.truncates) << 1
+                    | u64::from(flags.can_write),
+            );
             let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable;
             Opened { handle, backing: record.backing, needs_flush }
         })

@@ -55,7 +55,7 @@ impl Vfs {
 
     /// Waits for a recall, and returns the names to drop, directory by directory. Can be cancelled.
     pub async fn next_recalled(&self) -> Vec<LeasedName> {
-        self.client.next_recall().await;
+        self.client().next_recall().await;
         let recalled: Vec<_> = self.leases.by_directory.lock().extract_if(|_, it| it.lease.is_recalled()).collect();
         let now = self.lease_time();
         let names = |(parent, directory): (NodeId, LeasedDirectory)| {
@@ -139,7 +139,7 @@ impl Vfs {
     }
 
     fn lease_time(&self) -> Instant {
-        self.client.config().runtime.lease_time()
+        self.client().config().runtime.lease_time()
     }
 }
 

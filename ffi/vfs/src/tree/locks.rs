@@ -10,7 +10,7 @@ use super::nodes::Node;
 use super::path_locks::Access;
 use super::{Handle, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Error, Status};
+use citius_client::{AsyncClient, Error, Status};
 use citius_wire::{LOCK_LEASE, Lock, LockChange, LockedFile};
 use core::time::Duration;
 use rustix::io::Errno;
@@ -38,7 +38,8 @@ impl Vfs {
         }
         file.draft()?.identify().await?;
         file.has_left().await?;
-        let others = self.client.locks(self.locked_file(id)).await?.others;
+        let client = self.client_of_locks(id, !file.locks().await?.is_empty()).await?;
+        let others = client.locks(self.locked_file(id)).await?.others;
         Ok(others.into_iter().find(|lock| lock.excludes(&wanted)).map(|lock| Lock { pid: 0, ..lock }))
     }
 
@@ -94,7 +95,7 @@ impl Vfs {
                 self.nodes.lock().open().filter(|node| node.record.uses_locks).map(|node| node.record.id).collect();
             // A failure is met again, and reported, by the next call that relies on these locks.
             futures::future::join_all(locked.into_iter().map(|id| self.renew(id, Duration::ZERO))).await;
-            self.client.config().runtime.sleep(RENEWAL_INTERVAL).await;
+            self.client().config().runtime.sleep(RENEWAL_INTERVAL).await;
         }
     }
 
@@ -103,7 +104,7 @@ impl Vfs {
         let Ok(content) = self.nodes.lock().get(id).map(|node| Arc::clone(&node.content)) else { return Ok(()) };
         let mut state = content.locks.lock().await;
         let locks = self.own_locks(id, &mut state).await?.to_vec();
-        let now = self.client.config().runtime.lease_time();
+        let now = self.client().config().runtime.lease_time();
         if locks.is_empty() || state.confirmed.is_some_and(|confirmed| now < confirmed + age_max) {
             return Ok(());
         }
@@ -112,18 +113,30 @@ impl Vfs {
 
     async fn own_locks<'a>(&self, id: NodeId, state: &'a mut LockState) -> core::result::Result<&'a [Lock], Error> {
         if state.locks.is_none() && self.nodes.lock().get(id).is_ok_and(|node| node.record.uses_locks) {
-            state.locks = Some(Box::pin(self.client.locks(self.locked_file(id))).await?.own);
+            let client = self.client_of_locks(id, true).await?;
+            state.locks = Some(Box::pin(client.locks(self.locked_file(id))).await?.own);
         }
         Ok(state.locks.get_or_insert_default())
     }
 
     async fn send_locks(&self, id: NodeId, state: &mut LockState, locks: Vec<Lock>) -> core::result::Result<(), Error> {
         let is_held = state.locks.as_ref().is_some_and(|locks| !locks.is_empty());
-        let asked = self.client.config().runtime.lease_time();
-        Box::pin(self.client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held }))
-            .await?;
+        let asked = self.client().config().runtime.lease_time();
+        let client = self.client_of_locks(id, is_held).await?;
+        Box::pin(client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held })).await?;
         *state = LockState { locks: Some(locks), confirmed: Some(asked) };
         Ok(())
+    }
+
+    /// The master keeps the holders of different users apart. So the user of the first lock on a file holds all, until none is left.
+    async fn client_of_locks(&self, id: NodeId, is_held: bool) -> core::result::Result<AsyncClient, Error> {
+        let choose = |Node { record, .. }: &mut Node| {
+            record.locks_uid = if is_held { record.locks_uid } else { self.caller.uid };
+            record.locks_uid
+        };
+        let uid = self.nodes.lock().update(id, choose).unwrap_or(self.caller.uid);
+        let user = self.for_user(uid).await.map_err(|error| Error::new(Status::Aborted, error.to_string()))?;
+        Ok(user.client().clone())
     }
 
     fn locked_file(&self, id: NodeId) -> LockedFile {

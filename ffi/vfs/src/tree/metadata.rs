@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(super) const NS_PER_MS: u64 = 1_000_000;
 pub(super) const PERMISSIONS: u32 = 0o7777;
-const SET_GID: u32 = 0o2000;
+pub(super) const SET_GID: u32 = 0o2000;
 /// The modes of entries that have none of their own. They cost the master nothing.
 const FILE_MODE: u32 = 0o100_644;
 pub(super) const DIRECTORY_MODE: u32 = 0o040_755;
@@ -44,6 +44,8 @@ pub struct Metadata {
     pub modified_ns: u64,
     /// The last change of anything that this mount has noticed.
     pub changed_ns: u64,
+    /// Whether it may have an ACL besides its mode.
+    pub has_acl: bool,
 }
 
 /// A change of [`Metadata`], with the same units. `None` leaves a field as it is.
@@ -78,6 +80,7 @@ impl Metadata {
             accessed_ns: set.accessed_ms.map_or(modified_ns, |time_ms| time_ms.saturating_mul(NS_PER_MS)),
             modified_ns,
             changed_ns: modified_ns.min(now_ns()),
+            has_acl: info.has_acl,
         }
     }
 
@@ -86,7 +89,7 @@ impl Metadata {
         let inherited = if kind == FileType::Directory { self.mode & SET_GID } else { 0 };
         let (mode, now) = (kind.as_raw_mode() | new.mode & PERMISSIONS | inherited, now_ns());
         let gid = if self.mode & SET_GID == 0 { new.gid } else { self.gid };
-        Self { mode, uid: new.uid, gid, length: 0, accessed_ns: now, modified_ns: now, changed_ns: now }
+        Self { mode, uid: new.uid, gid, length: 0, accessed_ns: now, modified_ns: now, changed_ns: now, has_acl: false }
     }
 
     pub(super) fn kind(&self) -> FileType {

@@ -5,16 +5,19 @@
 //! | `nodes`, `saved` | the files and directories that the kernel knows; their copy for the next process |
 //! | `path_locks` | orders renames and deletes with the calls that use their paths |
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
+//! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
 //! | `files` | handles, and the one draft that those of a file share |
 //! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
 //! | `leases` | the names and attributes that the kernel caches until they are recalled |
 //! | `locks` | `flock` and `fcntl` |
 //!
-//! A call locks its paths, then a draft, then advisory locks. The table of nodes is never locked while it waits. Permissions are
-//! the caller's to check.
+//! A call locks its paths, then a draft, then advisory locks. The table of nodes is never locked while it waits. The kernel checks
+//! permissions before a call, and the master during it.
 
+mod acls;
 mod attributes;
+mod callers;
 mod directories;
 mod files;
 mod leases;
@@ -37,6 +40,7 @@ pub use reads::ReadBytes;
 
 use crate::SpoolSpace;
 use crate::error::Result;
+use callers::{Caller, Callers, ROOT_UID};
 use citius_client::{AsyncClient, CreateOptions, NamespacePath, WriteType};
 use citius_wire::{ClientId, MountId};
 use core::time::Duration;
@@ -44,10 +48,11 @@ use nodes::Nodes;
 use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
 use rustix::io::Errno;
-use saved::SavedNodes;
+use saved::{SavedNodes, UserClient};
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 use std::time::Instant;
 
 const NAME_BYTES_MAX: usize = 255;
@@ -66,6 +71,10 @@ pub struct Config {
     pub groups: Box<dyn Accounts>,
     /// The means to pass files through.
     pub backing_files: Box<dyn BackingFiles>,
+    /// Whether each user has the rights of the cluster's user of that name; see [`Vfs::for_user`]. The kernel must then cache no metadata.
+    pub acts_for_callers: bool,
+    /// How long such a mount caches metadata for each user.
+    pub attribute_timeout: Duration,
 }
 
 /// A node with its metadata.
@@ -99,22 +108,40 @@ pub struct NewNode<'a> {
     pub parent: NodeId,
     /// Its name.
     pub name: &'a str,
-    /// Its permission bits, after the umask.
+    /// Its permission bits.
     pub mode: u32,
+    /// The bits that it does not get, unless its directory has a default ACL.
+    pub umask: u32,
     /// The user who creates it.
     pub uid: u32,
     /// That user's group.
     pub gid: u32,
 }
 
-/// The state of one mount. Any number of calls can be in flight, and each can be cancelled; a cancelled change of a file loses its
+/// One mount, with the rights of one user. Any number of calls can be in flight, and each can be cancelled; a cancelled change of a file loses its
 /// draft. Calls that find or create a name count a lookup, which [`Vfs::forget`] takes back.
+#[derive(Clone)]
 pub struct Vfs {
-    client: AsyncClient,
+    caller: Arc<Caller>,
+    shared: Arc<Shared>,
+}
+
+impl core::ops::Deref for Vfs {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+/// The state that the users of a mount share.
+pub struct Shared {
+    root: Arc<Caller>,
+    callers: Mutex<Callers>,
     config: Config,
     holder: ClientId,
-    /// The client of the process that has served the mount before.
-    predecessor: Option<ClientId>,
+    /// The clients of the process that has served the mount before.
+    predecessors: Vec<UserClient>,
     nodes: Mutex<Nodes>,
     paths: PathLocks,
     listings: directories::Listings,
@@ -122,8 +149,6 @@ pub struct Vfs {
     mounts_without_links: Mutex<HashSet<MountId>>,
     /// In milliseconds, with the time of the answer.
     sync_intervals: Mutex<HashMap<MountId, (i64, Instant)>>,
-    /// Whether the user of the client may give files away, once the master has been asked.
-    is_superuser: std::sync::OnceLock<bool>,
 }
 
 /// A node, or a name in it.
@@ -137,32 +162,37 @@ impl Vfs {
     pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
         let (saved, left) = SavedNodes::open(saved, client.id())?;
         let backed: Vec<_> = left.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
-        let vfs = Self {
+        let own = left.header.map(|header| UserClient { uid: ROOT_UID, client: header.client });
+        let shared = Shared {
             holder: left.header.map_or(client.id(), |header| header.holder),
-            predecessor: left.header.map(|header| header.client),
+            predecessors: own.into_iter().chain(left.users).collect(),
             nodes: Mutex::new(Nodes::new(saved, left.records)),
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
             mounts_without_links: Mutex::default(),
             sync_intervals: Mutex::default(),
-            is_superuser: std::sync::OnceLock::new(),
-            client,
+            callers: Mutex::default(),
+            root: Caller::new(ROOT_UID, client),
             config,
         };
+        let vfs = Self { caller: Arc::clone(&shared.root), shared: Arc::new(shared) };
         backed.into_iter().for_each(|id| vfs.close_unused_backing(&mut vfs.nodes.lock(), id));
         Ok(vfs)
     }
 
     /// Whether another process has served the mount before.
     pub fn is_taken_over(&self) -> bool {
-        self.predecessor.is_some()
+        !self.predecessors.is_empty()
     }
 
     /// Frees the paths that the previous process was writing.
     pub async fn abort_lost_drafts(&self) -> Result<()> {
-        let Some(predecessor) = self.predecessor else { return Ok(()) };
-        Ok(self.client.abort_writes_of(predecessor).await?)
+        let abort = |UserClient { uid, client }| async move {
+            let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
+            Ok(successor.abort_writes_of(client).await?)
+        };
+        futures::future::join_all(self.predecessors.iter().copied().map(abort)).await.into_iter().collect()
     }
 
     /// Whether the end of this process would lose content.
@@ -173,6 +203,10 @@ impl Vfs {
     /// Takes back lookups of a node.
     pub fn forget(&self, node: NodeId, count: u64) {
         self.nodes.lock().forget(node, count);
+    }
+
+    fn client(&self) -> &AsyncClient {
+        &self.caller.client
     }
 
     fn create_options(&self) -> CreateOptions {

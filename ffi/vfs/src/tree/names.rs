@@ -17,17 +17,17 @@ impl Vfs {
     /// Creates a directory.
     pub async fn mkdir(&self, new: NewNode<'_>) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let attributes = self.metadata_of_new(FileType::Directory, &new)?.to_attributes(&self.config);
-        self.client.mkdir(&path, false).await.map_err(exists_if_busy)?;
+        let (_, attributes) = Box::pin(self.describe_new(FileType::Directory, &new)).await?;
+        self.client().mkdir(&path, false).await.map_err(exists_if_busy)?;
         self.finish_new((new.parent, new.name), &path, attributes).await
     }
 
     /// Creates a symbolic link: a file whose content is the target, and whose mode says so.
     pub async fn symlink(&self, new: NewNode<'_>, target: &[u8]) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let metadata = self.metadata_of_new(FileType::Symlink, &NewNode { mode: 0o777, ..new })?;
+        let (_, attributes) = Box::pin(self.describe_new(FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
         let mut draft = self.create_exclusively(&path).await?;
-        draft.set_attributes(metadata.to_attributes(&self.config)).await?;
+        draft.set_attributes(attributes).await?;
         draft.write(target, None).await?;
         draft.publish().await.map_err(exists_if_busy)?;
         self.finish_new((new.parent, new.name), &path, Attributes::default()).await
@@ -38,9 +38,9 @@ impl Vfs {
         let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else {
             return Err(Errno::STALE.into());
         };
-        let file = match self.client.open(&path).await {
+        let file = match self.client().open(&path).await {
             Err(error) if error.status() == Status::IsADirectory => {
-                return Ok(self.client.link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes());
+                return Ok(self.client().link_target(&path).await?.ok_or(Errno::STALE)?.into_bytes());
             }
             file => file?,
         };
@@ -57,11 +57,12 @@ impl Vfs {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         let mut file = self.edit(id).await?;
         file.publish_for_new_name().await?;
-        let source = self.client.open(&from).await?;
-        Box::pin(self.client.copy(&source, &to, self.create_options(), |_| true)).await.map_err(exists_if_busy)?;
+        let source = self.client().open(&from).await?;
+        Box::pin(self.client().copy(&source, &to, self.create_options(), |_| true)).await.map_err(exists_if_busy)?;
         drop(file);
         self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
-        self.finish_new((parent, name), &to, *source.info().attributes.unwrap_or_default()).await
+        let attributes = Box::pin(self.copy_permissions(source.info(), parent, &to)).await?;
+        self.finish_new((parent, name), &to, attributes).await
     }
 
     /// Deletes a file or an empty directory. An open file goes on in the spool if it fits there, and otherwise while it is cached.
@@ -69,13 +70,14 @@ impl Vfs {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
         let mut victim = self.prepare_removal((parent, name), &path).await?;
         let is_new = victim.as_mut().and_then(Editor::draft_if_open).is_some_and(|draft| draft.base().is_none());
-        match self.client.delete(&path, false).await {
+        match self.client().delete(&path, false).await {
             Err(missing) if missing.status() == Status::NotFound && is_new => {}
             // The cluster has looked into the target of a link. A recursive delete removes only the link.
             Err(full)
-                if full.status() == Status::NotEmpty && matches!(self.client.link_target(&path).await, Ok(Some(_))) =>
+                if full.status() == Status::NotEmpty
+                    && matches!(self.client().link_target(&path).await, Ok(Some(_))) =>
             {
-                self.client.delete(&path, true).await?
+                self.client().delete(&path, true).await?
             }
             deleted => deleted?,
         }
@@ -119,21 +121,21 @@ impl Vfs {
     }
 
     async fn rename_in_cluster(&self, old: &str, new: &str, kind: FileType, overwrite: bool) -> Result<()> {
-        let refusal = match self.client.rename(old, new, overwrite).await {
+        let refusal = match self.client().rename(old, new, overwrite).await {
             Err(error) if error.status() == Status::AlreadyExists && overwrite && kind == FileType::Directory => error,
             renamed => return Ok(renamed?),
         };
         // POSIX lets a directory replace an empty one.
-        if self.client.stat(new).await?.kind != EntryKind::Directory {
+        if self.client().stat(new).await?.kind != EntryKind::Directory {
             return Err(refusal.into());
         }
-        self.client.delete(new, false).await?;
-        Ok(self.client.rename(old, new, false).await?)
+        self.client().delete(new, false).await?;
+        Ok(self.client().rename(old, new, false).await?)
     }
 
     async fn finish_new(&self, (parent, name): Name<'_>, path: &str, attributes: Attributes) -> Result<Entry> {
         if !attributes.is_empty() {
-            self.client.set_attributes(path, attributes).await?;
+            self.client().set_attributes(path, attributes).await?;
         }
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())?;
         Box::pin(self.look_up_locked(parent, name, path)).await
@@ -155,6 +157,7 @@ impl Vfs {
         if file.has_left().await? {
             return Ok(None);
         }
+        file.announce_permissions().await?;
         if file.record()?.backing.is_none()
             && let Some(draft) = file.draft_if_open()
         {

@@ -4,17 +4,19 @@
 //! - A node stays while the kernel counts a lookup of it, while it is open, and while it has a child.
 //! - A node is a child of the directory in its `place`, and of no other.
 
+use super::callers::Viewer;
 use super::files::Content;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
 use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
 use crate::error::Result;
-use citius_wire::{FileInfo, FileKey, MountId};
+use citius_wire::{FileInfo, FileKey, MountId, Permissions};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Lost drafts that are remembered.
 const LOST_MAX: usize = 4096;
@@ -57,6 +59,10 @@ pub(super) struct Node {
     pub(super) authors: HashSet<Option<u64>>,
     /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Its release ends their locks.
     pub(super) read_lockers: HashMap<u64, Handle>,
+    /// The users to whom the master has shown it within the attribute timeout, if the mount acts for its callers.
+    pub(super) viewers: Vec<Viewer>,
+    /// Its ACLs on such a mount, with the time of the answer.
+    pub(super) permissions: Option<(Arc<Permissions>, Instant)>,
 }
 
 impl Node {
@@ -85,6 +91,7 @@ impl Node {
         }
         new.length = if self.record.handles > 0 { old.length } else { new.length };
         new.changed_ns = old.changed_ns;
+        self.permissions.take_if(|_| new.mode != old.mode || !new.has_acl);
         self.record.metadata = Metadata { changed_ns: if new == old { old.changed_ns } else { now_ns() }, ..new };
     }
 
@@ -102,7 +109,7 @@ impl Node {
 pub(super) struct Nodes {
     by_id: HashMap<NodeId, Node>,
     open: HashSet<NodeId>,
-    saved: SavedNodes,
+    pub(super) saved: SavedNodes,
     /// The places of the last drafts that were lost, until they are written again.
     lost: VecDeque<(NodeId, String)>,
     pub(super) stamp: Stamp,

@@ -70,7 +70,7 @@ impl Vfs {
         if let Some((interval_ms, _)) = known.filter(|(_, asked)| asked.elapsed() < SYNC_INTERVAL_AGE_MAX) {
             return Ok(interval_ms != 0);
         }
-        let mounts = Box::pin(self.client.mounts()).await?;
+        let mounts = Box::pin(self.client().mounts()).await?;
         *self.sync_intervals.lock() =
             mounts.iter().map(|it| (it.mount, (it.sync_interval_ms, Instant::now()))).collect();
         Ok(mounts.iter().any(|it| it.mount == mount && it.sync_interval_ms != 0))

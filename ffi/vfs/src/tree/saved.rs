@@ -1,12 +1,13 @@
 //! A copy of the table of nodes in a file in memory, from which the next process of a mount goes on.
 //!
 //! ```text
-//!  page:  | slot | slot | … 9 of 455 bytes |        slot 0 of the file has the Header
+//!  page:  | slot | slot | … 9 of 455 bytes |        slot 0 of the file has the Header, and the next USERS_MAX a UserClient each
 //!  slot:  | length u16, 0 if free | rkyv archive of a Record |
 //! ```
 //!
 //! No slot crosses a page, so a process that is killed has written all of it or nothing.
 
+use super::callers::USERS_MAX;
 use super::{BackingId, Metadata, NodeId};
 use citius_wire::{ClientId, FileKey, StableId};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -14,7 +15,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 const PAGE_BYTES: usize = 4096;
 const SLOTS_PER_PAGE: usize = 9;
 const SLOT_BYTES: usize = PAGE_BYTES / SLOTS_PER_PAGE;
@@ -27,6 +28,13 @@ pub(super) struct Header {
     /// The holder of the mount's locks: the client of its first process.
     pub(super) holder: ClientId,
     /// The client of the last process.
+    pub(super) client: ClientId,
+}
+
+/// The client that has acted for a user. Only that user can abort its writes.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy)]
+pub(super) struct UserClient {
+    pub(super) uid: u32,
     pub(super) client: ClientId,
 }
 
@@ -43,6 +51,10 @@ pub(super) struct Record {
     pub(super) version: Option<(FileKey, u64)>,
     /// That of its draft.
     pub(super) stable_id: Option<StableId>,
+    /// The user that its draft acts for.
+    pub(super) draft_uid: u32,
+    /// The user that holds all its locks at the master.
+    pub(super) locks_uid: u32,
     pub(super) handles: u32,
     /// Those of the handles that can write.
     pub(super) writers: u32,
@@ -90,6 +102,7 @@ pub(super) struct SavedNodes {
 #[derive(Default)]
 pub(super) struct Inheritance {
     pub(super) header: Option<Header>,
+    pub(super) users: Vec<UserClient>,
     pub(super) records: Vec<(usize, Record)>,
 }
 
@@ -99,7 +112,8 @@ impl SavedNodes {
         let mut bytes = vec![0; file.metadata()?.len() as usize];
         file.read_exact_at(&mut bytes, 0)?;
         let foreign = || io::Error::other("another release has started this mount: unmount it, and mount it again");
-        let (mut saved, mut left) = (Self { file, slot_count: 1, free_slots: Vec::new() }, Inheritance::default());
+        let (mut saved, mut left) =
+            (Self { file, slot_count: 1 + USERS_MAX, free_slots: Vec::new() }, Inheritance::default());
         let slots = bytes.chunks(PAGE_BYTES).flat_map(|page| page.chunks(SLOT_BYTES).take(SLOTS_PER_PAGE));
         for (slot, bytes) in slots.enumerate() {
             let (length, rest) = bytes.split_first_chunk().ok_or_else(foreign)?;
@@ -108,13 +122,17 @@ impl SavedNodes {
                     let header = rkyv::from_bytes::<Header, rancor::Failure>(archive).ok();
                     left.header = Some(header.filter(|header| header.version == VERSION).ok_or_else(foreign)?);
                 }
+                [] if slot <= USERS_MAX => {}
+                archive if slot <= USERS_MAX => {
+                    left.users.push(rkyv::from_bytes::<UserClient, rancor::Failure>(archive).map_err(|_| foreign())?);
+                }
                 [] => saved.free_slots.push(slot),
                 archive => {
                     let record = rkyv::from_bytes::<Record, rancor::Failure>(archive).map_err(|_| foreign())?;
                     left.records.push((slot, record));
                 }
             }
-            saved.slot_count = slot + 1;
+            saved.slot_count = saved.slot_count.max(slot + 1);
         }
         let header = Header { version: VERSION, holder: left.header.map_or(client, |header| header.holder), client };
         saved.write(0, &rkyv::to_bytes::<rancor::Error>(&header).map_err(io::Error::other)?);
@@ -132,6 +150,11 @@ impl SavedNodes {
     pub(super) fn save(&self, slot: usize, record: &Record) {
         let buffer = Vec::with_capacity(SLOT_BYTES);
         self.write(slot, &rkyv::api::high::to_bytes_in::<_, rancor::Failure>(record, buffer).expect(OUT_OF_MEMORY));
+    }
+
+    pub(super) fn save_user(&self, index: usize, user: UserClient) {
+        assert!(index < USERS_MAX);
+        self.write(1 + index, &rkyv::to_bytes::<rancor::Failure>(&user).expect(OUT_OF_MEMORY));
     }
 
     pub(super) fn free(&mut self, slot: usize) {
