@@ -77,8 +77,8 @@ impl Connection {
     pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
         let state = &self.limiter.state;
-        let has_credential =
-            guard::token_of(&head.headers, &state.token).is_some() || (state.application.is_authenticated)(&head);
+        let has_credential = super::headers::token_of(&head.headers, &state.token).is_some()
+            || (state.application.is_authenticated)(&head);
         if !has_credential {
             self.anonymous_streak.extend(self.limiter.tarpit).await;
             self.limiter.anonymous_requests.pass().await;

@@ -11,6 +11,7 @@
 
 mod application;
 mod guard;
+mod headers;
 mod limiter;
 mod metrics;
 mod server;

@@ -89,7 +89,7 @@ pub fn key_of_user(token: &Token) -> Option<AccessKey> {
     Some(AccessKey { name: id.clone(), id, secret: token.to_hex().into(), is_administrator: false })
 }
 
-fn token_id(key_id: &str) -> Option<TokenId> {
+pub(crate) fn token_id(key_id: &str) -> Option<TokenId> {
     TokenId::from_hex(&key_id.strip_prefix(USER_KEY_PREFIX)?.to_lowercase())
 }
 

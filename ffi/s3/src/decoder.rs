@@ -19,7 +19,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::auth::{S3Auth, SimpleAuth};
+use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::host::{S3Host, VirtualHost};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -258,10 +258,27 @@ pub async fn decode_only(bytes: &[u8]) -> Vec<u8> {
             Ok(crate::access::check_request(request)?)
         }
     }
-    let decoder =
-        Decoder::new(NoCluster, SimpleAuth::from_single("key", "secret"), NoCluster, vec!["localhost".to_owned()]);
-    let (service, mut answers) =
-        (hyper::service::service_fn(|request| decoder.answer(request, ()).map(Ok::<_, Infallible>)), Vec::new());
+    #[async_trait::async_trait]
+    impl S3Auth for NoCluster {
+        async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+            Ok(format!("{:?}", crate::access::token_id(id)).into())
+        }
+    }
+    let decoder = Decoder::new(NoCluster, NoCluster, NoCluster, vec!["localhost".to_owned()]);
+    let rules = [s3s::dto::CORSRule {
+        allowed_origins: vec!["https://*.example".to_owned()],
+        allowed_methods: vec!["GET".to_owned()],
+        allowed_headers: Some(vec!["x-*".to_owned()]),
+        ..Default::default()
+    }];
+    let service = hyper::service::service_fn(|request: Request<Incoming>| {
+        let permission = crate::cors::permission(&rules, request.method(), request.headers());
+        decoder.answer(request, ()).map(|mut response| {
+            response.headers_mut().extend(permission.unwrap_or_default());
+            Ok::<_, Infallible>(response)
+        })
+    });
+    let mut answers = Vec::new();
     drop(http().half_close(true).serve_connection(TokioIo::new(tokio::io::join(bytes, &mut answers)), service).await);
     answers
 }

@@ -8,13 +8,16 @@ use tokio::runtime::{Builder, Runtime};
 
 const GAP: char = '_';
 /// The request line, further headers, and the body.
-const SAMPLES: [[&str; 3]; 12] = [
+const SAMPLES: [[&str; 3]; 15] = [
     ["GET /_", "", ""],
     ["GET /bucket?list-type=2&_", "", ""],
     ["GET /bucket/key", "Range: bytes=_\r\n", ""],
     ["GET /bucket/key", "If-Modified-Since: _\r\n", ""],
     ["GET /bucket/key?AWSAccessKeyId=key&Signature=a&Expires=_", "", ""],
     ["GET /", "Authorization: AWS4-HMAC-SHA256 Credential=key/_, SignedHeaders=host, Signature=0\r\n", ""],
+    ["GET /bucket/key?AWSAccessKeyId=CU_&Signature=a&Expires=9999999999", "", ""],
+    ["GET /bucket/key", "Origin: https://_\r\n", ""],
+    ["GET /bucket/key", "Origin: https://a.example\r\nAccess-Control-Request-Headers: _\r\n", ""],
     ["PUT /bucket/key", "x-amz-_\r\n", "content"],
     ["PUT /bucket/key", "x-amz-meta-name: _\r\n", "content"],
     ["PUT /bucket/key", "x-amz-copy-source: _\r\n", ""],

@@ -1,0 +1,13 @@
+//! The inputs from which a run starts.
+
+use std::path::PathBuf;
+
+/// Writes inputs into the corpus, the first folder on the command line. A run of single inputs has none.
+pub fn seed(inputs: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+    let Some(folder) = std::env::args_os().skip(1).map(PathBuf::from).find(|argument| argument.is_dir()) else {
+        return;
+    };
+    for (number, input) in inputs.into_iter().enumerate() {
+        std::fs::write(folder.join(format!("seed-{number}")), input).expect("the corpus can be written");
+    }
+}
