@@ -6,6 +6,7 @@
 //! | `runner` | the runners that an administrator can offer |
 //! | `launch` | a command with its real paths, its time limit and its log |
 //! | `process`, `supervisor` | local processes, which never outlive their worker |
+//! | `sandbox` | what the command of a user can see |
 //! | `external`, `yarn`, `kubernetes` | commands in other systems, which do, and are found again by an id |
 
 mod external;

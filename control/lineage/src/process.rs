@@ -1,7 +1,7 @@
 //! Local processes. Their output is read while they run, so a full pipe never stops them.
 
 use crate::launch::Launch;
-use crate::sandbox::sandbox_words;
+use crate::sandbox::{hand_over, sandbox_words};
 use crate::{error, failed};
 use citius_client::{Error, Status, Token};
 use citius_wire::{ADMIN_USER, CLIENT_USER};
@@ -58,7 +58,7 @@ impl Launch<'_> {
         let sandbox = sandbox_words(programs, &private, self.folder.path());
         self.query(&[&sandbox[..], &["true".to_owned()]].concat()).map_err(|cause| {
             failed(format!(
-                "the commands of users need bubblewrap on the worker, and the right to make namespaces: {cause}"
+                "the commands of users need bubblewrap and util-linux on the worker, and the right to make namespaces: {cause}"
             ))
         })?;
         let hint = b"citius: the command ran in a sandbox, which shows only /usr, /opt and the directories of PATH\n";
@@ -77,6 +77,10 @@ impl Launch<'_> {
     fn run_with(&self, token: &Token, words: &[String]) -> Result<(), Error> {
         let endpoint = self.attempt.client.endpoint();
         let token_file = self.write_file(".citius-client-token", &token.to_hex())?;
+        if self.attempt.client.config().acts_for.is_some() {
+            hand_over(self.folder.path())
+                .map_err(|cause| failed(format!("cannot give the working directory to the user nobody: {cause}")))?;
+        }
         let mut command = self.supervised(words);
         command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.env("CITIUS_MASTER", endpoint.master).env("CITIUS_TOKEN_FILE", token_file);
@@ -147,6 +151,8 @@ fn execute(
 
 fn spawn(mut command: Command) -> io::Result<(Child, Receiver<Vec<u8>>)> {
     let (reader, writer) = io::pipe()?;
+    // A command that runs as another user can then open /dev/stdout.
+    rustix::fs::fchmod(&writer, 0o622.into())?;
     let output = read_in_background(reader)?;
     Ok((command.stdout(writer.try_clone()?).stderr(writer).spawn()?, output))
 }

@@ -1,11 +1,15 @@
 //! The sandbox of a command that no administrator has written. It runs as the worker's user of the operating system, who can read the
 //! cluster's token and every mounted folder. So it sees only the system's programs and its own working directory, and no other process.
+//! If that user is root, it runs as `nobody`.
 
 use crate::launch::words;
+use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-/// Bubblewrap, without the network: the command needs the cluster.
-const ISOLATION: [&str; 19] = [
+/// Bubblewrap. It keeps the worker's network, because the command needs the cluster.
+const ISOLATION: [&str; 21] = [
     "bwrap",
     "--die-with-parent",
     "--new-session",
@@ -15,18 +19,21 @@ const ISOLATION: [&str; 19] = [
     "ALL",
     "--proc",
     "/proc",
-    // The user may be root, who needs no capability to write there.
-    "--ro-bind",
-    "/proc/sys",
-    "/proc/sys",
     "--dev",
     "/dev",
+    "--chmod",
+    "1777",
+    "/dev/shm",
+    "--perms",
+    "1777",
     "--tmpfs",
     "/tmp",
     "--ro-bind-try",
     "/sys/devices/system/cpu",
     "/sys/devices/system/cpu",
 ];
+/// The id of the user `nobody`, and of its group.
+const NOBODY: u32 = 65534;
 const SYSTEM: [&str; 6] = ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/opt"];
 /// The beginnings of the names in `/etc` that programs need.
 const SETTINGS: [&str; 12] = [
@@ -51,7 +58,7 @@ pub(crate) fn sandbox_words(
     private: &[PathBuf],
     folder: &Path,
 ) -> Vec<String> {
-    let settings = std::fs::read_dir("/etc").into_iter().flatten().flatten();
+    let settings = fs::read_dir("/etc").into_iter().flatten().flatten();
     let settings =
         settings.filter(|entry| SETTINGS.iter().any(|name| entry.file_name().to_string_lossy().starts_with(name)));
     let mut visible: Vec<_> = SYSTEM.into_iter().chain(["/etc/ssl/certs"]).map(PathBuf::from).collect();
@@ -61,23 +68,86 @@ pub(crate) fn sandbox_words(
             visible.push(directory);
         }
     }
-    let mut all = words(&ISOLATION);
-    let mut add = |option: &str, paths: &[&Path]| {
-        all.extend([option.to_owned()].into_iter().chain(paths.iter().map(|path| path.display().to_string())));
-    };
-    visible.iter().for_each(|path| add("--ro-bind-try", &[path, path]));
+    let private: Vec<_> = private.iter().filter_map(|path| real_path(path)).collect();
+    let (directories, files): (Vec<_>, Vec<_>) = private.into_iter().partition(|path| path.is_dir());
     // Links can show one directory under several names.
-    for (shown, real) in visible.iter().filter_map(|path| Some((path, path.canonicalize().ok()?))) {
-        for secret in private.iter().filter_map(|path| path.canonicalize().ok()) {
-            match secret.strip_prefix(&real).map(|rest| shown.join(rest)) {
-                Ok(path) if secret.is_dir() => add("--tmpfs", &[&path]),
-                Ok(path) => add("--ro-bind", &[Path::new("/dev/null"), &path]),
-                Err(_) => {}
+    let visible = visible.into_iter().filter_map(|shown| Some((shown.canonicalize().ok()?, shown)));
+    let visible: Vec<_> = visible.filter(|(real, _)| !is_version_of(&files, real)).collect();
+    let names_of = |path: &Path| {
+        Vec::from_iter(visible.iter().filter_map(|(real, shown)| Some(shown.join(path.strip_prefix(real).ok()?))))
+    };
+    let mut all = Options(words(&ISOLATION));
+    visible.iter().for_each(|(_, shown)| all.bind("--ro-bind-try", shown));
+    // Parents come first, and hidden directories last, because a later mount covers the earlier ones below it.
+    for parent in files.iter().filter_map(|file| file.parent()).collect::<BTreeSet<_>>() {
+        names_of(parent).iter().for_each(|shown| all.show_without(&files, parent, shown));
+    }
+    directories.iter().flat_map(|path| names_of(path)).for_each(|shown| all.add("--tmpfs", &[&shown]));
+    all.bind("--bind", folder);
+    all.add("--chdir", &[folder]);
+    // A user namespace would only rename root, who would still own the files of root. The change of user drops both capabilities.
+    let as_nobody = format!(
+        "--cap-add CAP_SETUID --cap-add CAP_SETGID -- setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups --inh-caps=-all --"
+    );
+    all.0.extend(if is_root() { as_nobody.as_str() } else { "--" }.split(' ').map(str::to_owned));
+    all.0
+}
+
+/// Gives a working directory and its files to the user of the sandbox.
+pub(crate) fn hand_over(folder: &Path) -> io::Result<()> {
+    if !is_root() {
+        return Ok(());
+    }
+    let give = |path: &Path| std::os::unix::fs::lchown(path, Some(NOBODY), None);
+    fs::read_dir(folder)?.try_for_each(|entry| give(&entry?.path()))?;
+    // Bubblewrap enters it with the rights of the group.
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o750))?;
+    give(folder)
+}
+
+/// The command line of bubblewrap.
+struct Options(Vec<String>);
+
+impl Options {
+    fn add(&mut self, option: &str, paths: &[&Path]) {
+        self.0.extend([option.to_owned()].into_iter().chain(paths.iter().map(|path| path.display().to_string())));
+    }
+
+    fn bind(&mut self, option: &str, path: &Path) {
+        // The directories that a mount makes by itself are closed to other users.
+        path.parent().into_iter().for_each(|parent| self.add("--dir", &[parent]));
+        self.add(option, &[path, path]);
+    }
+
+    /// Shows only the other entries that a directory has now. A mount over a file would end when that is rotated or renewed.
+    fn show_without(&mut self, files: &[PathBuf], real: &Path, shown: &Path) {
+        self.add("--tmpfs", &[shown]);
+        // The new directory is open to all, which must not open one that `nobody` cannot enter.
+        if is_root() && !real.metadata().is_ok_and(|it| it.permissions().mode() & 0o001 != 0) {
+            return;
+        }
+        for entry in fs::read_dir(real).into_iter().flatten().flatten().filter(|it| !is_version_of(files, &it.path())) {
+            let path = shown.join(entry.file_name());
+            match path.read_link() {
+                Ok(target) => self.add("--symlink", &[&target, &path]),
+                Err(_) => self.add("--ro-bind-try", &[&path, &path]),
             }
         }
     }
-    add("--bind", &[folder, folder]);
-    add("--chdir", &[folder]);
-    add("--", &[]);
-    all
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+/// A path without links. A file is missing for a moment while it is rotated.
+fn real_path(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    path.canonicalize().ok().or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)))
+}
+
+/// Whether a path is one of the files, or one with further extensions, such as `audit.jsonl.1.gz`.
+fn is_version_of(files: &[PathBuf], path: &Path) -> bool {
+    let rest = |file: &PathBuf| path.as_os_str().as_encoded_bytes().strip_prefix(file.as_os_str().as_encoded_bytes());
+    files.iter().any(|file| matches!(rest(file), Some([] | [b'.', ..])))
 }

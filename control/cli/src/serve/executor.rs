@@ -16,7 +16,7 @@ pub(super) fn start(
     flags: &WorkerFlags,
     master: &str,
     token: &Token,
-    secrets: &[Option<&std::path::Path>],
+    secrets: &[std::path::PathBuf],
 ) -> Result<(Executor, PinLoader), CliError> {
     let endpoint = Endpoint { master: master.to_owned(), token: token.clone() };
     let pins = PinLoader::start(worker.pins(), endpoint.clone())?;

@@ -55,6 +55,7 @@ pub(crate) fn run_local(
     let tls = Tls::prepare(&args.tls, &token)?;
     let s3 = s3::prepare(&args.worker.s3, &tls, Some(&args.listen.listen), None)?;
     run_on(&cores, async {
+        let secrets = super::runners::secret_files(&settings);
         let config = MasterConfig::new(home.state(), token.clone());
         let master = start_master(&home, config, &args.listen, &tls, &mounts, settings).await?;
         let worker = start_worker(
@@ -71,7 +72,6 @@ pub(crate) fn run_local(
         .await?;
         let endpoint = master.rpc_address().to_string();
         let client = mount_all(&endpoint, &token, &mounts, &home).await?;
-        let secrets = [args.tls.tls_key.as_deref(), args.listen.audit_log.as_deref()];
         let executor = executor::start(&home, &worker, &args.worker, &endpoint, &token, &secrets)?;
         let s3 = s3::start(s3, Endpoint { master: endpoint.clone(), token: token.clone() }).await?;
         let mut mount = match &args.fuse {
@@ -183,7 +183,7 @@ pub(crate) fn run_worker(global: &GlobalArgs, args: &WorkerArgs, mut settings: V
         )
         .await?;
         worker.cluster().map_or(Ok(()), |cluster| home.write_cluster(cluster))?;
-        let secrets = [args.tls.tls_key.as_deref(), global.token_file.as_deref()];
+        let secrets = super::runners::secret_files(&settings);
         let executor = executor::start(&home, &worker, &args.worker, &master, &token, &secrets)?;
         let s3 = s3::start(s3, Endpoint { master: master.clone(), token: token.clone() }).await?;
         let mut stop = announce_ready(&home, &master)?;
