@@ -6,6 +6,7 @@
 //! | `attempt` | one attempt at a task: its claim, its reports and its end |
 //! | `share` | lists the files of a task, and leaves the rest of the job to the next |
 //! | `cache` | load, free, persist, and the end of TTLs |
+//! | `modes` | the modes of copies |
 //! | `transfer` | copy and move |
 //!
 //! A task can be repeated after any of its steps, so each step is idempotent. docs/jobs.md says what users may rely on.
@@ -13,12 +14,14 @@
 mod attempt;
 mod cache;
 mod executor;
+mod modes;
 mod share;
 mod transfer;
 
 pub use attempt::Attempt;
 pub use cache::pinned_by;
 pub use executor::{Executor, ExecutorConfig, Handler};
+pub use modes::{closed_mode, copy_directory, mode_of_copy};
 pub use transfer::{read_chunks, settings_below, with_buffer};
 
 use citius_client::{Error, Status};

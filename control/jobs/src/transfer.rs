@@ -5,6 +5,7 @@
 
 use crate::attempt::Attempt;
 use crate::error;
+use crate::modes::{closed_mode, copy_directory, mode_of_copy};
 use crate::share::{self, Entry};
 use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, File, FileKey, Status, WriteType,
@@ -111,11 +112,13 @@ fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
 
 fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     let to = target_of(attempt, dir.root, &dir.path);
-    attempt.client.mkdir(&to, true).map_err(|cause| match cause.status() {
-        Status::AlreadyExists => {
-            error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
+    copy_directory(&attempt.client, dir.info.attributes.as_ref().and_then(|it| it.mode), &to).map_err(|cause| {
+        match cause.status() {
+            Status::AlreadyExists => {
+                error(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
+            }
+            _ => cause,
         }
-        _ => cause,
     })?;
     if attempt.job.kind == JobKind::Move { copy_attributes(attempt, dir, &to) } else { Ok(()) }
 }
@@ -217,18 +220,22 @@ impl Transfer<'_> {
             write_type: write_type.unwrap_or_default(),
             ..CreateOptions::default()
         };
-        // A moved file that not everybody may read stays closed to others until it has all of its attributes.
         let mode = self.file.info.attributes.as_ref().and_then(|it| it.mode);
-        let private_mode =
-            mode.filter(|mode| attempt.job.kind == JobKind::Move && mode & 0o044 != 0o044).map(|_| 0o600);
+        let mode = match attempt.job.kind {
+            // It stays closed to others until it has all of its attributes.
+            JobKind::Move => closed_mode(mode).map(|_| 0o600),
+            _ => mode_of_copy(&attempt.client, mode, &self.to)?,
+        };
         let counted = Cell::from_mut(&mut self.bytes_counted);
         let on_progress = |bytes| {
             attempt.recount(counted.replace(bytes), bytes);
             !attempt.should_stop()
         };
         let written = match write_type {
-            Some(WriteType::CacheThrough) => attempt.client.copy_by_reading(source, &self.to, options, &on_progress),
-            _ => attempt.client.copy_with_mode(source, &self.to, options, private_mode, &on_progress),
+            Some(WriteType::CacheThrough) => {
+                attempt.client.copy_by_reading(source, &self.to, options, mode, &on_progress)
+            }
+            _ => attempt.client.copy_with_mode(source, &self.to, options, mode, &on_progress),
         }?;
         self.set_progress(written.length);
         Ok(written.version)

@@ -11,13 +11,13 @@ use crate::args::{CpArgs, GlobalArgs};
 use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
-    Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction, Walk,
-    WriteType,
+    Attributes, Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction,
+    Walk, WriteType,
 };
-use citius_jobs::{read_chunks, with_buffer};
+use citius_jobs::{closed_mode, mode_of_copy, read_chunks, with_buffer};
 use std::fs;
 use std::io::{Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,6 +39,8 @@ enum Task {
     File {
         from: CopyPath,
         to: CopyPath,
+        /// That of the source.
+        mode: Option<u32>,
     },
     /// Files of this machine that are short enough to be written together.
     SmallWrites(Vec<SmallFile<PathBuf, String>>),
@@ -49,6 +51,7 @@ enum Task {
 struct SmallFile<Origin, Target> {
     from: Origin,
     to: Target,
+    mode: Option<u32>,
 }
 
 /// Collects small files into tasks.
@@ -64,8 +67,8 @@ impl<Origin, Target> SmallFiles<Origin, Target> {
     }
 
     /// Adds a file. Returns a task when there are enough.
-    fn add(&mut self, from: Origin, to: Target, bytes: u64) -> Option<Task> {
-        self.files.push(SmallFile { from, to });
+    fn add(&mut self, file: SmallFile<Origin, Target>, bytes: u64) -> Option<Task> {
+        self.files.push(file);
         self.bytes += bytes;
         let is_full = self.files.len() >= SMALL_FILES_MAX || self.bytes >= SMALL_FILES_BYTES_MAX;
         if is_full { self.take() } else { None }
@@ -213,7 +216,7 @@ fn copy_directly(
             };
             match task {
                 _ if interrupt.check().is_err() => vec![interrupt.check()],
-                Task::File { from, to } => vec![copy(client, args, &from, &to, on_progress)],
+                Task::File { from, to, mode } => vec![copy(client, args, &from, &to, mode, on_progress)],
                 Task::SmallWrites(files) => write_small_files(client, args, files, on_progress),
                 Task::SmallReads(files) => read_small_files(client, args, &files, on_progress),
             }
@@ -262,15 +265,16 @@ fn list_tasks(
                 let base = base.get_or_insert_with(|| entry.path.clone());
                 let relative_path = entry.path[base.len()..].trim_start_matches('/');
                 let target = if relative_path.is_empty() { to.clone() } else { to.join(relative_path) };
+                let mode = entry.info.attributes.as_ref().and_then(|it| it.mode);
                 if entry.info.kind == EntryKind::Directory {
-                    target.create_dir(client)?;
+                    target.create_dir(client, mode)?;
                 } else {
                     progress.add_total(entry.info.length);
                     let task = match target {
                         CopyPath::Local(to) if is_dir && entry.info.length <= PUT_BYTES_MAX as u64 => {
-                            small_files.add(entry.path, to, entry.info.length)
+                            small_files.add(SmallFile { from: entry.path, to, mode }, entry.info.length)
                         }
-                        to => Some(Task::File { from: CopyPath::Namespace(entry.path), to }),
+                        to => Some(Task::File { from: CopyPath::Namespace(entry.path), to, mode }),
                     };
                     task.map_or(Ok(()), |task| send(Ok(task)))?;
                 }
@@ -279,23 +283,24 @@ fn list_tasks(
         }
         CopyPath::Local(path) if !is_dir => {
             progress.add_total(fs::metadata(path).map_or(0, |metadata| metadata.len()));
-            send(Ok(Task::File { from: from.clone(), to: to.clone() }))?;
+            send(Ok(Task::File { from: from.clone(), to: to.clone(), mode: local_mode(path) }))?;
         }
         CopyPath::Local(path) => {
             let mut small_files = SmallFiles::new(Task::SmallWrites);
             let mut pending = vec![(path.clone(), to.clone())];
             while let Some((dir, target)) = pending.pop() {
-                target.create_dir(client)?;
+                target.create_dir(client, local_mode(&dir))?;
                 for entry in fs::read_dir(&dir).map_err(|error| local_error(&dir, &error))? {
                     match inspect_entry(&entry.map_err(|error| local_error(&dir, &error))?, path) {
                         Ok((path, name, metadata)) if metadata.is_dir() => pending.push((path, target.join(&name))),
                         Ok((path, name, metadata)) => {
                             progress.add_total(metadata.len());
+                            let mode = Some(metadata.mode());
                             let task = match target.join(&name) {
                                 CopyPath::Namespace(to) if metadata.len() <= PUT_BYTES_MAX as u64 => {
-                                    small_files.add(path, to, metadata.len())
+                                    small_files.add(SmallFile { from: path, to, mode }, metadata.len())
                                 }
-                                to => Some(Task::File { from: CopyPath::Local(path), to }),
+                                to => Some(Task::File { from: CopyPath::Local(path), to, mode }),
                             };
                             task.map_or(Ok(()), |task| send(Ok(task)))?;
                         }
@@ -307,6 +312,11 @@ fn list_tasks(
         }
     }
     Ok(())
+}
+
+/// The mode of a pipe or a device says nothing about what is read from it.
+fn local_mode(path: &Path) -> Option<u32> {
+    fs::metadata(path).ok().filter(|it| it.is_file() || it.is_dir()).map(|it| it.mode())
 }
 
 /// The error for a missing source. If the path exists on this machine, the message says how to name it.
@@ -354,12 +364,13 @@ fn write_small_files(
     on_progress: impl Fn(u64) -> Result<(), CliError>,
 ) -> Vec<Result<(), CliError>> {
     let (mut results, mut contents) = (Vec::new(), Vec::with_capacity(files.len()));
-    for SmallFile { from, to } in files {
+    for SmallFile { from, to, mode } in files {
+        let is_plain = matches!(mode_of_copy(client, mode, &to), Ok(None));
         match fs::read(&from) {
-            Ok(content) if content.len() <= PUT_BYTES_MAX => contents.push((to, content)),
-            // It has grown since it was listed.
+            Ok(content) if is_plain && content.len() <= PUT_BYTES_MAX => contents.push((to, content)),
+            // It needs a mode, or has grown since it was listed.
             Ok(_) => {
-                let copied = copy(client, args, &CopyPath::Local(from), &CopyPath::Namespace(to), &on_progress);
+                let copied = copy(client, args, &CopyPath::Local(from), &CopyPath::Namespace(to), mode, &on_progress);
                 results.push(copied);
             }
             Err(error) => results.push(Err(local_error(&from, &error))),
@@ -382,7 +393,7 @@ fn read_small_files(
     let contents = client.read_files(&paths);
     let write = |(content, file): (Result<Vec<u8>, citius_client::Error>, &SmallFile<String, PathBuf>)| {
         let content = content?;
-        write_local(args, &file.to, &on_progress, |write| write(&content))
+        write_local(args, &file.to, file.mode, &on_progress, |write| write(&content))
     };
     contents.into_iter().zip(files).map(write).collect()
 }
@@ -392,12 +403,17 @@ fn copy(
     args: &CpArgs,
     from: &CopyPath,
     to: &CopyPath,
+    source_mode: Option<u32>,
     on_progress: impl Fn(u64) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     match (from, to) {
         (CopyPath::Local(from), CopyPath::Namespace(to)) => {
             let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
+            let mode = mode_of_copy(client, source_mode, to)?;
             let mut writer = client.create(to, create_options(args))?;
+            if mode.is_some() {
+                client.set_attributes(to, Attributes { mode, ..Attributes::default() })?;
+            }
             with_buffer(|buffer| {
                 loop {
                     let count = file.read(buffer).map_err(|error| local_error(from, &error))?;
@@ -411,7 +427,7 @@ fn copy(
             writer.close()?;
         }
         (CopyPath::Namespace(from), CopyPath::Local(to)) => {
-            write_local(args, to, on_progress, |write| read_chunks(&client.open(from)?, write))?;
+            write_local(args, to, source_mode, on_progress, |write| read_chunks(&client.open(from)?, write))?;
         }
         _ => unreachable!("a job copies within the namespace, and nothing copies within this machine"),
     }
@@ -423,6 +439,7 @@ fn copy(
 fn write_local(
     args: &CpArgs,
     to: &Path,
+    source_mode: Option<u32>,
     on_progress: impl Fn(u64) -> Result<(), CliError>,
     produce: impl FnOnce(&mut dyn FnMut(&[u8]) -> Result<(), CliError>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
@@ -444,8 +461,10 @@ fn write_local(
         }
     }
     let temporary = temporary_path(to);
+    let mode = closed_mode(local_mode(to).or(source_mode)).unwrap_or(0o666);
     let write = || -> Result<(), CliError> {
-        let mut file = fs::File::create(&temporary).map_err(|error| local_error(&temporary, &error))?;
+        let created = fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary);
+        let mut file = created.map_err(|error| local_error(&temporary, &error))?;
         produce(&mut |chunk| {
             file.write_all(chunk).map_err(|error| local_error(&temporary, &error))?;
             on_progress(chunk.len() as u64)

@@ -6,9 +6,11 @@ use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::escape_unprintable;
 use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status};
+use citius_jobs::{closed_mode, copy_directory};
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 /// Source or destination of a copy.
@@ -220,15 +222,19 @@ impl CopyPath {
         }
     }
 
-    pub(super) fn create_dir(&self, client: &Client) -> Result<(), CliError> {
+    pub(super) fn create_dir(&self, client: &Client, source_mode: Option<u32>) -> Result<(), CliError> {
         let file_exists =
             || CliError::failure(format!("cannot replace the file {self} by a directory: delete it first"));
         match self {
-            Self::Local(path) => fs::create_dir_all(path).map_err(|error| match error.kind() {
-                std::io::ErrorKind::AlreadyExists => file_exists(),
-                _ => local_error(path, &error),
-            }),
-            Self::Namespace(path) => client.mkdir(path, true).map_err(|error| match error.status() {
+            Self::Local(path) => fs::DirBuilder::new()
+                .recursive(true)
+                .mode(closed_mode(source_mode).map_or(0o777, |mode| mode | 0o100))
+                .create(path)
+                .map_err(|error| match error.kind() {
+                    std::io::ErrorKind::AlreadyExists => file_exists(),
+                    _ => local_error(path, &error),
+                }),
+            Self::Namespace(path) => copy_directory(client, source_mode, path).map_err(|error| match error.status() {
                 Status::AlreadyExists => file_exists(),
                 _ => error.into(),
             }),

@@ -162,9 +162,10 @@ impl Client {
         from: &File,
         to: &str,
         options: CreateOptions,
+        mode: Option<u32>,
         on_progress: &dyn Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        wait(self.0.copy_by_reading(&from.0, to, options, on_progress))?
+        wait(self.0.copy_by_reading(&from.0, to, options, mode, on_progress))?
     }
 
     /// As [`AsyncClient::copy_in_store`], blocking. It has the same errors.

@@ -57,7 +57,7 @@ impl AsyncClient {
         }
     }
 
-    /// As [`AsyncClient::copy`], but the data always passes through this program, so the copy is cached as its write type says.
+    /// As [`AsyncClient::copy_with_mode`], but the data always passes through this program, so the copy is cached as its write type says.
     ///
     /// # Errors
     /// `Aborted` if the copy was cancelled. Otherwise as [`AsyncFile::read_at`] and [`AsyncClient::write_file`].
@@ -66,9 +66,11 @@ impl AsyncClient {
         from: &AsyncFile,
         to: &str,
         options: CreateOptions,
+        mode: Option<u32>,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        write_copy(self.create(to, options).await?, from, on_progress).await
+        let target = CopyTarget { path: to, options, terms: &WriteTerms::default(), mode };
+        write_copy(self.create_target(target).await?, from, on_progress).await
     }
 
     pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {
