@@ -89,7 +89,11 @@ fn locate(client: &Client, path: &str) -> Result<(FileInfo, Vec<BlockCopy>), Err
     if info.kind == EntryKind::Directory || info.persistence == Persistence::Lost {
         return Ok((info, Vec::new()));
     }
-    let file = client.open(path)?;
+    let file = match client.open(path) {
+        // Metadata needs no right to read, but workers answer only those who have it.
+        Err(error) if error.status() == Status::PermissionDenied => return Ok((info, Vec::new())),
+        opened => opened?,
+    };
     let (resident, opened) = (file.resident()?, file.info());
     let mut copies: Vec<_> = resident.into_iter().map(|block| BlockCopy::new(&opened, block)).collect();
     copies.sort_by_key(|copy| copy.index);
