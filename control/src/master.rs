@@ -26,8 +26,8 @@ use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
 use crate::raft::{self, Raft};
 use crate::rpc::{self, RpcServer};
 use crate::service::{
-    Addresses, CacheOptions, FaultHook, HOME_ROOT, Service, ServiceConfig, StateMachine, folder_of, open_checked,
-    redacted_uri, resolve_home_root, store_spec,
+    Addresses, CacheOptions, FaultHook, HOME_ROOT, Service, ServiceConfig, StateMachine, Viewer, folder_of,
+    open_checked, redacted_uri, resolve_home_root, store_spec,
 };
 use crate::state::{Change, MountOptions, MountSpec};
 
@@ -281,7 +281,7 @@ impl Master {
 
     /// The current warnings of the cluster; none on a follower.
     pub fn warnings(&self) -> Vec<String> {
-        self.member.service().map(|service| service.cluster_info().warnings).unwrap_or_default()
+        self.member.service().map(|service| service.cluster_info(Viewer::SUPERUSER).warnings).unwrap_or_default()
     }
 
     /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this

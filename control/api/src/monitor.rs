@@ -24,8 +24,8 @@ pub(crate) enum Event {
 #[derive(Default)]
 pub(crate) struct Monitor {
     history: Mutex<History>,
-    /// The newest event, as JSON.
-    events: watch::Sender<String>,
+    /// The newest event, as JSON for superusers, and its sample.
+    events: watch::Sender<(String, Option<Sample>)>,
 }
 
 #[derive(Default)]
@@ -42,7 +42,8 @@ impl Monitor {
             Err(message) => Event::Unavailable { message },
         };
         if self.events.receiver_count() > 0 {
-            self.events.send_replace(serde_json::to_string(&event).expect("the model has only keys that are strings"));
+            let text = serde_json::to_string(&event).expect("the model has only keys that are strings");
+            self.events.send_replace((text, if let Event::Status { sample, .. } = event { sample } else { None }));
         }
     }
 
@@ -50,7 +51,7 @@ impl Monitor {
         self.history.lock().samples.iter().cloned().collect()
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<String> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<(String, Option<Sample>)> {
         self.events.subscribe()
     }
 }

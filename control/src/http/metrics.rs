@@ -13,8 +13,8 @@ use citius_wire::{
 };
 
 use crate::member::Member;
-use crate::service::Service;
 use crate::service::cluster::masters;
+use crate::service::{Service, Viewer};
 use crate::state::{Job, State};
 
 /// The fields of [`Counters`](citius_wire::Counters) in their order, each with its type and help text.
@@ -107,7 +107,7 @@ pub(super) fn text(member: &Member) -> String {
 }
 
 fn of_leader(metrics: &mut MetricsPage, service: &Service) {
-    let (cluster, masters) = (service.cluster_info(), masters::health(&service.raft));
+    let (cluster, masters) = (service.cluster_info(Viewer::SUPERUSER), masters::health(&service.raft));
     let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
     metrics.gauge("citius_masters", "Masters of the cluster", masters.len() as u64);
     metrics.gauge("citius_masters_unreachable", "Masters that do not answer the leader", unreachable as u64);

@@ -403,7 +403,7 @@ impl<'a> Dispatcher<'a> {
         match head.prelude.kind {
             kind @ (Kind::Register | Kind::Heartbeat) if self.peer.role == Role::Client => {
                 let message = "a client token does not register workers: use the file token in the home of the master";
-                let failure = Failure::new(Status::PermissionDenied, message);
+                let failure = self.principal.clone().err().unwrap_or(Failure::new(Status::PermissionDenied, message));
                 self.encoder.failure(&mut self.out, kind, request_id, &failure);
             }
             Kind::Batch => self.batch(head, now_ms)?,

@@ -7,6 +7,7 @@ use crate::{Cluster, Master, Sample, Setting, Tier, Worker};
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::sse::{self, Sse};
+use citius_client::UserRole;
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -75,18 +76,26 @@ async fn metrics(caller: Caller) -> Json<Vec<Sample>> {
 async fn events(caller: Caller) -> Sse<impl Stream<Item = Result<sse::Event, axum::Error>>> {
     let (mut events, expires_ms) = (caller.api.monitor.subscribe(), caller.expires_ms);
     // The last sample may be a second old, and miss a change that the caller has just made.
-    let first = match caller.run(crate::status).await {
-        Ok(cluster) => Event::Status { cluster: Box::new(cluster), sample: None },
-        Err(error) => Event::Unavailable { message: error.message },
-    };
+    let first = own_event(&caller, None).await;
     events.mark_unchanged();
     let later = stream::unfold((events, caller), move |(mut events, caller)| async move {
         events.changed().await.ok().filter(|()| crate::now_ms() < expires_ms)?;
-        caller.role().await.ok()?;
-        let event = sse::Event::default().data(&*events.borrow_and_update());
-        Some((Ok(event), (events, caller)))
+        let (shared, sample) = events.borrow_and_update().clone();
+        let event = match caller.role().await.ok()? {
+            Some(role) if role >= UserRole::Superuser => Ok(sse::Event::default().data(shared)),
+            _ => own_event(&caller, sample).await,
+        };
+        Some((event, (events, caller)))
     });
-    Sse::new(stream::iter([sse::Event::default().json_data(first)]).chain(later))
+    Sse::new(stream::iter([first]).chain(later))
+}
+
+/// The state of the cluster as the caller may see it: warnings can name files.
+async fn own_event(caller: &Caller, sample: Option<Sample>) -> Result<sse::Event, axum::Error> {
+    sse::Event::default().json_data(match caller.run(crate::status).await {
+        Ok(cluster) => Event::Status { cluster: Box::new(cluster), sample },
+        Err(error) => Event::Unavailable { message: error.message },
+    })
 }
 
 /// The settings of this process, with the source of each value. For administrators.

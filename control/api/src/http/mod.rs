@@ -116,7 +116,7 @@ impl Api {
             let work = tokio::task::spawn_blocking(move || {
                 api.listings.expire();
                 api.monitor.record(
-                    api.client(&api.config.token.for_clients())
+                    api.client(&api.config.token)
                         .and_then(|client| crate::status(&client))
                         .map_err(|error| error.to_string()),
                 );

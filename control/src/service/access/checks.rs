@@ -5,10 +5,10 @@ use std::sync::Arc;
 use citius_wire::{
     AccessOperation, Attributes, ClientId, Failure, JobOperation, JobSpec, LineageOperation, NamespacePath,
     ObjectChange, ObjectOperation, Operation, Outcome, READ, Rule, Status, TtlAction, UploadName, User, UserRole,
-    WRITE,
+    WRITE, WorkersOutcome,
 };
 
-use super::{Principal, denied};
+use super::{Principal, Viewer, denied};
 use crate::service::Service;
 use crate::state::{Caller, State};
 
@@ -53,6 +53,11 @@ impl Service {
             Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
                 self.state(|state| state.check_owner(user, &parse(path)?))
             }
+            // As on Linux, only a user who could open a file can keep others from locking it.
+            Operation::SetLocks(it) if !it.is_held && !it.locks.is_empty() => self.state(|state| {
+                let path = parse(&it.file.path)?;
+                check_owner_or_writer(state, user, &path).or_else(|_| state.check_rights(user, &path, READ))
+            }),
             Operation::Persist { path } => self.state(|state| check_owner_or_writer(state, user, &parse(path)?)),
             Operation::Object(it) => match &**it {
                 ObjectOperation::DeleteFile(path, _)
@@ -146,6 +151,15 @@ impl Service {
             Outcome::Opened(opened) => self.check_rights(&principal.user, &opened.info.path, READ)?,
             Outcome::Located(path) => drop(path.take_if(|path| self.check_rights(&principal.user, path, 0).is_err())),
             Outcome::CacheRules(rules) => rules.retain(|rule| is_visible(&rule.path)),
+            Outcome::Workers(outcome) => {
+                if let WorkersOutcome::List(workers) = &mut **outcome {
+                    for worker in workers {
+                        worker.holdings.paths.retain(|path| is_visible(path));
+                        let failures = worker.holdings.failure.iter_mut().chain(&mut worker.journal.failure);
+                        failures.for_each(|failure| *failure = Viewer::hidden(failure));
+                    }
+                }
+            }
             Outcome::Writers(writers) => {
                 writers.retain(|writer| writer.client == principal.client || is_visible(&writer.path));
                 let own = writers.iter_mut().filter(|writer| writer.client == principal.client);

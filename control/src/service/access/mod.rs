@@ -9,6 +9,7 @@
 //! | `principal` | the user of a connection |
 //! | `checks` | the rights that each operation needs, and what its result may show |
 //! | `names` | the rights to create, delete and rename, and the permissions of new names |
+//! | `viewer` | the part of warnings and errors that a user may see |
 //! | `accounts` | the operations on users, tokens and ACLs |
 //!
 //! Budget: a superuser pays one comparison. Others pay one lookup for each directory of a path, and a log entry for each new name.
@@ -17,9 +18,11 @@ mod accounts;
 mod checks;
 mod names;
 mod principal;
+mod viewer;
 
 pub(crate) use names::{NewName, Parents};
 pub(crate) use principal::{Peer, Principal};
+pub(crate) use viewer::Viewer;
 
 use citius_wire::{Failure, Status};
 

@@ -11,7 +11,7 @@ use super::registry::LastSeen;
 use crate::metadata_cache::CacheFigures;
 use crate::service::mounts::table::Mounted;
 use crate::service::write::backlog::BacklogScope;
-use crate::service::{RELEASE, Service};
+use crate::service::{RELEASE, Service, Viewer};
 
 /// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
@@ -23,9 +23,14 @@ pub(crate) fn redacted_uri(uri: &str) -> String {
 
 impl Service {
     /// Information about all mounts.
-    pub(crate) fn mount_infos(&self) -> Vec<MountInfo> {
+    pub(crate) fn mount_infos(&self, viewer: Viewer<'_>) -> Vec<MountInfo> {
         let traffic = self.cluster.registry.traffic();
-        self.mounts.all().iter().map(|mounted| self.describe(mounted, traffic.get(&mounted.id))).collect()
+        let mut infos: Vec<_> =
+            self.mounts.all().iter().map(|mounted| self.describe(mounted, traffic.get(&mounted.id))).collect();
+        for reason in infos.iter_mut().map(|info| &mut info.traffic.breaker_reason).filter(|it| !it.is_empty()) {
+            *reason = viewer.cause(reason);
+        }
+        infos
     }
 
     /// Information about one mount.
@@ -38,7 +43,7 @@ impl Service {
     }
 
     /// Information about the cluster, with its warnings.
-    pub(crate) fn cluster_info(&self) -> ClusterInfo {
+    pub(crate) fn cluster_info(&self, viewer: Viewer<'_>) -> ClusterInfo {
         let (cluster, epoch, inodes, workers) = self.state(|state| {
             let cluster = state.cluster().unwrap_or(ClusterId([0; 16]));
             (cluster, state.ring().epoch, state.inode_count() as u64, state.workers().cloned().collect::<Vec<_>>())
@@ -69,10 +74,11 @@ impl Service {
                 }
             })
             .collect();
-        let mounts = self.mount_infos();
+        let mounts = self.mount_infos(viewer);
         // Sign-in links are dated by this time, and checked by the wall clock.
         let now_ms = super::clocks::wall_ms();
-        let backlog = BacklogInfo { now_ms, ..self.backlog_info(&NamespacePath::root(), u64::MAX, BacklogScope::All) };
+        let backlog =
+            BacklogInfo { now_ms, ..self.backlog_info(&NamespacePath::root(), u64::MAX, BacklogScope::All, viewer) };
         let interfaces = self.cluster.interfaces.lock().totals(self.now_ms());
         ClusterInfo {
             interfaces,
@@ -85,14 +91,20 @@ impl Service {
             uptime_ms: millis(self.started.elapsed()),
             applied_index: self.raft.metrics().applied_next_index,
             inodes,
-            warnings: self.warnings(&workers, &mounts, &backlog),
+            warnings: self.warnings(&workers, &mounts, &backlog, viewer),
             backlog,
             workers,
             mounts,
         }
     }
 
-    fn warnings(&self, workers: &[WorkerInfo], mounts: &[MountInfo], backlog: &BacklogInfo) -> Vec<String> {
+    fn warnings(
+        &self,
+        workers: &[WorkerInfo],
+        mounts: &[MountInfo],
+        backlog: &BacklogInfo,
+        viewer: Viewer<'_>,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Err(failure) = self.check_read_lease() {
             warnings.push(failure.message);
@@ -105,12 +117,13 @@ impl Service {
         }
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
         if let Some(path) = self.state(|state| state.any_lost(LOST_SEARCH_FILES_MAX)) {
+            let path = if self.state(|state| viewer.sees(state, &path)) { path.as_str() } else { Viewer::HIDDEN };
             warnings.push(format!(
                 "files that were not persisted are lost with their worker, such as {path}; `citius ls -lR` marks them: \
                  write them again, recompute them or delete them"
             ));
         }
-        warnings.extend(self.copy_warnings());
+        warnings.extend(self.copy_warnings(viewer));
         for mounted in self.mounts.all() {
             if mounted.open().is_none() {
                 let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
@@ -126,7 +139,7 @@ impl Service {
                 mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
                     && !self.is_in_home(mounted)
             });
-            if let Some(faults) = reached.and_then(|mounted| self.describe_faults(&mounted)) {
+            if let Some(faults) = reached.and_then(|mounted| self.describe_faults(&mounted, viewer)) {
                 warnings.push(faults);
             } else if traffic.breaker != BreakerState::Closed {
                 warnings.push(format!(
@@ -136,7 +149,7 @@ impl Service {
                 ));
             }
         }
-        warnings.extend(self.conflict_warning().into_iter().chain(self.event_queue_warnings()));
+        warnings.extend(self.conflict_warning(viewer).into_iter().chain(self.event_queue_warnings()));
         if let Some(failure) = &backlog.failure {
             warnings
                 .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));

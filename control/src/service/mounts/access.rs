@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::table::Mounted;
 use crate::service::write::persist_plan::Excluded;
-use crate::service::{HOME_ROOT, Service};
+use crate::service::{HOME_ROOT, Service, Viewer};
 use crate::state::WorkerIncarnation;
 
 /// How long after its start a leader delays changes, until most workers have compared their folders with its own.
@@ -192,11 +192,11 @@ impl Service {
     }
 
     /// Names the workers that cannot use a mount, with the reason of the first.
-    pub(crate) fn describe_faults(&self, mounted: &Mounted) -> Option<String> {
+    pub(crate) fn describe_faults(&self, mounted: &Mounted, viewer: Viewer<'_>) -> Option<String> {
         let (ring, table) = (self.current_ring(), self.access.table.lock());
         let fault_of = |(worker, entry): (_, &Entry)| Some((&*ring.member(worker)?.data_address, entry.fault.clone()?));
         let faults: Vec<(&str, String)> = table.of(mounted.id).filter_map(fault_of).collect();
-        let (_, reason) = faults.first()?;
+        let reason = viewer.cause(&faults.first()?.1);
         let mut names = faults.iter().take(NAMED_MAX).map(|(address, _)| *address).collect::<Vec<_>>().join(", ");
         if faults.len() > NAMED_MAX {
             names += &format!(" and {} more", faults.len() - NAMED_MAX);

@@ -4,8 +4,8 @@ use citius_understore::{Diagnosis, Evidence, MountSpec, Outcome, Probe, Registry
 use citius_wire::{CheckedAbility, CheckedStep, Failure, MountCheckup, NamespacePath, Secret, Status, StepResult};
 
 use super::table::store_spec;
-use crate::service::Service;
 use crate::service::failure::status_of_mount;
+use crate::service::{Service, Viewer};
 
 /// Diagnoses an under-store before it is mounted. Needs no master; must be called inside a tokio runtime.
 pub async fn check_under_store(
@@ -36,7 +36,11 @@ impl Service {
             None => diagnose(&self.config.under_stores, mounted.spec(), probe(may_write)).await,
         };
         let mut checkup = to_checkup(diagnosis);
-        let fault = if mounted.is_disputed() { mounted.open_error() } else { self.describe_faults(&mounted) };
+        let fault = if mounted.is_disputed() {
+            mounted.open_error()
+        } else {
+            self.describe_faults(&mounted, Viewer::SUPERUSER)
+        };
         if let Some(words) = fault.filter(|_| checkup.failure().is_none()) {
             let (name, status) = ("workers".to_owned(), Some(Status::UnderStore));
             checkup.steps.push(CheckedStep { name, result: StepResult::Failed, words, status, took_us: 0 });

@@ -17,7 +17,7 @@ use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
 use crate::service::write::backlog::BacklogScope;
 use crate::service::write::backlog::unpersisted_origin;
-use crate::service::{Principal, Service};
+use crate::service::{Principal, Service, Viewer};
 use crate::state::{Caller, Resolution, State};
 
 /// The user in every capability. Workers do not know users: the master has checked the rights.
@@ -151,7 +151,7 @@ impl Service {
         caller: Caller,
         operation: &Operation,
     ) -> Result<Outcome, Failure> {
-        let now_ms = self.now_ms();
+        let (now_ms, viewer) = (self.now_ms(), Viewer::of(&principal.user));
         match operation {
             Operation::Stat { path } => {
                 let path = NamespacePath::parse(path)?;
@@ -183,9 +183,9 @@ impl Service {
                 Ok(Outcome::Checkup(Box::new(self.check_mount(&path, *may_write).await?)))
             }
             Operation::CacheRules => Ok(Outcome::CacheRules(self.cache_rule_infos())),
-            Operation::Backlog { path, until_ms } => self.awaited_backlog(path, *until_ms, BacklogScope::All),
+            Operation::Backlog { path, until_ms } => self.awaited_backlog(path, *until_ms, BacklogScope::All, viewer),
             Operation::CommittedBacklog { path, until_ms } => {
-                self.awaited_backlog(path, *until_ms, BacklogScope::Committed)
+                self.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer)
             }
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
             Operation::LinkTarget { path } => Box::pin(self.link_target(&NamespacePath::parse(path)?)).await,
@@ -206,8 +206,8 @@ impl Service {
             Operation::Access(operation) => Box::pin(self.read_access(principal, operation)).await,
             Operation::Object(operation) => self.read_objects(principal.restricted_name(), operation, now_ms),
             Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(growth, now_ms)),
-            Operation::MountList => Ok(Outcome::Mounts(self.mount_infos())),
-            Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info()))),
+            Operation::MountList => Ok(Outcome::Mounts(self.mount_infos(viewer))),
+            Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster_info(viewer)))),
             other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),
         }
     }

@@ -22,7 +22,7 @@ use crate::service::namespace::batch_cache::BatchCache;
 use crate::service::namespace::locks::{LockGuard, LockRequest, LockScope};
 use crate::service::namespace::reading::CAPABILITY_USER;
 use crate::service::namespace::resolve::{PathEntry, not_found, parse_store_path};
-use crate::service::{Service, failure};
+use crate::service::{Service, Viewer, failure};
 use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
 
 /// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
@@ -237,21 +237,33 @@ impl Service {
     }
 
     /// Answers a client that waits for uploads.
-    pub(crate) fn awaited_backlog(&self, path: &str, until_ms: u64, scope: BacklogScope) -> Result<Outcome, Failure> {
+    pub(crate) fn awaited_backlog(
+        &self,
+        path: &str,
+        until_ms: u64,
+        scope: BacklogScope,
+        viewer: Viewer<'_>,
+    ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         if scope == BacklogScope::All {
             // Its `Persist` may have gone to an earlier leader.
             self.hasten(&path, until_ms);
         }
-        let info = self.backlog_info(&path, until_ms, scope);
+        let info = self.backlog_info(&path, until_ms, scope, viewer);
         if info.files == 0 {
-            self.check_no_conflict(&path)?;
+            self.check_no_conflict(&path, viewer)?;
         }
         Ok(Outcome::Backlog(Box::new(info)))
     }
 
     /// The files at and below `path` that entered the backlog until `until_ms`.
-    pub(crate) fn backlog_info(&self, path: &NamespacePath, until_ms: u64, scope: BacklogScope) -> BacklogInfo {
+    pub(crate) fn backlog_info(
+        &self,
+        path: &NamespacePath,
+        until_ms: u64,
+        scope: BacklogScope,
+        viewer: Viewer<'_>,
+    ) -> BacklogInfo {
         let now_ms = self.now_ms();
         let mut info = BacklogInfo { bytes_max: self.config.backlog_bytes_max, now_ms, ..BacklogInfo::default() };
         let plan = self.writes.persisting.plan.lock();
@@ -277,7 +289,11 @@ impl Service {
             }
             info.failing_files = failing.len() as u64;
             let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
-            info.failure = last.map(|&(file, cause, failures)| backlog_failure(state, file, cause, failures));
+            info.failure = last.map(|&(file, cause, failures)| {
+                let failure = backlog_failure(state, file, cause, failures);
+                let is_visible = [file, cause].into_iter().all(|it| viewer.sees(state, &state.path_of(it)));
+                if is_visible { failure } else { Viewer::hidden(&failure) }
+            });
             if info.files > 0 && state.persisting_ring().members.is_empty() {
                 let message = "cannot persist files: no worker is in the ring; start `citius worker`";
                 (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));

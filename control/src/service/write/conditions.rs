@@ -8,9 +8,9 @@ use citius_wire::{Failure, FileKey, NAME_BYTES_MAX, NamespacePath, Outcome, PATH
 
 use super::backlog::Turn;
 use crate::metadata_cache::Found;
-use crate::service::Service;
 use crate::service::mounts::table::Mounted;
 use crate::service::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::service::{Service, Viewer};
 use crate::state::{Action, Change, ConditionChange, Conflict, Intent, PersistCondition};
 
 impl Service {
@@ -127,8 +127,9 @@ impl Service {
     }
 
     /// Fails if a file at or below a path could not be persisted under its name.
-    pub(crate) fn check_no_conflict(&self, path: &NamespacePath) -> Result<(), Failure> {
-        self.first_conflict(path).map_or(Ok(()), |conflict| Err(Failure::new(Status::Conflict, describe(&conflict))))
+    pub(crate) fn check_no_conflict(&self, path: &NamespacePath, viewer: Viewer<'_>) -> Result<(), Failure> {
+        self.first_conflict(path)
+            .map_or(Ok(()), |conflict| Err(Failure::new(Status::Conflict, self.describe_conflict(&conflict, viewer))))
     }
 
     /// Forgets conflicts at and below a path whose files other programs have removed, up to the first that remains.
@@ -142,17 +143,21 @@ impl Service {
     }
 
     /// The warning of the cluster about conflicts, if there are any.
-    pub(crate) fn conflict_warning(&self) -> Option<String> {
+    pub(crate) fn conflict_warning(&self, viewer: Viewer<'_>) -> Option<String> {
         let (first, count) = self.state(|state| Some((state.conflicts().next()?, state.conflicts().count())))?;
-        Some(format!("conflict 1 of {count}: {}", describe(&first)))
+        Some(format!("conflict 1 of {count}: {}", self.describe_conflict(&first, viewer)))
     }
-}
 
-fn describe(Conflict { path, kept_at }: &Conflict) -> String {
-    format!(
-        "another program wrote {path} before the file of Citius was persisted there, which is kept as {kept_at}; compare \
-         both, then rename or delete that file with `citius mv` or `citius rm`"
-    )
+    fn describe_conflict(&self, Conflict { path, kept_at }: &Conflict, viewer: Viewer<'_>) -> String {
+        // The owner has moved with the file, and its new name contains the old one.
+        if !self.state(|state| viewer.sees(state, kept_at)) {
+            return format!("another program wrote the path of a file before it was persisted {}", Viewer::HIDDEN);
+        }
+        format!(
+            "another program wrote {path} before the file of Citius was persisted there, which is kept as {kept_at}; compare \
+             both, then rename or delete that file with `citius mv` or `citius rm`"
+        )
+    }
 }
 
 /// Refuses an unpersisted file in the place of a stored one, if the store could never make the exchange.

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::backlog::{source_of, unpersisted_origin};
 use super::copy_plan::{CopyPlan, Survey};
-use crate::service::Service;
+use crate::service::{Service, Viewer};
 use crate::state::{Change, Command, State, WorkerChange, WorkerIncarnation};
 
 /// Files that a survey looks at under one lock of the state.
@@ -177,11 +177,11 @@ impl Service {
     }
 
     /// Warnings about missing copies, failing journals and draining workers.
-    pub(crate) fn copy_warnings(&self) -> Vec<String> {
+    pub(crate) fn copy_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
         let (survey, mut warnings) = (Arc::clone(&self.writes.copying.last_survey.lock()), Vec::new());
         if survey.one_copy_files > 0 {
             let advice = match self.writes.copying.plan.lock().any_failure() {
-                Some(failure) => format!(", and copying fails: {failure}"),
+                Some(failure) => format!(", and copying fails: {}", viewer.cause(&failure)),
                 None => "; they get a second one if two workers run: see `citius workers ls`".to_owned(),
             };
             warnings.push(format!("{} of the pending files have only one copy{advice}", survey.one_copy_files));
@@ -195,6 +195,7 @@ impl Service {
         }
         for (worker, JournalUsage { unsynced_bytes, failure }) in self.unsynced_journals() {
             warnings.extend(failure.map(|failure| {
+                let failure = viewer.cause(&failure);
                 format!("{unsynced_bytes} acknowledged bytes are in no journal of worker {worker}, retrying: {failure}")
             }));
         }
