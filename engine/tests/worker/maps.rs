@@ -94,6 +94,24 @@ fn blocks_and_small_objects_are_mapped_and_cannot_be_changed() {
     assert_eq!(cluster.counters().maps, 6);
 }
 
+/// Small files share the memfds of slabs, and a client can read all of a memfd that it gets.
+#[test]
+fn a_mapped_small_file_shows_no_byte_of_its_neighbours() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let files = Vec::from_iter((1..=12).zip([100, 5000, 20_000, 300_000].into_iter().cycle()).map(|(byte, length)| {
+        let bytes = vec![byte; length as usize];
+        let handle = peer.attach(&cluster.put(&format!("f{byte}"), &bytes));
+        assert!(peer.read(handle, 0, length).unwrap() == bytes);
+        (handle, bytes)
+    }));
+    for (handle, mut expected) in files {
+        let (_, descriptor) = map(&mut peer, handle, 0, &expected);
+        expected.resize(rustix::fs::fstat(&descriptor).unwrap().st_size as usize, 0);
+        assert!(Mapping::new(&descriptor, expected.len(), ProtFlags::READ).unwrap().bytes() == expected);
+    }
+}
+
 #[test]
 fn mapped_block_survives_eviction() {
     let cluster = Cluster::start();

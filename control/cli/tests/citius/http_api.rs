@@ -30,7 +30,7 @@ impl Api {
         self.anonymous().with(&format!("Authorization: Bearer {}", token.trim()))
     }
 
-    fn anonymous(&self) -> Self {
+    pub(crate) fn anonymous(&self) -> Self {
         Self { headers: String::new(), ..self.clone() }
     }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod access;
 mod async_through;
 mod bad_input;
 mod bucket;
@@ -42,6 +43,7 @@ mod paths;
 mod quick_start;
 mod refusals;
 mod s3;
+mod secrecy;
 mod semantics;
 mod settings;
 mod slow_log;

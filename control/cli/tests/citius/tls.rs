@@ -62,7 +62,7 @@ impl Capture {
 }
 
 /// The status and the body of a response, or the error of curl.
-fn curl(arguments: &[&str]) -> Result<(u16, String), String> {
+pub(crate) fn curl(arguments: &[&str]) -> Result<(u16, String), String> {
     let mut curl = Command::new("curl");
     curl.args(["-q", "-sS", "--noproxy", "*", "--max-time", "60", "--write-out", "%{http_code}"]);
     let output = curl.args(arguments).output().unwrap();

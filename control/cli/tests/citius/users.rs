@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) struct Team {
     pub(crate) local: Process,
     pub(crate) admin: Client,
-    folder: tempfile::TempDir,
+    pub(crate) folder: tempfile::TempDir,
 }
 
 impl Team {
@@ -27,7 +27,7 @@ impl Team {
         Self::on(local, folder)
     }
 
-    fn on(local: Process, folder: tempfile::TempDir) -> Self {
+    pub(crate) fn on(local: Process, folder: tempfile::TempDir) -> Self {
         for line in [
             "user add ada --groups=ml",
             "user add bo --groups=staff,ml",
@@ -43,7 +43,7 @@ impl Team {
         Self { admin: local.client(), local, folder }
     }
 
-    fn token(&self, user: &str) -> Token {
+    pub(crate) fn token(&self, user: &str) -> Token {
         self.admin.issue_token(user, "test", None).unwrap()
     }
 
@@ -68,7 +68,7 @@ pub(crate) fn write(client: &Client, path: &str) -> Result<(), Error> {
     client.write_file(path, b"secret", options).map(drop)
 }
 
-fn mode(mode: u32) -> Attributes {
+pub(crate) fn mode(mode: u32) -> Attributes {
     Attributes { mode: Some(mode), ..Attributes::default() }
 }
 
@@ -88,63 +88,19 @@ fn ended(client: &Client, spec: JobSpec) -> Result<JobState, Error> {
 const CALLERS: [&str; 5] = ["ada", "bo", "ro", "eve", "mon"];
 const DENIED: Option<Status> = Some(Status::PermissionDenied);
 
-/// The owner may do everything, members of the group may read, and a reader changes nothing even where the mode would allow it.
+/// `access/` has the rights that each operation needs.
 #[test]
-fn each_operation_is_allowed_to_exactly_its_callers() {
-    type Call = fn(&Client) -> Result<(), Error>;
-    const TTL: Option<Ttl> = Some(Ttl { duration_ms: 3_600_000, action: TtlAction::Free });
-    let calls: [(&str, usize, Call); 24] = [
-        ("cluster", 5, |it| it.cluster().map(drop)),
-        ("stat of the directory", 4, |it| it.stat("/data/team").map(drop)),
-        ("stat", 3, |it| it.stat("/data/team/f").map(drop)),
-        ("read", 3, |it| it.read_file("/data/team/f").map(drop)),
-        ("list", 3, |it| it.list("/data/team")?.try_for_each(|entry| entry.map(drop))),
-        ("getfacl", 3, |it| it.permissions("/data/team/f").map(drop)),
-        ("load", 3, |it| it.submit_job(JobSpec::new(JobKind::Load, vec!["/data/team/f".into()])).map(drop)),
-        ("write in an open directory", 2, |it| write(it, &format!("/data/team/open/{}", it.id()))),
-        ("persist", 1, |it| it.persist("/data/team/f")),
-        ("read a private file", 1, |it| it.read_file("/data/team/private").map(drop)),
-        ("overwrite", 1, |it| write(it, "/data/team/f")),
-        ("create", 1, |it| write(it, "/data/team/new")),
-        ("create with parents", 1, |it| write(it, "/data/team/a/b/new")),
-        ("mkdir", 1, |it| it.mkdir("/data/team/d", false)),
-        ("chmod", 1, |it| it.set_attributes("/data/team/f", mode(0o644))),
-        ("touch", 1, |it| {
-            it.set_attributes("/data/team/f", Attributes { modified_ms: Some(1), ..Attributes::default() })
-        }),
-        ("setfacl", 1, |it| it.change_acl("/data/team/f", Default::default())),
-        ("pin", 1, |it| it.pin("/data/team/f")),
-        ("ttl", 1, |it| it.set_ttl("/data/team/f", TTL)),
-        ("rename", 1, |it| it.rename("/data/team/new", "/data/team/moved", false)),
-        ("delete", 1, |it| it.delete("/data/team/a", true)),
-        ("chown", 0, |it| {
-            it.set_attributes("/data/team/f", Attributes { owner: Some("eve".into()), ..Attributes::default() })
-        }),
-        ("quota", 0, |it| it.set_quota("/data/team", Some(1 << 30))),
-        ("token", 0, |it| it.issue_token("admin", "", None).map(drop)),
-    ];
+fn refusals_name_the_missing_right_and_lists_leave_out_what_is_hidden() {
     let team = Team::start(&[]);
-    let clients = CALLERS.map(|user| team.client(user));
-    let tokens = [team.token("ada"), team.admin.issue_token("ada", "", Some(Duration::from_secs(3600))).unwrap()];
-    let [revoked, lasting] = tokens.each_ref().map(|token| team.connect(token, Config::without_leases()).unwrap());
-    team.admin.revoke_token(tokens[0].id().unwrap()).unwrap();
-    ["f", "private"].iter().for_each(|name| write(&lasting, &format!("/data/team/{name}")).unwrap());
-    lasting.mkdir("/data/team/open", false).unwrap();
-    lasting.set_attributes("/data/team/open", mode(0o777)).unwrap();
-    lasting.set_attributes("/data/team/private", mode(0o600)).unwrap();
-    for (name, allowed, call) in calls {
-        assert_eq!(status(call(&revoked)), Some(Status::Unauthenticated), "{name}");
-        for (rank, client) in clients.iter().enumerate().rev() {
-            assert_eq!(status(call(client)), DENIED.filter(|_| rank >= allowed), "{name} by {}", CALLERS[rank]);
-        }
-    }
-    let refusal = clients[3].read_file("/data/team/missing").unwrap_err().to_string();
+    let [ada, bo, eve] = ["ada", "bo", "eve"].map(|user| team.client(user));
+    write(&ada, "/data/team/f").unwrap();
+    ada.pin("/data/team/f").unwrap();
+    ada.set_ttl("/data/team/f", Some(Ttl { duration_ms: 3_600_000, action: TtlAction::Free })).unwrap();
+    bo.submit_job(JobSpec::new(JobKind::Load, vec!["/data/team/f".into()])).unwrap();
+    let refusal = eve.read_file("/data/team/missing").unwrap_err().to_string();
     assert!(refusal.contains("eve lacks the right x on /data/team:"), "{refusal}");
-    assert!(clients[3].ttls().unwrap().is_empty() && clients[3].cache_rules().unwrap().is_empty());
-    assert_eq!(
-        (clients[1].ttls().unwrap().len(), clients[3].jobs().unwrap().len(), clients[1].jobs().unwrap().len()),
-        (1, 0, 1)
-    );
+    let seen = |it: Client| [it.ttls().unwrap().len(), it.cache_rules().unwrap().len(), it.jobs().unwrap().len()];
+    assert_eq!([bo, eve].map(seen), [[1; 3], [0; 3]]);
 }
 
 #[test]
@@ -204,8 +160,16 @@ fn cached_opens_end_with_the_rights() {
     }
     cache_it();
     team.admin.revoke_token(token.id().unwrap()).unwrap();
-    // Far sooner than the lease of five minutes.
-    poll("the session lapses", || (open() == Some(Status::Unauthenticated)).then_some(()).ok_or(String::new()));
+    // A slow machine only begins its opens later.
+    let revoked = std::time::Instant::now();
+    poll("the session lapses", || {
+        let (began, answer) = (revoked.elapsed(), open());
+        assert!(
+            answer.is_some() || began < Duration::from_secs(5),
+            "an open has succeeded {began:?} after the revocation"
+        );
+        (answer == Some(Status::Unauthenticated)).then_some(()).ok_or(String::new())
+    });
 }
 
 #[test]

@@ -1,0 +1,86 @@
+//! Who may do what, as docs/security.md says it.
+//!
+//! The needs of a case are the least role, and any of these words:
+//!
+//! | word | the caller must |
+//! |---|---|
+//! | `dir:RIGHTS` | have these of `rwx` on `{dir}` |
+//! | `file:RIGHTS` | pass through `{dir}`, and have these on `{file}` |
+//! | `owner` | own the file, job, record or upload, or be a superuser |
+//! | `holder` | own the token, or be an administrator |
+//! | `author` | be the client that has begun the write |
+
+/// The needs of an operation that no user's rights apply to, such as starting a server.
+pub(super) const NO_RIGHTS: &str = "-";
+/// Each can do all that the earlier ones can. No user is a `server`.
+const ROLES: [&str; 6] = ["monitor", "reader", "writer", "superuser", "administrator", "server"];
+/// The places of their bits in a mode.
+const OWNER: u32 = 6;
+const GROUP: u32 = 3;
+const OTHERS: u32 = 0;
+
+pub(super) const CALLERS: [Caller; 7] = [
+    Caller { name: "ada", role: "writer", class: OWNER },
+    Caller { name: "bo", role: "writer", class: GROUP },
+    Caller { name: "eve", role: "writer", class: OTHERS },
+    Caller { name: "ro", role: "reader", class: GROUP },
+    Caller { name: "mon", role: "monitor", class: OTHERS },
+    Caller { name: "su", role: "superuser", class: OTHERS },
+    Caller { name: "chief", role: "administrator", class: OTHERS },
+];
+/// No two rights go to the same callers in both, and only the role keeps the reader from writing.
+pub(super) const MODES: [Modes; 2] = [Modes { dir: 0o770, file: 0o646 }, Modes { dir: 0o715, file: 0o660 }];
+
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    pub(super) name: &'static str,
+    role: &'static str,
+    class: u32,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Modes {
+    pub(super) dir: u32,
+    pub(super) file: u32,
+}
+
+impl Caller {
+    pub(super) fn may(self, needs: &str, modes: Modes) -> bool {
+        let is_at_least = |role| rank(self.role) >= rank(role);
+        let has = |mode: u32, rights: &str| {
+            is_at_least("superuser")
+                || rights.chars().all(|it| (mode >> self.class) & (4 >> "rwx".find(it).unwrap()) != 0)
+        };
+        needs.split(' ').all(|word| match word.split_once(':').unwrap_or((word, "")) {
+            ("dir", rights) => has(modes.dir, rights),
+            ("file", rights) => has(modes.dir, "x") && has(modes.file, rights),
+            ("owner", _) => self.class == OWNER || is_at_least("superuser"),
+            ("holder", _) => self.class == OWNER || is_at_least("administrator"),
+            ("author", _) => self.class == OWNER,
+            (role, _) => is_at_least(role),
+        })
+    }
+
+    pub(super) fn is_bound_to_modes(self) -> bool {
+        matches!(self.role, "reader" | "writer")
+    }
+}
+
+impl std::fmt::Display for Modes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the modes {:o} and {:o}", self.dir, self.file)
+    }
+}
+
+pub(super) fn depends_on_modes(needs: &str) -> bool {
+    needs.contains(':') || needs.contains("owner")
+}
+
+/// Whether the next caller needs a new scene.
+pub(super) fn may_change(needs: &str) -> bool {
+    !needs.starts_with("reader")
+}
+
+fn rank(role: &str) -> usize {
+    ROLES.iter().position(|it| *it == role).unwrap_or_else(|| panic!("{role} is no word of the model"))
+}
