@@ -26,7 +26,7 @@ use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
 use crate::raft::{self, Raft};
 use crate::rpc::{self, RpcServer};
 use crate::service::{
-    Addresses, FaultHook, HOME_ROOT, OwnOptions, Service, ServiceConfig, StateMachine, folder_of, open_checked,
+    Addresses, FaultHook, HOME_ROOT, OwnOptions, Service, ServiceConfig, StateMachine, Viewer, folder_of, open_checked,
     redacted_uri, resolve_home_root, store_spec,
 };
 use crate::state::{Change, MountOptions, MountSpec};
@@ -288,7 +288,7 @@ impl Master {
 
     /// The current warnings of the cluster; none on a follower.
     pub fn warnings(&self) -> Vec<String> {
-        self.member.service().map(|service| service.cluster_info().warnings).unwrap_or_default()
+        self.member.service().map(|service| service.cluster_info(Viewer::SUPERUSER).warnings).unwrap_or_default()
     }
 
     /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this

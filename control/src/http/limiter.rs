@@ -82,8 +82,8 @@ impl Connection {
         let (mut head, body) = request.into_parts();
         head.extensions.insert(self.address);
         let state = &self.limiter.state;
-        let has_credential =
-            guard::token_of(&head.headers, &state.token).is_some() || (state.application.is_authenticated)(&head);
+        let has_credential = super::headers::token_of(&head.headers, &state.token).is_some()
+            || (state.application.is_authenticated)(&head);
         if !has_credential {
             self.anonymous_streak.extend(self.limiter.tarpit).await;
             self.limiter.anonymous_requests.pass().await;

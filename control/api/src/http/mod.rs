@@ -121,7 +121,7 @@ impl Api {
             let work = tokio::task::spawn_blocking(move || {
                 api.listings.expire();
                 api.monitor.record(
-                    api.client(&api.config.token.for_clients(), None)
+                    api.client(&api.config.token, None)
                         .and_then(|client| crate::status(&client))
                         .map_err(|error| error.to_string()),
                 );

@@ -10,6 +10,7 @@
 //! | `checks` | the rights that each operation needs, and what its result may show |
 //! | `names` | the rights to create, delete and rename, and the permissions of new names |
 //! | `folders` | the permissions that files have in a mounted folder |
+//! | `viewer` | the part of warnings and errors that a user may see |
 //! | `accounts` | the operations on users, tokens and ACLs |
 //!
 //! Budget: a superuser pays one comparison. Others pay one lookup for each directory of a path, and a log entry for each new name.
@@ -19,9 +20,11 @@ mod checks;
 mod folders;
 mod names;
 mod principal;
+mod viewer;
 
 pub(crate) use names::{NewName, Parents};
 pub(crate) use principal::{Peer, Principal};
+pub(crate) use viewer::Viewer;
 
 use citius_wire::{Failure, Status};
 
