@@ -3,7 +3,7 @@
 //! ```text
 //! entry     kind u8 (1 file, 2 directory) | length i64 | modified i64, ms since 1970 | block size i32 | name
 //!           | accessed i64, 0 if unset | mode i32, -1 if unset | name of owner | name of group, both empty if unset
-//!           | version, 16 bytes, zeros if there is none
+//!           | version, 16 bytes, zeros if there is none | has an ACL u8
 //! location  offset i64 | length i64 | name HOST | name HOST:PORT
 //! mount     name of the mount point | read-only u8
 //! permissions  mode i32 | name of owner | name of group | ACL and default ACL, as text in the form of names
@@ -29,6 +29,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     put_name(out, &attributes.owner.unwrap_or_default());
     put_name(out, &attributes.group.unwrap_or_default());
     out.extend(info.version.0);
+    out.push(info.has_acl.into());
 }
 
 pub(crate) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {

@@ -1,6 +1,5 @@
 package org.citius.hadoop;
 
-import java.util.function.BooleanSupplier;
 import org.apache.hadoop.fs.BlockLocation;
 import org.apache.hadoop.fs.EtagSource;
 import org.apache.hadoop.fs.FileStatus;
@@ -14,27 +13,20 @@ final class CitiusFileStatus extends FileStatus implements EtagSource {
 
     private final long versionHigh;
     private final long versionLow;
-    /** Null once it has answered, and if there can be no ACL. */
-    private transient BooleanSupplier aclLookup;
-    private boolean hasAcl;
+    private final boolean hasAcl;
 
     /** The user stands in for an owner or a group that was never set. */
-    CitiusFileStatus(Record.Entry entry, FsPermission permission, String user, Path path, BooleanSupplier aclLookup) {
+    CitiusFileStatus(Record.Entry entry, FsPermission permission, String user, Path path) {
         super(entry.length, entry.isDirectory, 1, entry.blockBytes, entry.modifiedMs, entry.accessedMs, permission,
                 entry.owner.isEmpty() ? user : entry.owner, entry.group.isEmpty() ? user : entry.group, path);
         versionHigh = entry.versionHigh;
         versionLow = entry.versionLow;
-        // An ACL always comes with a mode.
-        this.aclLookup = entry.mode < 0 ? null : aclLookup;
+        hasAcl = entry.hasAcl;
     }
 
-    /** Asks the master at the first call, because listings do not tell. The shell shows ACLs only if this is true. */
+    /** The shell shows ACLs only if this is true. */
     @Override
-    public synchronized boolean hasAcl() {
-        if (aclLookup != null) {
-            hasAcl = aclLookup.getAsBoolean();
-            aclLookup = null;
-        }
+    public boolean hasAcl() {
         return hasAcl;
     }
 
@@ -51,16 +43,8 @@ final class CitiusFileStatus extends FileStatus implements EtagSource {
         private final CitiusFileStatus status;
 
         Located(CitiusFileStatus status, BlockLocation[] locations) {
-            // The constructor that copies a status would call hasAcl for each entry of a listing.
-            super(status.getLen(), status.isDirectory(), status.getReplication(), status.getBlockSize(),
-                    status.getModificationTime(), status.getAccessTime(), status.getPermission(), status.getOwner(),
-                    status.getGroup(), null, status.getPath(), NONE, locations);
+            super(status, locations);
             this.status = status;
-        }
-
-        @Override
-        public boolean hasAcl() {
-            return status.hasAcl();
         }
 
         @Override

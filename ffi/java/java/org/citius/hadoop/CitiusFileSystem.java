@@ -423,7 +423,7 @@ public class CitiusFileSystem extends FileSystem {
     private FileStatus status(Record.Entry entry, Path path) {
         FsPermission unset = entry.isDirectory ? DIRECTORY_PERMISSION : FILE_PERMISSION;
         FsPermission permission = entry.mode < 0 ? unset : new FsPermission((short) entry.mode);
-        return new CitiusFileStatus(entry, permission, user, path, () -> hasAcl(path));
+        return new CitiusFileStatus(entry, permission, user, path);
     }
 
     // --- ACLs
@@ -473,16 +473,6 @@ public class CitiusFileSystem extends FileSystem {
         statistics.incrementWriteOps(1);
         Native.changeAcl(client, nameOf(path), kind, Acls.text(entries, AclEntryScope.ACCESS),
                 Acls.text(entries, AclEntryScope.DEFAULT));
-    }
-
-    private boolean hasAcl(Path path) {
-        try {
-            return !getAclStatus(path).getEntries().isEmpty();
-        } catch (IOException error) {
-            // A status cannot throw. In doubt the caller goes on to getAclStatus, which can.
-            LOG.debug("Cannot get the ACL of {}", path, error);
-            return !(error instanceof FileNotFoundException);
-        }
     }
 
     // --- trash

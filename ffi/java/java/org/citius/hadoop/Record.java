@@ -53,6 +53,7 @@ final class Record {
         /** The two halves of the version of a file. Both are 0 if there is none. */
         final long versionHigh;
         final long versionLow;
+        final boolean hasAcl;
 
         private Entry(Record record) {
             isDirectory = record.bytes.get() == 2;
@@ -66,6 +67,7 @@ final class Record {
             group = record.nextName();
             versionHigh = record.bytes.getLong();
             versionLow = record.bytes.getLong();
+            hasAcl = record.bytes.get() != 0;
         }
     }
 
