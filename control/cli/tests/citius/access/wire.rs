@@ -14,8 +14,8 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::io::{Read as _, Write as _};
 use std::sync::Mutex;
 
-/// The handshake, and the requests to workers. These know no users; `engine/tests/worker` tests their capabilities.
-const OTHER_KINDS: &str = "Hello Proof Attach Detach Read Write Seal Stage Publish Free Resident Map MapWrite Staged Counters Load \
+/// The handshake, the sign-in, and the requests to workers. These know no users; `engine/tests/worker` tests their capabilities.
+const OTHER_KINDS: &str = "Hello Proof SignIn Attach Detach Read Write Seal Stage Publish Free Resident Map MapWrite Staged Counters Load \
                            StageCopy Recall Commit Extend Put Get MapFile ReadAhead";
 const KEY: FileKey = FileKey([1; 16]);
 const WORKER: WorkerId = WorkerId(1);
