@@ -135,6 +135,23 @@ impl Acl {
         Some(acl)
     }
 
+    /// The inverse of [`Acl::from_linux`].
+    pub fn to_linux(&self, id_of: impl Fn(&AclTag) -> u32) -> Vec<u8> {
+        let code = |tag: &AclTag| match tag {
+            AclTag::Owner => 0x01,
+            AclTag::User(_) => 0x02,
+            AclTag::OwningGroup => 0x04,
+            AclTag::Group(_) => 0x08,
+            AclTag::Mask => 0x10,
+            AclTag::Other => 0x20,
+        };
+        let mut entries: Vec<_> =
+            self.0.iter().map(|entry| (code(&entry.tag), id_of(&entry.tag), entry.rights)).collect();
+        entries.sort_unstable();
+        let words = entries.into_iter().flat_map(|(tag, id, rights)| [[tag, 0, rights, 0], id.to_le_bytes()]);
+        [2_u32.to_le_bytes()].into_iter().chain(words).flatten().collect()
+    }
+
     /// Whether it has more than a mode can express.
     pub fn is_extended(&self) -> bool {
         self.get(&AclTag::Mask).is_some()

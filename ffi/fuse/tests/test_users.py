@@ -28,6 +28,17 @@ def test_a_mount_has_the_rights_of_its_user(cluster, directory, fuse, tmp_path):
             call()
 
 
+@on_a_folder
+def test_new_files_keep_their_mode_below_an_open_root(cluster, directory, fuse, tmp_path):
+    (tmp_path / "store").mkdir()
+    cluster.run("mount", "add", f"{directory}/m", tmp_path / "store")
+    try:
+        shell("umask 022; chmod 1777 m; mkdir m/d; echo a >m/d/f", fuse().path)
+        assert [cluster.json("getfacl", f"{directory}/m/{it}")["mode"] for it in ("d", "d/f")] == [0o755, 0o644]
+    finally:
+        cluster.run("mount", "rm", f"{directory}/m")
+
+
 def start(uid, script, folder):
     """For the kernel, every user is in the team."""
     command = ["bash", "-euo", "pipefail", "-c", f"cd {folder}; {script}"]

@@ -1,29 +1,19 @@
 //! POSIX ACLs as the extended attributes of Linux, and the permissions of new entries.
 //!
-//! ```text
-//!  value: | version u32 | entry | entry | …        entry: | tag u16 | rights u16 | id u32 |        all little-endian
-//! ```
-//!
 //! Budget: the kernel asks for an ACL in most checks of permissions. That costs a request only if `stat` has said that there is one.
 
-use super::metadata::{PERMISSIONS, SET_GID, now_ns};
+use super::metadata::{PERMISSIONS, SET_GID, has_permissions, now_ns};
 use super::path_locks::Access;
 use super::{Accounts, Config, Metadata, MetadataChange, NewNode, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{Attributes, FileInfo, Status};
-use citius_wire::{Acl, AclChange, AclEdit, AclEntry, AclTag, Permissions};
+use citius_wire::{Acl, AclChange, AclEdit, AclTag, Permissions};
 use rustix::fs::FileType;
 use rustix::io::Errno;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-const VERSION: [u8; 4] = 2u32.to_le_bytes();
-const OWNER: u8 = 1;
-const USER: u8 = 2;
-const OWNING_GROUP: u8 = 4;
-const GROUP: u8 = 8;
-const MASK: u8 = 0x10;
-const OTHER: u8 = 0x20;
 const NO_ID: u32 = u32::MAX;
 /// A name that this host does not know gets one of these ids, so that getfacl shows its entry and setfacl keeps it.
 const UNKNOWN_IDS: core::ops::Range<u32> = 4_200_000_000..4_290_000_000;
@@ -53,7 +43,7 @@ impl Vfs {
             return Ok(None);
         }
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
-        Ok(self.acl(id, kind).await?.map(|acl| encode(&acl, &self.config)))
+        Ok(self.acl(id, kind).await?.map(|acl| acl.to_linux(|tag| id_of(tag, &self.config))))
     }
 
     /// Replaces an ACL, or removes it if `value` is `None`.
@@ -93,7 +83,12 @@ impl Vfs {
     }
 
     /// The metadata of a new entry, and the attributes that it must be given because the master would choose others.
-    pub(super) async fn describe_new(&self, kind: FileType, new: &NewNode<'_>) -> Result<(Metadata, Attributes)> {
+    pub(super) async fn describe_new(
+        &self,
+        path: &str,
+        kind: FileType,
+        new: &NewNode<'_>,
+    ) -> Result<(Metadata, Attributes)> {
         let (config, parent) = (&self.config, self.nodes.lock().get(new.parent)?.record.metadata);
         let default = if kind == FileType::Symlink { None } else { self.acl(new.parent, AclKind::Default).await? };
         let mode = new.mode & default.as_ref().map_or(!new.umask, |acl| acl.mode() | !RIGHTS);
@@ -102,7 +97,8 @@ impl Vfs {
         if default.is_some() {
             attributes.mode = Some(metadata.mode & PERMISSIONS);
         }
-        if !config.acts_for_callers && attributes.owner.is_none() && attributes.group.is_none() {
+        let may_inherit = config.acts_for_callers || parent.has_permissions && self.mount_has_permissions(path).await?;
+        if !may_inherit && attributes.owner.is_none() && attributes.group.is_none() {
             return Ok((metadata, attributes));
         }
         let group = config.groups.name(metadata.gid);
@@ -116,13 +112,26 @@ impl Vfs {
                 (attributes.owner, attributes.group) = (None, group);
             }
             // Otherwise it would have those of the root of its mount, where other users may write.
-            None if config.acts_for_callers => {
+            None if may_inherit => {
                 (attributes.owner, attributes.group) = (Some(config.users.name(metadata.uid)), Some(group));
                 attributes.mode.get_or_insert(metadata.mode & PERMISSIONS);
             }
             None => {}
         }
         Ok((metadata, attributes))
+    }
+
+    /// Whether a path without permissions of its own gets some from the mount of its under-store.
+    async fn mount_has_permissions(&self, path: &str) -> Result<bool> {
+        let above = self
+            .client()
+            .mounts()
+            .await?
+            .into_iter()
+            .map(|mount| mount.path)
+            .filter(|root| Path::new(path).starts_with(root));
+        let root = above.max_by_key(String::len).ok_or(Errno::NOENT)?;
+        Ok(self.client().stat(&root).await?.attributes.as_deref().is_some_and(has_permissions))
     }
 
     /// Gives the copy of a file its ACL, and returns those of its attributes that the caller can give.
@@ -184,45 +193,29 @@ fn replace_by(acl: Acl) -> AclEdit {
     AclEdit { strip: true, remove: Vec::new(), set: acl.0 }
 }
 
-fn tag_and_id(tag: &AclTag, config: &Config) -> (u8, u32) {
+fn id_of(tag: &AclTag, config: &Config) -> u32 {
     let unknown = |name| UNKNOWN_IDS.start + (NodeId::ROOT.of_child(name).0 % UNKNOWN_IDS.len() as u64) as u32;
     let id = |of: &dyn Accounts, name| of.id(name).filter(|id| *id != NO_ID).unwrap_or_else(|| unknown(name));
     match tag {
-        AclTag::Owner => (OWNER, NO_ID),
-        AclTag::User(name) => (USER, id(&*config.users, name.as_str())),
-        AclTag::OwningGroup => (OWNING_GROUP, NO_ID),
-        AclTag::Group(name) => (GROUP, id(&*config.groups, name.as_str())),
-        AclTag::Mask => (MASK, NO_ID),
-        AclTag::Other => (OTHER, NO_ID),
+        AclTag::User(name) => id(&*config.users, name.as_str()),
+        AclTag::Group(name) => id(&*config.groups, name.as_str()),
+        _ => NO_ID,
     }
-}
-
-fn encode(acl: &Acl, config: &Config) -> Vec<u8> {
-    let mut entries: Vec<_> = acl.0.iter().map(|entry| (tag_and_id(&entry.tag, config), entry.rights)).collect();
-    entries.sort_unstable();
-    let words = entries.into_iter().flat_map(|((tag, id), rights)| [[tag, 0, rights, 0], id.to_le_bytes()]);
-    [VERSION].into_iter().chain(words).flatten().collect()
 }
 
 /// Ids that `old` has keep their names.
 fn decode(value: &[u8], old: Option<&Acl>, config: &Config) -> Option<Acl> {
-    let (entries, []) = value.strip_prefix(&VERSION)?.as_chunks() else { return None };
-    let entry = |&[tag, _, rights, _, id @ ..]: &[u8; 8]| {
-        let id = u32::from_le_bytes(id);
-        let known = old.and_then(|old| old.0.iter().find(|entry| tag_and_id(&entry.tag, config) == (tag, id)));
-        let tag = match (known, tag) {
-            (Some(known), _) => known.tag.clone(),
-            (_, OWNER) => AclTag::Owner,
-            (_, USER) => AclTag::User(config.users.name(id)),
-            (_, OWNING_GROUP) => AclTag::OwningGroup,
-            (_, GROUP) => AclTag::Group(config.groups.name(id)),
-            (_, MASK) => AclTag::Mask,
-            (_, OTHER) => AclTag::Other,
-            _ => return None,
-        };
-        Some(AclEntry { tag, rights })
+    let with_id = |id| {
+        old.into_iter()
+            .flat_map(|old| &old.0)
+            .map(|entry| entry.tag.clone())
+            .filter(move |tag| id_of(tag, config) == id)
     };
-    let mut entries = entries.iter().map(entry).collect::<Option<Vec<_>>>()?;
-    entries.sort_by(|one, other| one.tag.cmp(&other.tag));
-    Some(Acl(entries))
+    let user = |id| with_id(id).find_map(|tag| if let AclTag::User(name) = tag { Some(name) } else { None });
+    let group = |id| with_id(id).find_map(|tag| if let AclTag::Group(name) = tag { Some(name) } else { None });
+    Acl::from_linux(
+        value,
+        |id| user(id).unwrap_or_else(|| config.users.name(id)),
+        |id| group(id).unwrap_or_else(|| config.groups.name(id)),
+    )
 }

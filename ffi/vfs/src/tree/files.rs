@@ -138,7 +138,7 @@ impl Vfs {
     /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let (metadata, attributes) = Box::pin(self.describe_new(FileType::RegularFile, &new)).await?;
+        let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::RegularFile, &new)).await?;
         let mut draft = Draft::new(self.client(), &path, None, self.create_options(), self.config.spool.clone());
         match flags.is_exclusive {
             true => draft = self.create_exclusively(&path).await?,

@@ -46,6 +46,8 @@ pub struct Metadata {
     pub changed_ns: u64,
     /// Whether it may have an ACL besides its mode.
     pub has_acl: bool,
+    /// Whether the cluster may have an owner, a group or a mode for it: its own, or those of its mount.
+    pub has_permissions: bool,
 }
 
 /// A change of [`Metadata`], with the same units. `None` leaves a field as it is.
@@ -81,6 +83,7 @@ impl Metadata {
             modified_ns,
             changed_ns: modified_ns.min(now_ns()),
             has_acl: info.has_acl,
+            has_permissions: has_permissions(set),
         }
     }
 
@@ -89,7 +92,17 @@ impl Metadata {
         let inherited = if kind == FileType::Directory { self.mode & SET_GID } else { 0 };
         let (mode, now) = (kind.as_raw_mode() | new.mode & PERMISSIONS | inherited, now_ns());
         let gid = if self.mode & SET_GID == 0 { new.gid } else { self.gid };
-        Self { mode, uid: new.uid, gid, length: 0, accessed_ns: now, modified_ns: now, changed_ns: now, has_acl: false }
+        Self {
+            mode,
+            uid: new.uid,
+            gid,
+            length: 0,
+            accessed_ns: now,
+            modified_ns: now,
+            changed_ns: now,
+            has_acl: false,
+            ..*self
+        }
     }
 
     pub(super) fn kind(&self) -> FileType {
@@ -135,9 +148,14 @@ impl MetadataChange {
     pub(super) fn apply(&self, to: &mut Metadata) {
         to.mode = self.mode.map_or(to.mode, |mode| to.mode & !PERMISSIONS | mode & PERMISSIONS);
         (to.uid, to.gid) = (self.uid.unwrap_or(to.uid), self.gid.unwrap_or(to.gid));
+        to.has_permissions |= self.mode.or(self.uid).or(self.gid).is_some();
         to.accessed_ns = self.accessed_ns.unwrap_or(to.accessed_ns);
         (to.modified_ns, to.changed_ns) = (self.modified_ns.unwrap_or(to.modified_ns), now_ns());
     }
+}
+
+pub(super) fn has_permissions(attributes: &Attributes) -> bool {
+    attributes.owner.is_some() || attributes.group.is_some() || attributes.mode.is_some()
 }
 
 pub(super) fn now_ns() -> u64 {

@@ -17,7 +17,7 @@ impl Vfs {
     /// Creates a directory.
     pub async fn mkdir(&self, new: NewNode<'_>) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let (_, attributes) = Box::pin(self.describe_new(FileType::Directory, &new)).await?;
+        let (_, attributes) = Box::pin(self.describe_new(&path, FileType::Directory, &new)).await?;
         self.client().mkdir(&path, false).await.map_err(exists_if_busy)?;
         self.finish_new((new.parent, new.name), &path, attributes).await
     }
@@ -25,7 +25,8 @@ impl Vfs {
     /// Creates a symbolic link: a file whose content is the target, and whose mode says so.
     pub async fn symlink(&self, new: NewNode<'_>, target: &[u8]) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
-        let (_, attributes) = Box::pin(self.describe_new(FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
+        let (_, attributes) =
+            Box::pin(self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
         let mut draft = self.create_exclusively(&path).await?;
         draft.set_attributes(attributes).await?;
         draft.write(target, None).await?;

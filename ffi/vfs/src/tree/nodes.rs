@@ -92,7 +92,14 @@ impl Node {
         new.length = if self.record.handles > 0 { old.length } else { new.length };
         new.changed_ns = old.changed_ns;
         self.permissions.take_if(|_| new.mode != old.mode || !new.has_acl);
-        self.record.metadata = Metadata { changed_ns: if new == old { old.changed_ns } else { now_ns() }, ..new };
+        self.record.metadata = Metadata {
+            changed_ns: if old == (Metadata { has_permissions: old.has_permissions, ..new }) {
+                old.changed_ns
+            } else {
+                now_ns()
+            },
+            ..new
+        };
     }
 
     /// Records that its draft is lost.
