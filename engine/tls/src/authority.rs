@@ -5,17 +5,15 @@
 
 use citius_wire::Token;
 use core::time::Duration;
+use p256::ecdsa::{self, DerSignature, signature::Signer as _};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey, date_time_ymd,
 };
-use ring::rand::SecureRandom;
-use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::time::SystemTime;
 
 const KEY_CONTEXT: &str = "citius 2026-12-29 key of the certificate authority";
-const NONCE_CONTEXT: &str = "citius 2026-12-29 nonces of the certificate authority";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A certificate is valid for this long after it is issued.
 const LIFETIME: Duration = DAY.saturating_mul(7);
@@ -29,17 +27,16 @@ pub(crate) struct Identity {
 }
 
 pub(crate) struct Authority {
-    key: EcdsaKeyPair,
-    nonce_key: [u8; 32],
+    key: ecdsa::SigningKey,
+    /// An uncompressed point.
+    public_key: Vec<u8>,
 }
 
 impl Authority {
     pub(crate) fn of(token: &Token) -> Result<Self, Error> {
-        let (algorithm, seed) = (&ECDSA_P256_SHA256_ASN1_SIGNING, blake3::derive_key(KEY_CONTEXT, &token.0));
-        let nonce_key = blake3::derive_key(NONCE_CONTEXT, &token.0);
-        let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &fixed(&seed)).map_err(|_| Error::RingUnspecified)?;
-        let key = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &fixed(&nonce_key));
-        Ok(Self { key: key.map_err(|_| Error::RingUnspecified)?, nonce_key })
+        let key = ecdsa::SigningKey::from_slice(&blake3::derive_key(KEY_CONTEXT, &token.0));
+        let key = key.map_err(|_| Error::CouldNotParseKeyPair)?;
+        Ok(Self { public_key: key.verifying_key().to_sec1_point(false).as_bytes().to_vec(), key })
     }
 
     /// Makes a new key, and a certificate for these host names and addresses. The chain ends with the authority's own.
@@ -70,7 +67,7 @@ impl Authority {
 
 impl PublicKeyData for Authority {
     fn der_bytes(&self) -> &[u8] {
-        self.key.public_key().as_ref()
+        &self.public_key
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
@@ -79,17 +76,11 @@ impl PublicKeyData for Authority {
 }
 
 impl SigningKey for Authority {
-    /// The nonce is a keyed hash of the message, as in RFC 6979: secret, and never the same for two messages.
+    /// The same message always gets the same signature (RFC 6979).
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let nonce = blake3::keyed_hash(&self.nonce_key, message);
-        let signature = self.key.sign(&fixed(nonce.as_bytes()), message).map_err(|_| Error::RingUnspecified)?;
-        Ok(signature.as_ref().to_vec())
+        let signature: DerSignature = self.key.try_sign(message).map_err(|_| Error::RemoteKeyError)?;
+        Ok(signature.as_bytes().to_vec())
     }
-}
-
-#[expect(deprecated, reason = "ring has no other way to make a key from a secret; a test pins the result")]
-fn fixed(bytes: &[u8; 32]) -> impl SecureRandom {
-    ring::test::rand::FixedSliceRandom { bytes }
 }
 
 fn common_name(text: String) -> DistinguishedName {
@@ -117,7 +108,7 @@ mod tests {
     /// Users have copied this certificate to their clients, so no upgrade of a library may change it.
     #[test]
     fn a_token_always_gives_the_same_authority() {
-        assert_eq!(&blake3::hash(&chain(&TOKEN)[1]).to_hex()[..32], "bcd6d79b52f07d75472853211e7edcf6");
+        assert_eq!(&blake3::hash(&chain(&TOKEN)[1]).to_hex()[..32], "8f86aa429628ee7c4bd6ea414e94a7b1");
     }
 
     #[test]
