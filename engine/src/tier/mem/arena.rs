@@ -119,7 +119,7 @@ impl Holes {
         (unit < hole.end()).then_some(*hole)
     }
 
-    /// Sectors that are in no hole, together with the holes on both sides.
+    /// Units that are in no hole, together with the holes on both sides.
     fn widen(&self, slot: ObjectSlot) -> ObjectSlot {
         let before = slot.start.checked_sub(1).and_then(|unit| self.at(slot.segment, unit));
         ObjectSlot::new(

@@ -1,4 +1,4 @@
-//! Who may do what, as docs/security.md says it.
+//! The rights of each caller, as docs/security.md states them.
 //!
 //! The needs of a case are the least role, and any of these words:
 //!
