@@ -40,7 +40,8 @@ pub(super) async fn serve(
         let draft = log.draft(peer, None).with("subject", details.subject.as_deref()).with("reason", details.reason);
         draft.finish_one(&Rule::of_sign_in(), reply.as_ref().err());
     }
-    if reply.as_ref().is_err_and(|failure| failure.status == Status::Unauthenticated) {
+    // A verified identity without a user is no guess. Its delay would hold up the others on the socket of its worker.
+    if reply.as_ref().is_err_and(|failure| *failure == Failure::invalid_token()) {
         let address = peer.login.forwarded_for.filter(|_| peer.role == Role::Administrator).unwrap_or(peer.address);
         tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;
     }

@@ -21,10 +21,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// Threads of a shard. They start when they are needed, and end when they are idle.
+/// Threads of a shard. They start when they are needed.
 const DISK_THREADS_MAX: usize = 32;
 /// Memory has threads of its own, so that a disk that hangs does not stop it.
 const MEMORY_THREADS_MAX: usize = 4;
+/// Threads stay, because a process at its limit of threads could not start the first one again.
+const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 const EVENTS_MAX: usize = 256;
 /// Stands in the place of a descriptor, in the event that says that threads have results.
 const RESULTS_EVENT: u64 = u64::MAX;
@@ -215,13 +217,15 @@ impl Threads {
         // A new thread would stay on the core of its shard. It works there too, if this fails.
         let unpin =
             || _ = sched_getaffinity(Some(rustix::process::getpid())).and_then(|cores| sched_setaffinity(None, &cores));
-        Ok(Self(Some(
-            Builder::new_current_thread()
-                .max_blocking_threads(count_max)
-                .thread_name(name)
-                .on_thread_start(unpin)
-                .build()?,
-        )))
+        let mut builder = Builder::new_current_thread();
+        builder
+            .max_blocking_threads(count_max)
+            .thread_keep_alive(THREAD_IDLE_TIMEOUT)
+            .thread_name(name)
+            .on_thread_start(unpin);
+        let threads = Self(Some(builder.build()?));
+        threads.run(|| ());
+        Ok(threads)
     }
 
     fn run(&self, work: impl FnOnce() + Send + 'static) {
