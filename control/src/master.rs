@@ -26,8 +26,8 @@ use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
 use crate::raft::{self, Raft};
 use crate::rpc::{self, RpcServer};
 use crate::service::{
-    Addresses, FaultHook, HOME_ROOT, OwnOptions, Service, ServiceConfig, StateMachine, Viewer, folder_of, open_checked,
-    redacted_uri, resolve_home_root, store_spec,
+    Addresses, FaultHook, HOME_ROOT, Service, ServiceConfig, StateMachine, Viewer, check_options, folder_of,
+    open_checked, redacted_uri, resolve_home_root, store_spec,
 };
 use crate::state::{Change, MountOptions, MountSpec};
 
@@ -480,7 +480,7 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
     let sync_interval_ms =
         spec.sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(resolve_home_root(&uri, home_root)));
     SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
-    OwnOptions::of(&spec.options).map_err(Error::Refused)?;
+    check_options(&uri, &spec.options, false).map_err(Error::Refused)?;
     Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })
 }
 

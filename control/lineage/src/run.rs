@@ -119,7 +119,7 @@ impl Run<'_> {
         }
     }
 
-    /// A superuser's directories get no owner. They show that of their mount, or in a folder the account of Citius.
+    /// A superuser's directories get no owner. They show that of their mount.
     fn is_own_name(&self, owner: &str, directory: &str) -> Result<bool, Error> {
         let user = self.client.whoami()?;
         if owner == user.name || !user.is_superuser() {
@@ -132,7 +132,7 @@ impl Run<'_> {
             .into_iter()
             .find(|mount| mount.mount == id)
             .map(|mount| self.client.permissions(&mount.path));
-        Ok([root.transpose()?.and_then(|it| it.owner), whoami::username().ok()].contains(&Some(owner.to_owned())))
+        Ok(root.transpose()?.and_then(|it| it.owner).as_deref() == Some(owner))
     }
 
     fn input_versions(&self) -> Result<Vec<Option<FileKey>>, Error> {

@@ -30,7 +30,7 @@ pub(crate) use failure::of_mount as store_failure;
 pub use fault::{FaultHook, FaultPoint};
 pub use mounts::checkup::check_under_store;
 pub(crate) use mounts::table::{
-    HOME_ROOT, OwnOptions, REOPEN_INTERVAL, folder_of, open as open_unchecked, open_checked, resolve_home_root,
+    HOME_ROOT, REOPEN_INTERVAL, check_options, folder_of, open as open_unchecked, open_checked, resolve_home_root,
     store_spec,
 };
 pub(crate) use namespace::listing::PageSink;

@@ -134,8 +134,7 @@ impl Rights<'_> {
         if !mount.has_folder_permissions() {
             return InForce { own: entry(store_path), folder: None, root: entry("") };
         }
-        // An entry of the log must not open a link that another program has put in the place of its file.
-        match (self.folders)(mount.id, store_path).filter(|found| found.owner.is_some() || found.mode() != 0) {
+        match (self.folders)(mount.id, store_path) {
             Some(found) => InForce { own: entry(store_path), folder: Some(found), root: None },
             None => InForce { own: None, folder: Some(Permissions::closed().into()), root: None },
         }
@@ -265,10 +264,7 @@ impl Rights<'_> {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.in_force(mount, "");
             let is_open = found.allows(user, 7) && (found.mode() & STICKY == 0 || found.is_owner(user));
-            is_open
-                && !mount.has_folder_permissions()
-                && !store_path.is_empty()
-                && !self.state.attributes.has_tree(mount.id, store_path)
+            is_open && !store_path.is_empty() && !self.state.attributes.has_tree(mount.id, store_path)
         })
     }
 }

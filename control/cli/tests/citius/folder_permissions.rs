@@ -1,7 +1,8 @@
 //! The permissions of files that have none in the log: those of their mount, or those that they have in a folder.
 
 use crate::users::{Team, write};
-use citius_client::{FileInfo, Status};
+use citius_client::{Client, Config, Endpoint, FileInfo, Status};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::process::Command;
 
 fn shown(info: FileInfo) -> String {
@@ -26,14 +27,22 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
     let shell =
         |script| assert!(Command::new("sh").args(["-ec", script]).current_dir(&folder).status().unwrap().success());
     shell(
-        "umask 022; chmod 1777 .; mkdir -p closed tree/inner; touch open private granted denied closed/f tree/inner/f
-        chmod 700 closed; chmod 600 private granted; chown nobody private tree; ln -s closed/f link
-        setfacl -m u:daemon:r granted; setfacl -m u:daemon:- denied; setfacl -m d:o::- tree",
+        "umask 022; chmod 755 .; mkdir closed own; touch open private granted denied own/f; echo secret >closed/f
+        chmod 700 closed; chmod 600 private granted; chown nobody private; ln -s closed/f link; ln -s closed swap
+        setfacl -m u:daemon:r granted; setfacl -m u:daemon:- denied",
     );
-    team.local.run(&["mount", "add", "/nfs", folder.path().to_str().unwrap(), "--option=permissions=folder"]);
+    team.local.run(&[
+        "mount",
+        "add",
+        "/nfs",
+        folder.path().to_str().unwrap(),
+        "--option=permissions=folder",
+        "--read-only",
+        "--sync-interval=1h",
+    ]);
     let clients = ["nobody", "daemon"].map(|name| {
         team.local.run(&["user", "add", name]);
-        team.client(name)
+        Client::connect(Endpoint::new(team.local.endpoint(), team.token(name)), Config::without_leases()).unwrap()
     });
     let (nobody, denied) = (&clients[0], Status::PermissionDenied);
     let readers = |name: &str| {
@@ -46,23 +55,31 @@ fn a_folder_is_guarded_by_its_own_modes_and_acls() {
     assert_eq!(shown(team.admin.stat("/nfs/private").unwrap()), "nobody:root 600");
     assert_eq!(shown(nobody.list("/nfs").unwrap().next().unwrap().unwrap()), "root:root 700");
     assert_eq!(nobody.list("/nfs/closed").and_then(|mut it| it.next().unwrap()).unwrap_err().status(), denied);
-    for refused in [write(nobody, "/nfs/open"), nobody.delete("/nfs/open", false), nobody.delete("/nfs/tree", true)] {
-        assert_eq!(refused.unwrap_err().status(), denied);
-    }
 
-    write(nobody, "/nfs/private").unwrap();
-    nobody.rename("/nfs/private", "/nfs/moved", false).unwrap();
-    ["/nfs/tree/new", "/nfs/replaced"].into_iter().for_each(|path| write(nobody, path).unwrap());
-    assert_eq!(["moved", "tree/new"].map(readers), [[true, false]; 2]);
-    shell("chmod 600 open; ln -sf closed/f replaced");
-    assert_eq!(["open", "replaced"].map(readers), [[false; 2]; 2]);
+    shell("chmod 600 open; rm private");
+    assert_eq!(readers("open"), [false; 2]);
+    assert_eq!(clients[1].read_file("/nfs/private").unwrap_err().status(), Status::NotFound, "although it is cached");
+
+    // The owner of a directory can replace it by a link between the check and the open.
+    let [own, swap] = ["own", "swap"].map(|name| folder.path().join(name));
+    std::thread::scope(|scope| {
+        let reader =
+            scope.spawn(|| (0..300).flat_map(|_| nobody.open("/nfs/own/f")).for_each(|file| assert_eq!(file.len(), 0)));
+        while !reader.is_finished() {
+            renameat_with(CWD, &own, CWD, &swap, RenameFlags::EXCHANGE).unwrap();
+        }
+    });
 }
 
 #[test]
-fn the_option_needs_a_folder_and_a_known_value() {
+fn the_option_needs_a_read_only_folder_and_a_known_value() {
     let local = crate::support::Process::local(&[]);
-    for (uri, value) in [("file:///", "files"), ("s3://bucket", "folder")] {
-        let output = local.try_run(&["mount", "add", "/m", uri, &format!("--option=permissions={value}")]);
+    for (uri, value, flag) in [
+        ("file:///", "files", "--read-only"),
+        ("s3://bucket", "folder", "--read-only"),
+        ("file:///", "folder", "--quiet"),
+    ] {
+        let output = local.try_run(&["mount", "add", "/m", uri, &format!("--option=permissions={value}"), flag]);
         assert!(
             !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("permissions"),
             "{output:?}"

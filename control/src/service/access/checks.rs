@@ -151,11 +151,12 @@ impl Service {
         operation: &Operation,
     ) -> Result<Outcome, Failure> {
         self.authorize(principal, operation).await?;
+        self.refresh_before_open(operation).await?;
         let outcome = self.read(principal, caller, operation).await?;
         match &outcome {
             _ if principal.user.is_superuser() => return Ok(outcome),
-            Outcome::Opened(opened) => self.read_folders(&[&opened.info.path]).await?,
-            Outcome::Located(path) => self.read_folders(path.as_slice()).await?,
+            Outcome::Opened(opened) => self.check_opened(&principal.user, opened).await?,
+            Outcome::Located(path) => drop(self.read_folders(path.as_slice()).await?),
             _ => {}
         }
         self.conceal(principal, outcome)
@@ -165,8 +166,6 @@ impl Service {
     fn conceal(&self, principal: &Principal, mut outcome: Outcome) -> Result<Outcome, Failure> {
         let is_visible = |path: &str| self.rights(|rights| rights.is_visible_to(&principal.user, path));
         match &mut outcome {
-            // Again, because a rename may have put another file there meanwhile.
-            Outcome::Opened(opened) => self.check_rights(&principal.user, &opened.info.path, READ)?,
             Outcome::Located(path) => drop(path.take_if(|path| self.check_rights(&principal.user, path, 0).is_err())),
             Outcome::CacheRules(rules) => rules.retain(|rule| is_visible(&rule.path)),
             Outcome::Workers(outcome) => {

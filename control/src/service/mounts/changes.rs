@@ -145,7 +145,7 @@ impl Service {
                 None => merged.push((name, value)),
             }
         }
-        check_options(&merged)?;
+        check_options(&uri, &merged, mount.read_only)?;
         Ok((store_spec(&uri, &merged, mount.read_only), MountOptions(merged)))
     }
 

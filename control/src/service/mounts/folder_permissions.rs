@@ -2,12 +2,18 @@
 //!
 //! Rights are decided under the lock of the state, where nothing may wait for a file system. So each request first reads its paths into a table.
 //!
-//! Budget: one hop to a blocking thread, and a stat and up to two getxattr for each name of a path or a listing.
+//! Users may change the folder meanwhile. So a path is walked by descriptors, without following a link, and an open counts only if it has
+//! found the inode at the end of that walk. Writes go by path, with the worker's rights, so such a mount must be read-only.
+//!
+//! Budget: one hop to a blocking thread, and an open, a stat and up to two getxattr for each name of a path or a listing.
 
-use std::io::{self, ErrorKind};
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
+use std::io;
 use std::num::NonZeroUsize;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +22,7 @@ use hashbrown::HashMap;
 use lru::LruCache;
 use nix::unistd::{Group, User};
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
@@ -32,6 +39,15 @@ pub(crate) struct FolderPermissions {
     /// With the time at which their reading began.
     by_path: Mutex<LruCache<String, (Instant, Arc<Permissions>)>>,
     readers: Arc<Semaphore>,
+}
+
+/// The result of one reading, by path.
+pub(crate) type Walk = HashMap<String, Step>;
+
+pub(crate) struct Step {
+    /// `None` if the path was not found.
+    pub(crate) inode: Option<u64>,
+    pub(crate) permissions: Arc<Permissions>,
 }
 
 /// The names of uids and gids, each looked up once for a request. An id without a name is written as its number.
@@ -52,46 +68,64 @@ impl FolderPermissions {
         self.by_path.lock().get(store_path).map(|(_, permissions)| Arc::clone(permissions))
     }
 
-    pub(crate) async fn read(self: Arc<Self>, store_paths: Vec<String>) -> io::Result<()> {
+    /// `store_paths` must have the directories above each of them.
+    pub(crate) async fn read(self: Arc<Self>, store_paths: BTreeSet<String>) -> io::Result<Walk> {
         let reading = async {
             let reader = Arc::clone(&self.readers).acquire_owned().await;
             crate::raft::host::unblock(move || {
-                let (_reader, mut names) = (reader, Names::default());
-                store_paths.into_iter().try_for_each(|store_path| self.read_one(store_path, &mut names))
+                let _reader = reader;
+                self.walk(&store_paths)
             })
             .await
         };
         tokio::time::timeout(READ_TIMEOUT, reading).await?
     }
 
-    fn read_one(&self, store_path: String, names: &mut Names) -> io::Result<()> {
-        let began = Instant::now();
-        // The root gets a slash at its end, so a link to the folder itself is followed.
-        let permissions = match names.permissions_of(&self.folder.join(&store_path)) {
-            // A path that is not persisted yet is open to those who can reach it, as it will be afterwards.
-            Err(error)
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) && !store_path.is_empty() =>
-            {
-                Permissions { access: Acl::of_mode(0o755), ..Permissions::closed() }
+    fn walk(&self, store_paths: &BTreeSet<String>) -> io::Result<Walk> {
+        let (began, flags) = (Instant::now(), OFlags::PATH | OFlags::CLOEXEC);
+        let (mut names, mut walk) = (Names::default(), Walk::new());
+        // Each directory is followed by all that is below it, so only the descriptors of one path are open.
+        let mut ordered: Vec<_> = store_paths.iter().collect();
+        ordered.sort_by(|one, other| one.split('/').cmp(other.split('/')));
+        let mut above = Vec::<Result<File, Errno>>::new();
+        for store_path in ordered {
+            above.truncate(store_path.split('/').count());
+            let name = store_path.rsplit_once('/').map_or(store_path.as_str(), |(_, name)| name);
+            let file = match above.last() {
+                None => Ok(rustix::fs::open(&self.folder, flags, Mode::empty())?.into()),
+                Some(Ok(directory)) => {
+                    rustix::fs::openat(directory, name, flags | OFlags::NOFOLLOW, Mode::empty()).map(File::from)
+                }
+                Some(Err(errno)) => Err(*errno),
+            };
+            let (inode, permissions) = match &file {
+                Ok(file) => file.metadata().and_then(|it| Ok((Some(it.ino()), names.permissions_of(file, &it)?)))?,
+                // Those who can reach it may learn that it is missing.
+                Err(Errno::NOENT | Errno::NOTDIR) => {
+                    (None, Permissions { access: Acl::of_mode(0o555), ..Permissions::closed() })
+                }
+                Err(Errno::ACCESS) => (None, Permissions::closed()),
+                Err(errno) => return Err((*errno).into()),
+            };
+            above.push(file);
+            let (permissions, mut by_path) = (Arc::new(permissions), self.by_path.lock());
+            if by_path.get(store_path).is_none_or(|(at, _)| *at <= began) {
+                by_path.put(store_path.clone(), (began, Arc::clone(&permissions)));
             }
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => Permissions::closed(),
-            found => found?,
-        };
-        let mut by_path = self.by_path.lock();
-        if by_path.get(&store_path).is_none_or(|(at, _)| *at <= began) {
-            by_path.put(store_path, (began, permissions.into()));
+            walk.insert(store_path.clone(), Step { inode, permissions });
         }
-        Ok(())
+        Ok(walk)
     }
 }
 
 impl Names {
-    fn permissions_of(&mut self, path: &Path) -> io::Result<Permissions> {
-        let metadata = path.symlink_metadata()?;
+    fn permissions_of(&mut self, file: &File, metadata: &Metadata) -> io::Result<Permissions> {
         // The store follows a link with the worker's rights, past the directories that guard its target. So a link belongs to nobody.
         if metadata.is_symlink() {
             return Ok(Permissions::closed());
         }
+        // fgetxattr refuses a descriptor of O_PATH.
+        let path = &format!("/proc/self/fd/{}", file.as_raw_fd());
         let access = self.acl(path, "system.posix_acl_access")?.unwrap_or_else(|| Acl::of_mode(metadata.mode()));
         let default = if metadata.is_dir() { self.acl(path, "system.posix_acl_default")? } else { None };
         Ok(Permissions {
@@ -103,9 +137,9 @@ impl Names {
         })
     }
 
-    fn acl(&mut self, path: &Path, name: &str) -> io::Result<Option<Acl>> {
+    fn acl(&mut self, path: &str, name: &str) -> io::Result<Option<Acl>> {
         let mut value = [0; ACL_BYTES_MAX];
-        let length = match rustix::fs::lgetxattr(path, name, &mut value[..]) {
+        let length = match rustix::fs::getxattr(path, name, &mut value[..]) {
             Err(Errno::NODATA | Errno::NOTSUP) => return Ok(None),
             length => length?,
         };

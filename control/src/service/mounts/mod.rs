@@ -13,5 +13,5 @@ pub(super) mod changes;
 pub(super) mod checkup;
 mod event_formats;
 mod events;
-mod folder_permissions;
+pub(super) mod folder_permissions;
 pub(super) mod table;

@@ -84,11 +84,7 @@ pub(crate) struct MountTable {
 
 /// The mount specification that the under-store crate takes.
 pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
-    // Any store but a folder gets this option, and refuses it.
-    let misplaced = options
-        .iter()
-        .filter(|(name, _)| name.eq_ignore_ascii_case(Mount::PERMISSIONS_OPTION) && !folder_of(uri).starts_with('/'));
-    StoreSpec { uri: uri.to_owned(), options: store_options(options).chain(misplaced.cloned()).collect(), read_only }
+    StoreSpec { uri: uri.to_owned(), options: store_options(options).collect(), read_only }
 }
 
 /// The options of a mount that are for its under-store.
@@ -97,7 +93,7 @@ pub(crate) fn store_options(options: &[(String, Secret)]) -> impl Iterator<Item 
 }
 
 /// The options of a mount that are for Citius itself, as far as they are set.
-pub(crate) struct OwnOptions {
+struct OwnOptions {
     read_type: Option<ReadType>,
     may_prefetch: Option<bool>,
     permissions: Option<String>,
@@ -108,7 +104,7 @@ impl OwnOptions {
 
     /// # Errors
     /// `InvalidArgument` for an unknown value.
-    pub(crate) fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
+    fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
         let ([read_type, prefetch, permissions], invalid) =
@@ -414,9 +410,15 @@ impl MountTable {
     }
 }
 
-/// Refuses duplicate options and an unknown read type. The under-store checks the rest.
-pub(crate) fn check_options(options: &[(String, Secret)]) -> Result<(), Failure> {
-    OwnOptions::of(options)?;
+/// Refuses duplicate options and wrong ones of Citius itself. The under-store checks the rest.
+pub(crate) fn check_options(uri: &str, options: &[(String, Secret)], read_only: bool) -> Result<(), Failure> {
+    if OwnOptions::of(options)?.permissions.as_deref() == Some("folder")
+        && !(read_only && folder_of(uri).starts_with('/'))
+    {
+        let message = "permissions=folder needs a folder that is mounted with --read-only: Citius would write to it with the rights of \
+                       its own account, not of the user";
+        return Err(Failure::new(Status::InvalidArgument, message));
+    }
     let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -438,7 +440,7 @@ pub(crate) fn mount_spec(
     read_only: bool,
     sync_interval_ms: Option<i64>,
 ) -> Result<MountSpec, Failure> {
-    check_options(&options)?;
+    check_options(uri, &options, read_only)?;
     let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
     let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
     SyncInterval::from_ms(sync_interval_ms)?;

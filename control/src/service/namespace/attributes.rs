@@ -57,15 +57,21 @@ impl Service {
         &self,
         mounted: &Mounted,
         directory: &NamespacePath,
-        entries: &mut [FileInfo],
+        entries: &mut Vec<FileInfo>,
     ) -> Result<(), Failure> {
         let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
         let in_folders: Vec<_> = in_folders.map(|info| format!("{directory}/{}", info.path)).collect();
+        let (walks, directory) = (self.read_folders(&in_folders).await, relative_to_mount(mounted, directory));
         // A folder that is gone must not hide the directory that has its mount point.
-        self.read_folders(&in_folders)
-            .await
-            .or_else(|failure| mounted.folder_permissions.as_ref().map_or(Ok(()), |_| Err(failure)))?;
-        let directory = relative_to_mount(mounted, directory);
+        if mounted.folder_permissions.is_some()
+            && let Some(walk) = walks?.get(&mounted.id)
+        {
+            // The names may have come from the cache, or through a link that has taken the place of the directory.
+            let is_there = |name: &str| {
+                walk.get(format!("{directory}/{name}").trim_start_matches('/')).is_some_and(|it| it.inode.is_some())
+            };
+            entries.retain(|info| info.is_mount || is_there(&info.path));
+        }
         self.state(|state| {
             for info in entries.iter_mut().filter(|info| self.may_have_attributes(state, info)) {
                 let store_path = if info.is_mount { String::new() } else { format!("{directory}/{}", info.path) };
