@@ -26,15 +26,16 @@ impl Vfs {
     }
 
     pub(super) async fn look_up_locked(&self, parent: NodeId, name: &str, path: &str) -> Result<Entry> {
-        let asked_at = {
+        let (known, asked_at) = {
             let mut nodes = self.nodes.lock();
             match nodes.child(parent, name).map(|node| &node.record) {
                 Some(&super::saved::Record { id, is_private: true, draft_uid, .. }) if draft_uid == self.caller.uid => {
                     return count_lookup(&mut nodes, id);
                 }
-                _ => nodes.stamp,
+                known => (known.map(|record| record.id), nodes.stamp),
             }
         };
+        self.wait_for_closed_files(known).await;
         let info = self.stat_if_there(path).await?;
         let is_read_in_another_version = |node: &&Node| {
             let is_other = node.record.version.zip(info.as_ref()).is_some_and(|((key, _), info)| key != info.version);
@@ -75,11 +76,6 @@ impl Vfs {
         nodes.get(id).map(Node::entry)
     }
 
-    fn observe(&self, node: &mut Node, info: &FileInfo, metadata: Metadata, asked_at: Stamp) {
-        node.observe(info, metadata);
-        self.add_viewer(node, asked_at);
-    }
-
     /// The user that an open file acts for. Its descriptors may have passed to any other, and `fstat` names no handle.
     pub fn user_of_open(&self, id: NodeId) -> Option<u32> {
         self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.draft_uid)
@@ -101,6 +97,7 @@ impl Vfs {
             let Some(path) = path.filter(|_| !is_known && !self.is_viewer(node)) else { return Ok(node.entry()) };
             (path, nodes.stamp)
         };
+        self.wait_for_closed_files(Some(id)).await;
         let found = match self.stat_if_there(&path).await {
             Err(error) if error.errno() == Errno::ACCESS && self.user_of_open(id).is_some() => None,
             found => found?.map(|info| (Metadata::of(&info, &self.config), info)),

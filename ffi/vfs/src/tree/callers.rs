@@ -9,12 +9,13 @@
 use super::files::Editor;
 use super::nodes::{Node, Stamp};
 use super::saved::UserClient;
-use super::{OpenFlags, Vfs};
+use super::{Metadata, NodeId, OpenFlags, Vfs};
 use crate::draft::open_if_there;
 use crate::error::{Error, Result};
-use citius_client::{AsyncClient, Attributes, Status};
+use citius_client::{AsyncClient, Attributes, FileInfo, Status};
 use citius_wire::{ADMIN_USER, CLIENT_USER, User};
 use parking_lot::Mutex;
+use rustix::fs::FileType;
 use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -57,6 +58,7 @@ pub(super) struct Callers {
 pub(super) struct Viewer {
     uid: u32,
     asked_at: Stamp,
+    changed_ns: u64,
     until: Instant,
 }
 
@@ -156,19 +158,38 @@ impl Vfs {
         }
     }
 
-    /// Records that the master has shown a node to the caller.
-    pub(super) fn add_viewer(&self, node: &mut Node, asked_at: Stamp) {
-        if self.config.acts_for_callers {
-            let (uid, now) = (self.caller.uid, Instant::now());
-            node.viewers.retain(|viewer| viewer.uid != uid && now < viewer.until);
-            node.viewers.push(Viewer { uid, asked_at, until: now + self.config.attribute_timeout });
+    /// Waits for the new files of a directory that are being published after their close. Otherwise the question of another user
+    /// would show all users a change of its time that no call explains.
+    pub(super) async fn wait_for_closed_files(&self, directory: Option<NodeId>) {
+        let Some(directory) = directory.filter(|_| self.config.acts_for_callers) else { return };
+        let is_closed = |Node { record, is_closing, .. }: &&Node| {
+            *is_closing && record.version.is_none() && record.place.as_ref().is_some_and(|it| it.0 == directory)
+        };
+        let closed: Vec<_> = self.nodes.lock().open().filter(is_closed).map(|it| Arc::clone(&it.content)).collect();
+        for content in closed {
+            drop(content.draft.read().await);
         }
     }
 
-    /// Whether that answer still holds.
+    /// Takes the metadata that the master has shown to the caller.
+    pub(super) fn observe(&self, node: &mut Node, info: &FileInfo, metadata: Metadata, asked_at: Stamp) {
+        let permissions = |it: Metadata| (it.mode, it.uid, it.gid, it.has_acl);
+        let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
+        node.observe(info, metadata);
+        if self.config.acts_for_callers && !is_overtaken {
+            let (uid, now, changed_ns) = (self.caller.uid, Instant::now(), node.record.metadata.changed_ns);
+            node.viewers.retain(|viewer| viewer.uid != uid && now < viewer.until);
+            node.viewers.push(Viewer { uid, asked_at, changed_ns, until: now + self.config.attribute_timeout });
+        }
+    }
+
+    /// Whether that answer still holds. As in the kernel, writing a file does not end the one for its directory.
     pub(super) fn is_viewer(&self, node: &Node) -> bool {
-        let holds = |viewer: &Viewer| node.changed_at <= viewer.asked_at && Instant::now() < viewer.until;
-        node.viewers.iter().any(|viewer| viewer.uid == self.caller.uid && holds(viewer))
+        let is_unchanged = |viewer: &Viewer| match node.record.metadata.kind() {
+            FileType::Directory => node.record.metadata.changed_ns == viewer.changed_ns,
+            _ => node.changed_at <= viewer.asked_at,
+        };
+        node.viewers.iter().any(|it| it.uid == self.caller.uid && is_unchanged(it) && Instant::now() < it.until)
     }
 }
 
