@@ -6,12 +6,14 @@
 #![allow(dead_code, reason = "each file that includes this module uses only a part of it")]
 
 mod access;
+mod files;
 mod jobs;
 mod lineage;
 mod users;
 mod workers;
 
 use citius_wire::*;
+use files::{attributes, directory_info, file_info};
 
 /// Decodes a header as the message that its kind and flags announce. The result may be an error; the check is that
 /// decoding ends without a panic, and that a validated header can be deserialized.
@@ -437,43 +439,6 @@ fn traffic() -> MountTraffic {
         breaker: BreakerState::Open,
         breaker_reason: "connection refused".into(),
         ..MountTraffic::default()
-    }
-}
-
-fn attributes() -> Box<citius_wire::Attributes> {
-    let (owner, group) = (Some("ada".into()), Some("engineers".into()));
-    Box::new(citius_wire::Attributes { owner, group, mode: Some(0o640), modified_ms: None, accessed_ms: Some(NOW_MS) })
-}
-
-fn file_info() -> FileInfo {
-    FileInfo {
-        path: "a b".into(),
-        kind: EntryKind::File,
-        length: 5,
-        modified_ms: 1_800_000_000_000,
-        version: FileKey([2; 16]),
-        persistence: Persistence::MemoryOnly,
-        block_bytes: 64 << 20,
-        mount: MountId(1),
-        is_mount: false,
-        attributes: Some(attributes()),
-        has_acl: false,
-    }
-}
-
-fn directory_info() -> FileInfo {
-    FileInfo {
-        path: "/".into(),
-        kind: EntryKind::Directory,
-        length: 0,
-        modified_ms: 0,
-        version: FileKey([0; 16]),
-        persistence: Persistence::Persisted,
-        block_bytes: 0,
-        mount: MountId(0),
-        is_mount: true,
-        attributes: None,
-        has_acl: false,
     }
 }
 
