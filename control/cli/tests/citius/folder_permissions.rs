@@ -76,7 +76,7 @@ fn the_option_needs_a_read_only_folder_and_a_known_value() {
     let local = crate::support::Process::local(&[]);
     for (uri, value, flag) in [
         ("file:///", "files", "--read-only"),
-        ("s3://bucket", "folder", "--read-only"),
+        ("hdfs://127.0.0.1:1/", "folder", "--read-only"),
         ("file:///", "folder", "--quiet"),
     ] {
         let output = local.try_run(&["mount", "add", "/m", uri, &format!("--option=permissions={value}"), flag]);

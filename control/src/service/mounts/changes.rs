@@ -37,10 +37,10 @@ impl Service {
                 self.check_unmounted(&path)?;
                 self.check_no_file(&path).await?;
                 self.check_mount_keeps_settings(&path)?;
+                let spec = mount_spec(&uri, options.clone(), read_only, sync_interval_ms)?;
                 let store =
                     open_checked(self.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;
-                let spec = mount_spec(&uri, options, read_only, sync_interval_ms)?;
                 let _no_new_jobs = self.check_no_job(&path, "mount").await?;
                 let path = path.as_str().to_owned();
                 let reply = self.propose_mount(caller, Change::MountAdd { path, spec }, store).await?;
