@@ -30,7 +30,7 @@ fn users_tokens_owners_and_acls_survive_a_snapshot() {
     assert_eq!(state.users_after("", 9).iter().map(|user| &user.name).collect::<Vec<_>>(), ["ada", "admin", "client"]);
     assert!(state.token(TokenId([1; 8]), 0).is_some() && state.token(TokenId([1; 8]), u64::MAX).is_none());
     assert_eq!(state.job_owner(state.active_jobs().next().unwrap().id), Some("ada"));
-    let rights = super::attributes::rights(&state);
+    let rights = super::attributes::rights(state);
     assert_eq!(rights.permissions(&path, true).unwrap(), permissions);
     assert_eq!(
         ["bo", "eve"].map(|name| rights.check_rights(&User::new(name, ada.role), &path, READ).is_ok()),
