@@ -7,6 +7,7 @@
 //! Every change asks whether its chunk is shared. The `Arc` of triomphe has no weak references, so that is a plain load. The
 //! standard one takes an atomic exchange, which waits for all earlier stores to reach the cache.
 
+use core::cmp::Ordering;
 use core::ops::{Index, IndexMut, Range};
 use triomphe::Arc;
 
@@ -187,12 +188,19 @@ impl<V: Clone> CowMap<V> {
 
     /// The number of the chunk that has a key, or would get it.
     fn chunk_of(&self, key: &str) -> usize {
-        self.chunks.partition_point(|chunk| chunk[0].0.as_str() <= key).saturating_sub(1)
+        self.chunks.partition_point(|chunk| compare(&chunk[0].0, key).is_le()).saturating_sub(1)
     }
 }
 
 fn search<V>(chunk: &[(String, V)], key: &str) -> Result<usize, usize> {
-    chunk.binary_search_by(|(other, _)| other.as_str().cmp(key))
+    chunk.binary_search_by(|(other, _)| compare(other, key))
+}
+
+/// The root of a mount has the empty key, which is looked up for every check of rights. Its pointer dangles, and glibc's memcmp for AVX-512
+/// is slow on unmapped memory even for no bytes.
+#[inline]
+fn compare(one: &str, other: &str) -> Ordering {
+    if one.is_empty() || other.is_empty() { one.len().cmp(&other.len()) } else { one.cmp(other) }
 }
 
 #[cfg(test)]

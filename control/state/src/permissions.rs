@@ -207,15 +207,22 @@ impl Rights<'_> {
         if let Some(above) = mount.path.parent() {
             self.check_rights(user, &above, SEARCH)?;
         }
-        if !self.state.has_attributes(mount.id) && !mount.has_folder_permissions() {
+        let is_in_folder = mount.has_folder_permissions();
+        if !self.state.has_attributes(mount.id) && !is_in_folder {
             return Ok(());
         }
+        let (root, start) = (self.in_force(mount, ""), path.as_str().len() - store_path.len());
         if !store_path.is_empty() {
-            self.in_force(mount, "").check(user, SEARCH, mount.path.as_str())?;
+            root.check(user, SEARCH, mount.path.as_str())?;
         }
-        let start = path.as_str().len() - store_path.len();
         let check = |end: usize, wanted| {
-            self.in_force(mount, &store_path[..end]).check(user, wanted, &path.as_str()[..start + end])
+            let found = match self.state.attributes.get(mount.id, &store_path[..end]) {
+                _ if is_in_folder => self.in_force(mount, &store_path[..end]),
+                // It has the permissions of the root, which the user has just passed.
+                None if wanted == SEARCH && end > 0 => return Ok(()),
+                own => InForce { own, folder: None, root: root.own },
+            };
+            found.check(user, wanted, &path.as_str()[..start + end])
         };
         store_path.match_indices('/').try_for_each(|(end, _)| check(end, SEARCH))?;
         if wanted == 0 { Ok(()) } else { check(store_path.len(), wanted) }
