@@ -402,7 +402,7 @@ fn a_process_that_is_ready_stops_cleanly_at_once() {
         sender.send_to(b"", path)
     };
     while send().is_ok() {}
-    let mut master = Process::start_in(&[("NOTIFY_SOCKET", path)], &["master", "--listen", "127.0.0.1:0"]);
+    let mut master = Process::start_in(&[("NOTIFY_SOCKET", path)], &["master", "--quiet", "--listen", "127.0.0.1:0"]);
     master.signal("TERM");
     drop(systemd);
     assert_eq!(master.terminate(), Some(0));

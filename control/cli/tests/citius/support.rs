@@ -137,6 +137,7 @@ impl Process {
     pub(crate) fn restart(&mut self) {
         assert!(self.child.is_none(), "the process is still running");
         let log = std::fs::File::options().create(true).append(true).open(&self.log).unwrap();
+        let is_quiet = self.arguments.iter().any(|argument| argument == "--quiet");
         let earlier_starts = self.log().matches(READY).count();
         let command = self.program.as_ref().map(Command::new).map_or_else(citius, isolated);
         let mut command = if self.is_limited { limited(&command) } else { command };
@@ -166,7 +167,10 @@ impl Process {
             if let Some(status) = child.try_wait().unwrap() {
                 panic!("citius exited with {status} before it was ready:\n{}", self.log());
             }
-            if holds_home(child) && endpoint.exists() && self.log().matches(READY).count() > earlier_starts {
+            if holds_home(child)
+                && endpoint.exists()
+                && (is_quiet || self.log().matches(READY).count() > earlier_starts)
+            {
                 return;
             }
             assert!(Instant::now() < deadline, "citius is not ready after {TIMEOUT:?}:\n{}", self.log());
