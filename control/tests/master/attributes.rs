@@ -39,7 +39,8 @@ fn attributes_survive_a_rename_and_a_crash() {
         for info in shown {
             assert_eq!((info.modified_ms, info.attributes.as_deref()), (1_000, Some(&sample())), "{}", info.path);
         }
-        assert_eq!(client.stat("/m/e/plain").unwrap().attributes, None);
+        let of_mount = Attributes { modified_ms: None, accessed_ms: None, ..sample() };
+        assert_eq!(client.stat("/m/e/plain").unwrap().attributes, Some(of_mount.into()));
     }
 }
 
