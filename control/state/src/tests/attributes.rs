@@ -123,8 +123,7 @@ fn a_time_survives_a_rename_in_an_object_store() {
     fixture.finish(renamed, Ok(()));
     let shown = |later_ms| {
         rights(&fixture.state)
-            .attributes(DATA, "g", citius_wire::EntryKind::File, fixture.now_ms + later_ms)
-            .unwrap()
+            .attributes(DATA, "g", citius_wire::EntryKind::File, fixture.now_ms + later_ms)?
             .modified_ms
     };
     assert_eq!([0, 2000, 2001].map(shown), [Some(7), Some(7), None]);
