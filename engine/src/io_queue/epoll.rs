@@ -139,8 +139,8 @@ impl Epoll {
     }
 
     fn wait(&mut self, timeout: Option<Duration>) {
-        let (mut events, timeout) =
-            ([MaybeUninit::uninit(); EVENTS_MAX], timeout.and_then(|time| time.try_into().ok()));
+        let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
+        let timeout = timeout.and_then(|time| time.try_into().ok());
         // Only a signal makes it fail.
         let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, timeout.as_ref()) else { return };
         for &mut epoll::Event { flags, data, .. } in events {
