@@ -165,9 +165,17 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
             process.kill()
 
 
+_reserved: list[socket.socket] = []
+
+
 def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as sockets:
-        return [sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+    """They stay bound, so the kernel gives them to no other socket. A server with SO_REUSEADDR can still listen on them."""
+    sockets = [socket.socket() for _ in range(count)]
+    for reservation in sockets:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+    _reserved.extend(sockets)
+    return [reservation.getsockname()[1] for reservation in sockets]
 
 
 @contextlib.contextmanager
