@@ -44,5 +44,5 @@ mod worker;
 
 pub use error::{Error, Result};
 pub use journal::rescue::{RescuedFile, rescue_journals};
-pub use warm_restart::{KeeperConfig, KeptMemory, run_keeper};
+pub use warm_restart::{KeeperConfig, KeptMemory};
 pub use worker::{MemoryGrant, Pins, Worker, WorkerConfig};

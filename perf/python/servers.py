@@ -120,10 +120,11 @@ def seaweedfs(folder: Path) -> Iterator[Bucket]:
 
 
 @contextlib.contextmanager
-def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf, copies=None) -> Iterator[Bucket]:
+def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_second: float = math.inf, copies=None,
+            fetches=None, address: str = "127.0.0.1") -> Iterator[Bucket]:
     """The bucket behind a proxy that delays the start of each response, and limits the speed of each connection.
 
-    `sent`, `requests` and `copies`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy an object.
+    `sent`, `requests`, `copies` and `fetches`, each a `multiprocessing.Value`, count the bytes, the requests, and those that copy or read an object.
     """
 
     def count(counter, amount: int) -> None:
@@ -144,6 +145,8 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
                         count(requests, 1)
                     elif b"\r\nx-amz-copy-source:" in data[:4096].lower():
                         count(copies, 1)
+                    elif data.startswith(b"GET ") and b"?" not in data.split(b"\r")[0]:
+                        count(fetches, 1)
                 due += len(data) / bytes_per_second
                 if (pause := due - time.monotonic()) > 0.001:
                     time.sleep(pause)
@@ -155,12 +158,12 @@ def delayed(bucket: Bucket, seconds: float, sent=None, requests=None, bytes_per_
     class Proxy(socketserver.ThreadingTCPServer):
         daemon_threads, request_queue_size = True, 128
 
-    with Proxy(("127.0.0.1", 0), relay) as proxy:
+    with Proxy((address, 0), relay) as proxy:
         # A thread could not run while this process holds the interpreter's lock for a page fault in a mount.
         process = multiprocessing.get_context("fork").Process(target=proxy.serve_forever, daemon=True)
         process.start()
         try:
-            yield replace(bucket, endpoint=f"http://127.0.0.1:{proxy.server_address[1]}")
+            yield replace(bucket, endpoint=f"http://{address}:{proxy.server_address[1]}")
         finally:
             process.kill()
 

@@ -2,6 +2,7 @@
 
 mod attributes;
 mod cache_control;
+mod csi;
 mod fuse;
 mod jobs;
 mod lineage;
@@ -17,7 +18,8 @@ mod workers;
 
 pub(crate) use attributes::{ChmodArgs, ChownArgs, Targets, TouchArgs};
 pub(crate) use cache_control::{PinArgs, QuotaCommand, ReadFlags, UnpinArgs};
-pub(crate) use fuse::{FuseArgs, FuseServerArgs, from_fstab};
+pub(crate) use csi::CsiArgs;
+pub(crate) use fuse::{FuseArgs, FuseServerArgs, SpoolFlags, from_fstab};
 pub(crate) use jobs::{FreeArgs, JobCommand, JobFlags, LoadArgs, PersistArgs, TtlActionFlag, TtlCommand, TtlFlags};
 pub(crate) use lineage::{LineageCommand, LineageCreateArgs, SuperviseArgs};
 pub(crate) use masters::{BackupLocation, MastersCommand, PlaygroundArgs};
@@ -140,6 +142,10 @@ pub(crate) enum Command {
     /// `citius fuse` starts this process by itself, and again whenever it ends.
     #[command(hide = true)]
     FuseServer(FuseServerArgs),
+    /// Run the CSI driver, which gives volumes to the pods of Kubernetes.
+    ///
+    /// The Helm chart starts it: see docs/deploy/volumes.md.
+    Csi(CsiArgs),
     /// Point S3 clients at Citius, and manage their keys.
     ///
     /// `citius local` serves the S3 API, and so does each worker with --s3-listen. The directories below / are its buckets.

@@ -79,6 +79,7 @@ fn main() -> ExitCode {
         (Command::Supervise(args), _) => serve::runners::supervise(args),
         (Command::Fuse(args), _) => serve::fuse::run(&cli.global, args, &arguments),
         (Command::FuseServer(args), _) => serve::fuse::run_server(&cli.global, args),
+        (Command::Csi(args), _) => serve::csi::run(&cli.global, args),
         (Command::Keeper(args), _) => serve::warm_restart::run(&cli.global, args),
         _ => command::run(&mut cli),
     };

@@ -14,7 +14,7 @@
 
 #![allow(unsafe_code)]
 
-use super::protocol::MemfdId;
+use super::MemfdId;
 use crate::cache::FilePath;
 use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use citius_wire::{BlockId, ClusterId, FileKey, MountId, Place};

@@ -1,5 +1,5 @@
-//! Memory that outlives the worker process. A second process, the *keeper*, holds a duplicate of each memfd with clean blocks,
-//! and of a catalog of these blocks. The next worker in the same home takes them over, and starts a keeper of its own.
+//! Memory that outlives the worker process. A second process, the [keeper](citius_keeper), holds a duplicate of each memfd with clean blocks,
+//! and of a catalog of these blocks. The next worker in the same home takes them over.
 //!
 //! ```text
 //!  shards --Hold, Release--> thread --socket pair--> keeper --<home>/keeper.sock--> next worker
@@ -8,9 +8,6 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `process` | the keeper |
-//! | `protocol` | its messages |
-//! | `link` | starts a keeper, calls it, and takes over from the previous one |
 //! | `catalog` | where each block is, and its checksums |
 //! | `takeover` | chooses the blocks that stay, and their shards |
 //!
@@ -18,42 +15,42 @@
 //! it takes the same path as a crash. A shard never blocks on the keeper.
 
 mod catalog;
-mod link;
-mod process;
-mod protocol;
 mod takeover;
 
 pub(crate) use catalog::{Label, Record};
-pub use process::run_keeper;
-pub(crate) use protocol::MemfdId;
+pub(crate) use citius_keeper::DescriptorId as MemfdId;
 pub(crate) use takeover::{ShardShare, Takeover};
 
 use catalog::Catalog;
-use link::Link;
-use protocol::Message;
+use citius_keeper::{Format, Link};
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
 use tokio::sync::oneshot;
 
-/// Version of the messages, the catalog, the layout of slabs, and the meaning of file keys. Releases with the same one take
+/// Version of the catalog, the layout of slabs, and the meaning of file keys. Releases with the same one take
 /// over each other's memory.
-const FORMAT: u32 = 3;
+const FORMAT: Format = Format(3);
 /// The catalog may grow to one part in this many of the memory: enough for files of 4 KiB with paths of 400 bytes.
 const CATALOG_PART: u64 = 8;
 
-/// How a worker finds the previous keeper, and starts its own.
+/// How a worker finds its keeper. The home is a directory of this worker alone, which other users cannot enter.
 #[derive(Clone, Debug)]
-pub struct KeeperConfig {
-    /// A directory of this worker alone, which other users cannot enter.
-    pub home: PathBuf,
-    /// A program and its arguments, which calls [`run_keeper`] for `home`. With `None`, kept memory is freed.
-    pub command: Option<(PathBuf, Vec<OsString>)>,
+pub enum KeeperConfig {
+    /// It takes over from the child of the previous worker, and starts its own.
+    Child {
+        /// The home of both.
+        home: PathBuf,
+        /// A program and its arguments, which calls [`citius_keeper::run_child`]. With `None`, kept memory is freed.
+        command: Option<(PathBuf, Vec<OsString>)>,
+    },
+    /// It uses the standalone keeper with this home.
+    Standalone(PathBuf),
 }
 
 /// The memory that stays when a worker has stopped.
@@ -61,16 +58,14 @@ pub struct KeeperConfig {
 pub struct KeptMemory {
     /// Allocated bytes.
     pub bytes: u64,
-    /// The process that holds them.
-    pub process_id: u32,
+    /// The process that holds them, unless it is standalone.
+    pub process_id: Option<u32>,
 }
 
 /// A worker's handle of its keeper.
 pub(crate) struct Keeper {
     catalog: Arc<Catalog>,
-    /// At most two for each memfd, and none waits for longer than the keeper may be silent.
-    requests: mpsc::Sender<(Message, oneshot::Sender<u64>)>,
-    process_id: u32,
+    link: Link,
     number_next: AtomicU64,
 }
 
@@ -83,26 +78,30 @@ pub(crate) struct HeldMemfd {
 impl Keeper {
     /// Starts a keeper, and moves the memfds of the previous one to it: so they also survive a start that fails. Blocks.
     pub(crate) fn start(config: &KeeperConfig, memory_bytes: u64) -> io::Result<Option<Takeover>> {
-        let taken = link::take_memfds(&config.home);
-        let warn = |error: &io::Error| tracing::warn!("cannot take over the memory of the previous keeper: {error}");
-        let mut memfds = taken.inspect_err(warn).unwrap_or_default();
-        let Some((program, arguments)) = &config.command else { return Ok(None) };
+        let (link, mut memfds) = match config {
+            KeeperConfig::Standalone(home) => Link::connect(home, FORMAT)?,
+            KeeperConfig::Child { home, command } => {
+                let warn =
+                    |error: &io::Error| tracing::warn!("cannot take over the memory of the previous keeper: {error}");
+                let memfds = citius_keeper::take_over(home, FORMAT).inspect_err(warn).unwrap_or_default();
+                let Some((program, arguments)) = command else { return Ok(None) };
+                let mut command = Command::new(program);
+                command.args(arguments);
+                (Link::start_child(command, FORMAT)?, memfds)
+            }
+        };
         let catalog_memfd = match memfds.remove(&MemfdId::CATALOG) {
             Some(memfd) => memfd,
             None => memfd_create("citius-catalog", MemfdFlags::CLOEXEC)?,
         };
         let catalog = Catalog::map(&catalog_memfd, memory_bytes / CATALOG_PART)?;
-        let mut command = Command::new(program);
-        command.args(arguments);
-        let mut link = Link::start(command)?;
-        link.call(&Message::Hold(MemfdId::CATALOG, catalog_memfd))?;
+        // The link logs a failure.
+        drop(link.hold(MemfdId::CATALOG, catalog_memfd).blocking_recv());
         for (id, memfd) in &memfds {
-            link.call(&Message::Hold(*id, memfd.try_clone()?))?;
+            drop(link.hold(*id, memfd.try_clone()?).blocking_recv());
         }
-        let (requests, queue) = mpsc::channel();
         let number_next = AtomicU64::new(memfds.keys().last().unwrap_or(&MemfdId::CATALOG).0 + 1);
-        let keeper = Arc::new(Self { catalog, requests, process_id: link.process_id(), number_next });
-        std::thread::Builder::new().name("citius-keeper".to_owned()).spawn(move || forward(queue, link))?;
+        let keeper = Arc::new(Self { catalog, link, number_next });
         Ok(Some(Takeover { keeper, memfds }))
     }
 
@@ -113,7 +112,7 @@ impl Keeper {
 
     pub(crate) fn hold(self: &Arc<Self>, memfd: OwnedFd) -> HeldMemfd {
         let id = MemfdId(self.next_number());
-        self.request(Message::Hold(id, memfd));
+        self.link.hold(id, memfd);
         HeldMemfd { id, keeper: Some(Arc::clone(self)) }
     }
 
@@ -124,40 +123,22 @@ impl Keeper {
 
     /// The memory that the keeper holds after all earlier requests; `None` if nothing.
     pub(crate) async fn measure(&self) -> Option<KeptMemory> {
-        let bytes = self.request(Message::Measure).await.ok()?;
-        (bytes > 0).then_some(KeptMemory { bytes, process_id: self.process_id })
-    }
-
-    /// The answer is an error if the keeper has ended.
-    fn request(&self, message: Message) -> oneshot::Receiver<u64> {
-        let (reply, answer) = oneshot::channel();
-        drop(self.requests.send((message, reply)));
-        answer
+        let bytes = self.link.measure().await.ok()?;
+        (bytes > 0).then_some(KeptMemory { bytes, process_id: self.link.child_id() })
     }
 }
 
 impl HeldMemfd {
     /// The result completes when the keeper has closed the memfd, or has ended.
     pub(crate) fn release(mut self) -> oneshot::Receiver<u64> {
-        self.keeper.take().expect("a memfd is released once").request(Message::Release(self.id))
+        self.keeper.take().expect("a memfd is released once").link.release(self.id)
     }
 }
 
 impl Drop for HeldMemfd {
     fn drop(&mut self) {
         if let Some(keeper) = &self.keeper {
-            keeper.request(Message::Release(self.id));
-        }
-    }
-}
-
-fn forward(queue: mpsc::Receiver<(Message, oneshot::Sender<u64>)>, mut link: Link) {
-    for (message, reply) in queue {
-        match link.call(&message) {
-            Ok(result) => drop(reply.send(result)),
-            Err(error) => {
-                return tracing::warn!("memory will be empty after a restart, because the keeper has failed: {error}");
-            }
+            keeper.link.release(self.id);
         }
     }
 }

@@ -90,7 +90,10 @@ impl AsyncClient {
             readahead: Arc::default(),
             prefetcher: Mutex::default(),
             recall_listeners: RecallListeners::default(),
-            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            host: config
+                .host_name
+                .clone()
+                .unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned()),
             serial_next: AtomicU64::new(1),
             config,
             dialer,

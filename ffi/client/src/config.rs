@@ -76,6 +76,8 @@ pub struct Config {
     pub tls: TlsMode,
     /// Whether to use the Unix sockets of workers on the same host. Default: [`Local::Auto`].
     pub local: Local,
+    /// The name by which workers know this machine, if that is not its host name, as in a container. Default: none.
+    pub host_name: Option<String>,
     /// Whether to map blocks of local workers into this process. Default: true. Otherwise their data is read and
     /// written through the Unix socket.
     pub map: bool,
@@ -131,6 +133,7 @@ impl Default for Config {
             connect_timeout: Duration::from_secs(5),
             tls: TlsMode::of_process(),
             local: Local::Auto,
+            host_name: None,
             map: true,
             read_type: None,
             mapped_blocks_max: 256,

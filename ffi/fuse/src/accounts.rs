@@ -52,3 +52,24 @@ impl Accounts for HostAccounts {
         (self.find_name)(id).unwrap_or_else(|| id.to_string())
     }
 }
+
+/// One id for all users, or for all groups, of the cluster.
+pub(crate) struct CommonAccount {
+    pub(crate) id: u32,
+    /// The user that the mount acts for.
+    pub(crate) name: Option<String>,
+}
+
+impl Accounts for CommonAccount {
+    fn default_id(&self) -> u32 {
+        self.id
+    }
+
+    fn id(&self, name: &str) -> Option<u32> {
+        (self.name.as_deref() == Some(name)).then_some(self.id)
+    }
+
+    fn name(&self, id: u32) -> String {
+        self.name.clone().filter(|_| id == self.id).unwrap_or_else(|| id.to_string())
+    }
+}

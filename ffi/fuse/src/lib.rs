@@ -31,7 +31,7 @@ mod server;
 mod supervisor;
 
 pub use citius_vfs::SpoolSpace;
-pub use mount::{MountOptions, check_access, is_mounted, unmount};
+pub use mount::{Callers, MountOptions, Session, check_access, is_mounted, mount, unmount};
 pub use passthrough::{can_pass_through, passthrough_of_mounts};
-pub use server::{ServerConfig, serve};
-pub use supervisor::Supervisor;
+pub use server::{Server, ServerConfig};
+pub use supervisor::{Supervisor, serve_supervised};

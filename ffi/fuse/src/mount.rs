@@ -25,8 +25,44 @@ pub struct MountOptions {
     pub source: String,
     /// Whether it refuses all changes.
     pub is_read_only: bool,
-    /// Whether other users can use it, as far as modes allow.
+    /// Whether programs in it cannot be run.
+    pub is_noexec: bool,
+    /// Whether other users can use it.
     pub allows_others: bool,
+    /// The same as that of its servers.
+    pub callers: Callers,
+}
+
+/// Whose rights the programs on a mount have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Callers {
+    /// Those of the mount's client, as far as modes allow it to their account on this host.
+    #[default]
+    Accounts,
+    /// Each account but root has those of the cluster's user of that name.
+    ClusterUsers,
+    /// Those of the mount's client, whatever their account: ids mean nothing in a container. `chown` has no effect.
+    Anybody {
+        /// The owner that all files show.
+        uid: u32,
+        /// The group that they show.
+        gid: u32,
+    },
+}
+
+impl Callers {
+    /// The ids that stand for all callers.
+    pub(crate) fn common_ids(self) -> Option<(u32, u32)> {
+        if let Self::Anybody { uid, gid } = self { Some((uid, gid)) } else { None }
+    }
+}
+
+/// All that a server needs to go on with a mount. While some process holds both, callers wait instead of failing.
+pub struct Session {
+    /// The open /dev/fuse.
+    pub device: OwnedFd,
+    /// A file in memory with the nodes and handles that the kernel knows.
+    pub nodes: OwnedFd,
 }
 
 /// Checks that this process can mount.
@@ -38,19 +74,31 @@ pub fn check_access() -> io::Result<()> {
     if geteuid().is_root() { Ok(()) } else { run(Command::new(FUSERMOUNT).arg("--version")) }
 }
 
-pub(crate) fn mount(dir: &Path, options: &MountOptions) -> io::Result<File> {
+/// Mounts at a canonical path. Calls wait until a [`Server`](crate::Server) runs.
+///
+/// # Errors
+/// If this process may not.
+pub fn mount(dir: &Path, options: &MountOptions) -> io::Result<Session> {
+    let nodes = rustix::fs::memfd_create("citius-nodes", rustix::fs::MemfdFlags::CLOEXEC)?;
+    Ok(Session { device: mount_device(dir, options)?.into(), nodes })
+}
+
+fn mount_device(dir: &Path, options: &MountOptions) -> io::Result<File> {
     let device = open_device()?;
-    let common = if options.allows_others { "default_permissions,allow_other" } else { "default_permissions" };
+    let checks = if options.callers.common_ids().is_none() { ",default_permissions" } else { "" };
+    let common = [checks, if options.allows_others { ",allow_other" } else { "" }].concat();
     let (descriptor, user, group) = (device.as_raw_fd(), geteuid(), getegid());
-    let data = format!("fd={descriptor},rootmode=40000,user_id={user},group_id={group},{common}");
+    let data = format!("fd={descriptor},rootmode=40000,user_id={user},group_id={group}{common}");
     let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
     flags.set(MsFlags::MS_RDONLY, options.is_read_only);
+    flags.set(MsFlags::MS_NOEXEC, options.is_noexec);
     match nix::mount::mount(Some(&*options.source), dir, Some(FILE_SYSTEM), flags, Some(&*data)) {
         Err(Errno::EPERM) => {}
         mounted => return Ok(mounted.map(|()| device).inspect(|_| raise_read_ahead(dir))?),
     }
     let (source, access) = (options.source.replace([',', '\\'], "_"), if options.is_read_only { "ro" } else { "rw" });
-    mount_without_root(dir, &format!("fsname={source},subtype=citius,noatime,{access},{common}"))
+    let programs = if options.is_noexec { "noexec" } else { "exec" };
+    mount_without_root(dir, &format!("fsname={source},subtype=citius,noatime,{access},{programs}{common}"))
 }
 
 /// Takes a mount out of its directory at once. It ends when its last file is closed.

@@ -19,8 +19,10 @@ use tokio::sync::Notify;
 type Answer = Result<Reply, Error>;
 
 /// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `DONT_MASK`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`,
-/// `POSIX_ACL`, `MAX_PAGES`.
-const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 20 | 1 << 22;
+/// `MAX_PAGES`.
+const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 22;
+/// With it the kernel checks modes, whatever the options of the mount say.
+const FEATURE_POSIX_ACL: u32 = 1 << 20;
 /// `INIT_EXT`: a second word of features follows.
 const MORE_FEATURES: u32 = 1 << 30;
 /// In the second word.
@@ -124,7 +126,8 @@ impl Server {
                     self.enable_leases();
                 }
                 let passthrough = if self.wants_passthrough { more & FEATURE_PASSTHROUGH } else { 0 };
-                let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & (FEATURES | MORE_FEATURES)]);
+                let acls = if self.callers.common_ids().is_none() { FEATURE_POSIX_ACL } else { 0 };
+                let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & (FEATURES | acls | MORE_FEATURES)]);
                 let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
                 Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[passthrough, STACK_DEPTH]).u32s(&[0; 6]))
             }
@@ -159,10 +162,11 @@ impl Server {
         let time = |seconds: u64, ns: u32| {
             seconds.cast_signed().max(0).cast_unsigned().saturating_mul(NS_PER_SECOND).saturating_add(ns.into())
         };
+        let has_owners = self.callers.common_ids().is_none();
         let change = MetadataChange {
             mode: has_mode.then_some(mode),
-            uid: has_uid.then_some(uid),
-            gid: has_gid.then_some(gid),
+            uid: (has_uid && has_owners).then_some(uid),
+            gid: (has_gid && has_owners).then_some(gid),
             length: has_length.then_some(length),
             accessed_ns: has_accessed.then(|| time(accessed, accessed_ns)),
             modified_ns: (has_modified && !has_length).then(|| time(modified, modified_ns)),
@@ -174,8 +178,8 @@ impl Server {
     async fn add_name(&self, vfs: &Vfs, request: &Request) -> Answer {
         let mut arguments = request.arguments();
         let entry = match request.opcode {
-            Opcode::Symlink => vfs.symlink(new_node(request, [0; 2], arguments.name()?), arguments.text()?).await,
-            Opcode::Mkdir => vfs.mkdir(new_node(request, arguments.u32s()?, arguments.name()?)).await,
+            Opcode::Symlink => vfs.symlink(self.new_node(request, [0; 2], arguments.name()?), arguments.text()?).await,
+            Opcode::Mkdir => vfs.mkdir(self.new_node(request, arguments.u32s()?, arguments.name()?)).await,
             _ => {
                 let source = NodeId(arguments.u64s::<1>()?[0]);
                 let linked = vfs.link(source, (request.node, arguments.name()?)).await;
@@ -198,7 +202,7 @@ impl Server {
             _ => return Err(Errno::PERM.into()),
         };
         let (entry, file) =
-            vfs.create(new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
+            vfs.create(self.new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
         if request.opcode == Opcode::Create {
             return Ok(opened(self.entry(&entry), file, flags));
         }
@@ -410,10 +414,11 @@ impl Server {
         let server = Arc::clone(self);
         drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await);
     }
-}
 
-fn new_node<'a>(request: &Request, [mode, umask]: [u32; 2], name: &'a str) -> NewNode<'a> {
-    NewNode { parent: request.node, name, mode, umask, uid: request.uid, gid: request.gid }
+    fn new_node<'a>(&self, request: &Request, [mode, umask]: [u32; 2], name: &'a str) -> NewNode<'a> {
+        let (uid, gid) = self.callers.common_ids().unwrap_or((request.uid, request.gid));
+        NewNode { parent: request.node, name, mode, umask, uid, gid }
+    }
 }
 
 fn open_flags(flags: OFlags) -> OpenFlags {

@@ -3,14 +3,15 @@
 //! One thread reads the requests and begins each, so they queue for the locks of the `Vfs` in the kernel's order: a release, for
 //! which no program waits, precedes the calls that follow it. A request that has to wait, or copies much, becomes a task.
 
-use crate::accounts::HostAccounts;
+use crate::accounts::{CommonAccount, HostAccounts};
 use crate::interrupts::until_stop_is_wanted;
+use crate::mount::{Callers, Session};
 use crate::passthrough::KernelBackingFiles;
-use crate::protocol::{Device, Opcode, Request, Timeouts};
+use crate::protocol::{Device, Opcode, Request, RequestBuffer, Timeouts};
 use crate::recalls::DIRECTORIES_MAX;
 use citius_client::{AsyncClient, NamespacePath, TrafficMeter, WriteType};
 use citius_rpc::Spin;
-use citius_vfs::{NodeId, SpoolSpace, Vfs};
+use citius_vfs::{Accounts, NodeId, SpoolSpace, Vfs};
 use citius_wire::Interface;
 use core::panic::AssertUnwindSafe;
 use core::time::Duration;
@@ -19,18 +20,16 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::io;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Instant;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Longer reads and writes are copied by other threads.
 const INLINE_BYTES_MAX: u32 = 128 << 10;
 /// How often a server that is to end looks whether it can.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The settings of [`serve`].
+/// The settings of a [`Server`].
 pub struct ServerConfig {
     /// The directory of the namespace that the mount shows.
     pub root: NamespacePath,
@@ -42,11 +41,14 @@ pub struct ServerConfig {
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
-    /// Whether each user of this host but root has the rights of the cluster's user of that name.
-    pub acts_for_callers: bool,
+    /// Whose rights its programs have.
+    pub callers: Callers,
 }
 
-pub(crate) struct Server {
+/// The server of one mount. It needs tokio, and a process can have many.
+pub struct Server {
+    client: AsyncClient,
+    pub(crate) callers: Callers,
     pub(crate) vfs: Vfs,
     pub(crate) device: Device,
     pub(crate) timeouts: Timeouts,
@@ -68,62 +70,108 @@ struct Calls {
     is_closed: bool,
 }
 
-/// Runs in the process that a [`Supervisor`](crate::Supervisor) has started, on tokio. SIGTERM ends it at the next moment without a draft.
-/// The runtime must not wait for its blocking threads then.
-///
-/// # Errors
-/// If the mount cannot be taken over, or /dev/fuse cannot be read.
-pub async fn serve(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
-    let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, acts_for_callers } = config;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let (users, groups) = (Box::new(HostAccounts::users()), Box::new(HostAccounts::groups()));
-    let (device, saved) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
-    rustix::fs::fcntl_get_seals(&saved).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
-    let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
-    let vfs = Vfs::new(
-        client.clone(),
-        citius_vfs::Config {
-            root,
-            write_type,
-            spool,
-            users,
-            groups,
-            backing_files,
-            acts_for_callers,
-            attribute_timeout,
-        },
-        saved.into(),
-    )?;
-    let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
-    let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
-    // The kernel has one cache for all users.
-    let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
-    let timeouts = Timeouts { names: attribute_timeout, attributes };
-    let server = Arc::new(Server { vfs, device, timeouts, wants_passthrough, stale_opens, recall_turns, meter, calls });
-    if server.vfs.is_taken_over() {
-        if let Err(error) = server.vfs.abort_lost_drafts().await {
-            tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
-        }
-        let too_old = |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
-        server.device.resend().map_err(too_old)?;
-        // That kernel can also expire names.
-        server.enable_leases();
-    }
-    let reader = Arc::clone(&server);
-    tokio::select! {
-        unmounted = tokio::task::spawn_blocking(move || reader.read_requests()) => unmounted??,
-        () = terminate.recv().then(|_| server.retire()) => return Ok(()),
-        () = server.vfs.renew_locks() => {}
-        () = server.meter.keep_reporting(&client) => {}
-        () = server.follow_recalls() => {}
-    }
-    server.close_when(|| true).await;
-    server.vfs.finish().await.map_err(io::Error::other)
-}
-
 impl Server {
+    /// Prepares to serve a new mount, or takes one over. The client must serve no other: it holds the mount's locks and leases.
+    ///
+    /// # Errors
+    /// If the mount cannot be taken over.
+    pub async fn new(client: AsyncClient, config: ServerConfig, session: Session) -> io::Result<Arc<Self>> {
+        let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, callers } = config;
+        let (Session { device, nodes }, acts_for_callers) = (session, callers == Callers::ClusterUsers);
+        let [users, groups]: [Box<dyn Accounts>; 2] = match callers.common_ids() {
+            Some((uid, gid)) => {
+                [uid, gid].map(|id| Box::new(CommonAccount { id, name: client.config().acts_for.clone() }) as _)
+            }
+            None => [Box::new(HostAccounts::users()), Box::new(HostAccounts::groups())],
+        };
+        let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
+        let vfs = Vfs::new(
+            client.clone(),
+            citius_vfs::Config {
+                root,
+                write_type,
+                spool,
+                users,
+                groups,
+                backing_files,
+                acts_for_callers,
+                attribute_timeout,
+                kernel_checks_modes: callers.common_ids().is_none(),
+            },
+            nodes.into(),
+        )?;
+        let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
+        let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
+        // The kernel has one cache for all users.
+        let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
+        let timeouts = Timeouts { names: attribute_timeout, attributes };
+        let server = Arc::new(Self {
+            client,
+            callers,
+            vfs,
+            device,
+            timeouts,
+            wants_passthrough,
+            stale_opens,
+            recall_turns,
+            meter,
+            calls,
+        });
+        if server.vfs.is_taken_over() {
+            if let Err(error) = server.vfs.abort_lost_drafts().await {
+                tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
+            }
+            let too_old =
+                |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
+            server.device.resend().map_err(too_old)?;
+            // That kernel can also expire names.
+            server.enable_leases();
+        }
+        Ok(server)
+    }
+
+    /// Serves until the unmount.
+    ///
+    /// # Errors
+    /// If /dev/fuse cannot be read.
+    pub async fn run(self: &Arc<Self>) -> io::Result<()> {
+        let (reader, runtime, (end, ended)) = (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
+        // Many mounts would use up the blocking threads of the runtime.
+        std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
+            let _entered = runtime.enter();
+            drop(end.send(reader.read_requests()));
+        })?;
+        tokio::select! {
+            unmounted = ended => unmounted.map_err(io::Error::other)??,
+            () = self.vfs.renew_locks() => {}
+            () = self.meter.keep_reporting(&self.client) => {}
+            () = self.follow_recalls() => {}
+        }
+        self.close_when(|| true).await;
+        self.vfs.finish().await.map_err(io::Error::other)
+    }
+
+    /// Whether the end of this process would lose content.
+    pub fn has_drafts(&self) -> bool {
+        self.vfs.has_drafts()
+    }
+
+    /// Leaves all requests to the next process, from the first moment without a draft. Can be cancelled.
+    pub async fn retire(&self) {
+        self.close_when(|| !self.has_drafts()).await;
+    }
+
+    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts, so that their writers can go on with the next one.
+    ///
+    /// # Errors
+    /// If one is lost. Its writer gets `EIO`.
+    pub async fn sync_and_retire(&self) -> io::Result<()> {
+        self.close_when(|| true).await;
+        self.vfs.sync_all().await.map_err(io::Error::other)
+    }
+
     fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        let (mut buffer, mut spin) = (Vec::new(), Spin::default());
+        let (mut buffer, mut spin) = (RequestBuffer::new()?, Spin::default());
         while let Some(request) = self.device.receive(&mut buffer)? {
             let mut arguments = request.arguments();
             match request.opcode {
@@ -145,7 +193,9 @@ impl Server {
                 Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
                 _ => self.begin(request, true),
             }
-            spin.until(|| self.device.is_ready());
+            if !spin.until(|| self.device.is_ready()) {
+                self.device.shrink_if_idle(&mut buffer)?;
+            }
         }
         Ok(())
     }
@@ -206,15 +256,6 @@ impl Server {
         }
     }
 
-    async fn retire(&self) {
-        if self.vfs.has_drafts() {
-            tracing::warn!(
-                "the server of the mount ends once all changed or deleted files are closed; `fuser -m` shows who has any"
-            );
-        }
-        self.close_when(|| !self.vfs.has_drafts()).await;
-    }
-
     /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
     async fn close_when(&self, can_end: impl Fn() -> bool) {
         use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock};
@@ -224,7 +265,7 @@ impl Server {
                 .running
                 .values()
                 .all(|it| [GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock].contains(&it.0));
-            calls.is_closed = is_idle && calls.notifications == 0 && can_end();
+            calls.is_closed |= is_idle && calls.notifications == 0 && can_end();
             calls.is_closed
         };
         while !try_to_close() {

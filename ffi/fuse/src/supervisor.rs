@@ -2,13 +2,14 @@
 //!
 //! A server gets the device as its standard input, and the saved nodes as its standard output.
 
-use crate::mount::{MountOptions, device_number, mount, unmount};
+use crate::mount::{MountOptions, Session, device_number, mount, unmount};
+use crate::server::{Server, ServerConfig};
+use citius_client::AsyncClient;
 use core::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs::File;
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
@@ -24,7 +25,7 @@ pub struct Supervisor {
     dir: PathBuf,
     /// Tells this mount from a later one at the same directory.
     number: Option<String>,
-    device: File,
+    device: OwnedFd,
     command: Command,
     server: Child,
     /// Earlier servers, until they are reaped.
@@ -32,14 +33,14 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Mounts at a canonical path, and starts `command`, which must call [`serve`](crate::serve). Calls wait until it does.
+    /// Mounts at a canonical path, and starts `command`, which must call [`serve_supervised`]. Calls wait until it does.
     ///
     /// # Errors
     /// If either fails.
     pub fn start(dir: &Path, options: &MountOptions, mut command: Command) -> io::Result<Self> {
+        let Session { device, nodes } = mount(dir, options)?;
         // In a group of its own, so that Ctrl-C reaches only the supervisor.
-        command.stdout(memfd_create("citius-nodes", MemfdFlags::CLOEXEC)?).process_group(0);
-        let device = mount(dir, options)?;
+        command.stdout(nodes).process_group(0);
         let server =
             device.try_clone().and_then(|input| command.stdin(input).spawn()).inspect_err(|_| drop(unmount(dir)))?;
         Ok(Self { dir: dir.to_owned(), number: device_number(dir), device, command, server, replaced: Vec::new() })
@@ -118,6 +119,31 @@ impl Drop for Supervisor {
         {
             drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
         }
+    }
+}
+
+/// Runs in the process that a [`Supervisor`] has started, on tokio. SIGTERM ends it at the next moment without a draft.
+/// The runtime must not wait for its blocking threads then.
+///
+/// # Errors
+/// As [`Server::new`] and [`Server::run`].
+pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (device, nodes) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
+    rustix::fs::fcntl_get_seals(&nodes).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
+    let server = Server::new(client, config, Session { device, nodes }).await?;
+    let retired = async {
+        terminate.recv().await;
+        if server.has_drafts() {
+            tracing::warn!(
+                "the server of the mount ends once all changed or deleted files are closed; `fuser -m` shows who has any"
+            );
+        }
+        server.retire().await;
+    };
+    tokio::select! {
+        unmounted = server.run() => unmounted,
+        () = retired => Ok(()),
     }
 }
 

@@ -45,12 +45,8 @@ pub(crate) struct FuseServerArgs {
     /// Where a file is when close or fsync returns.
     #[arg(long, value_enum, default_value = "cache-through")]
     pub(crate) write_type: WriteTypeFlag,
-    /// Folder for the changes of open files [default: TMPDIR, else /var/tmp].
-    #[arg(long, value_name = "DIR")]
-    pub(crate) spool_dir: Option<PathBuf>,
-    /// Room for these changes, such as 20GiB. Files that are written in order need none [default: half of what is free].
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub(crate) spool_size: Option<u64>,
+    #[command(flatten)]
+    pub(crate) spool: SpoolFlags,
     /// Time for which stat may miss a change by another host. An open never does.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub(crate) attribute_timeout: Duration,
@@ -61,6 +57,32 @@ pub(crate) struct FuseServerArgs {
     /// Root has those of the token, which must be allowed to impersonate.
     #[arg(long)]
     pub(crate) multi_user: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SpoolFlags {
+    /// Folder for the changes of open files [default: TMPDIR, else /var/tmp].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) spool_dir: Option<PathBuf>,
+    /// Room for these changes, such as 20GiB. Files that are written in order need none [default: half of what is free].
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub(crate) spool_size: Option<u64>,
+}
+
+impl SpoolFlags {
+    /// /tmp is often in memory.
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.spool_dir.clone().or(std::env::var_os("TMPDIR").map(Into::into)).unwrap_or_else(|| "/var/tmp".into())
+    }
+
+    pub(crate) fn space(&self) -> citius_fuse::SpoolSpace {
+        citius_fuse::SpoolSpace::new(self.dir(), self.spool_size)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let unusable = |error| format!("{}: {error}; choose another --spool-dir", self.dir().display());
+        tempfile::tempfile_in(self.dir()).map(drop).map_err(unusable)
+    }
 }
 
 /// Translates `citius citius://[MASTERS]/PATH DIR -o OPTION,…` to a `fuse` command. Leaves other command lines as they are.

@@ -132,6 +132,13 @@ pub(crate) struct WorkerFlags {
     /// over. Not with --ephemeral.
     #[arg(long, env = "CITIUS_KEEP_MEMORY", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) keep_memory: Duration,
+    /// Home of a `citius keeper --standalone` to use instead, such as one in another container. Its own --keep-memory applies.
+    #[arg(long, env = "CITIUS_KEEPER", value_name = "DIR")]
+    pub(crate) keeper: Option<PathBuf>,
+    /// Name of this machine, for a worker in a container. It decides which clients are local, and where second copies go [default: the
+    /// host name].
+    #[arg(long, env = "CITIUS_HOST_NAME", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) host_name: Option<String>,
     /// How long a stopping worker copies or persists the files that only it holds; 0 gives up its must-cache files at once.
     ///
     /// Ctrl-C ends this time early. After it, the worker still waits until its journal has all acknowledged async-through data.
@@ -145,7 +152,10 @@ pub(crate) struct WorkerFlags {
 #[command(before_help = "Example:
   citius keeper --home ./w1 --keep-memory 60s")]
 pub(crate) struct KeeperArgs {
-    /// How long to wait for the next worker.
+    /// Serve one worker with --keeper, or one CSI driver, after the other.
+    #[arg(long)]
+    pub(crate) standalone: bool,
+    /// How long to wait for the next worker or driver.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) keep_memory: Duration,
 }

@@ -90,6 +90,7 @@ fn run_connected(cli: &mut Cli) -> Result<(), CliError> {
         | Command::Playground(_)
         | Command::Fuse(_)
         | Command::FuseServer(_)
+        | Command::Csi(_)
         | Command::Keeper(_)
         | Command::Supervise(_) => {
             unreachable!("main runs these")

@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::signals::StopSignals;
 use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, UserRole, WaitObserver, WriteType};
-use citius_fuse::{MountOptions, ServerConfig, SpoolSpace, Supervisor, is_mounted};
+use citius_fuse::{Callers, MountOptions, ServerConfig, Supervisor, is_mounted};
 use clap::Parser;
 use std::ffi::OsString;
 use std::fs::File;
@@ -47,12 +47,12 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
     let config = ServerConfig {
         root: NamespacePath::parse(&args.path).map_err(citius_client::Error::from)?,
         write_type: args.write_type.into(),
-        spool: SpoolSpace::new(spool_dir(args), args.spool_size),
+        spool: args.spool.space(),
         attribute_timeout: args.attribute_timeout,
         wants_passthrough: args.passthrough,
-        acts_for_callers: args.multi_user,
+        callers: callers(args),
     };
-    run_on(std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX), async {
+    run_on(server_threads(), async {
         let mut has_warned = false;
         let client = loop {
             match connect(global, Config::default()).await {
@@ -65,7 +65,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
                 client => break client?,
             }
         };
-        Ok(citius_fuse::serve(client, config).await?)
+        Ok(citius_fuse::serve_supervised(client, config).await?)
     })
 }
 
@@ -119,6 +119,8 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
     let options = MountOptions {
         source,
         is_read_only: args.read_only,
+        is_noexec: false,
+        callers: callers(&args.server),
         allows_others: args.allow_other || args.server.multi_user,
     };
     let supervisor = Supervisor::start(&dir, &options, server_command(global, &args.server)?);
@@ -132,7 +134,7 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
 /// Checks all that can be checked before the mount, and returns its directory.
 async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliError> {
     let (client, dir, spool) =
-        (connect(global, Config::without_leases()).await?, resolve(&args.dir)?, spool_dir(&args.server));
+        (connect(global, Config::without_leases()).await?, resolve(&args.dir)?, args.server.spool.dir());
     if args.server.multi_user {
         if global.act_for.is_some() {
             return Err(CliError::usage("--multi-user acts for each caller, so it cannot be used with --act-for"));
@@ -162,8 +164,7 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
     if dir.read_dir()?.next().is_some() || resolve(&spool)? == dir {
         return Err(refusal(&dir, "it is in use; choose an empty directory"));
     }
-    let no_spool = |error| refusal(&dir, format!("{}: {error}; choose another --spool-dir", spool.display()));
-    tempfile::tempfile_in(&spool).map_err(no_spool)?;
+    args.server.spool.check().map_err(|error| refusal(&dir, error))?;
     Ok(dir)
 }
 
@@ -190,8 +191,8 @@ fn server_command(global: &GlobalArgs, args: &FuseServerArgs) -> io::Result<Comm
         ("--timeout", global.has_timeout.then(|| time(global.timeout))),
         ("--path", Some(args.path.clone().into())),
         ("--write-type", Some(WriteType::from(args.write_type).name().into())),
-        ("--spool-dir", Some(spool_dir(args).into())),
-        ("--spool-size", args.spool_size.map(|bytes| bytes.to_string().into())),
+        ("--spool-dir", Some(args.spool.dir().into())),
+        ("--spool-size", args.spool.spool_size.map(|bytes| bytes.to_string().into())),
         ("--attribute-timeout", Some(time(args.attribute_timeout))),
         ("--passthrough", Some(args.passthrough.to_string().into())),
     ];
@@ -224,22 +225,28 @@ async fn start_in_background(dir: &Path, args: &FuseArgs, arguments: &[OsString]
 }
 
 async fn connect(global: &GlobalArgs, config: Config) -> Result<AsyncClient, CliError> {
-    let (timeout, on_wait) = (global.timeout, Some(WaitObserver::reporting(|line| tracing::warn!("{line}"))));
-    let transfer_timeout = if global.has_timeout { timeout } else { config.transfer_timeout };
-    let config = Config { acts_for: global.act_for.clone(), interface: "mount", ..config };
-    Ok(AsyncClient::connect(crate::endpoint(global)?, Config { timeout, transfer_timeout, on_wait, ..config }).await?)
+    Ok(AsyncClient::connect(crate::endpoint(global)?, client_config(global, config)).await?)
 }
 
-/// /tmp is often in memory.
-fn spool_dir(args: &FuseServerArgs) -> PathBuf {
-    args.spool_dir.clone().or(std::env::var_os("TMPDIR").map(Into::into)).unwrap_or_else(|| "/var/tmp".into())
+pub(super) fn client_config(global: &GlobalArgs, config: Config) -> Config {
+    let (timeout, on_wait) = (global.timeout, Some(WaitObserver::reporting(|line| tracing::warn!("{line}"))));
+    let transfer_timeout = if global.has_timeout { timeout } else { config.transfer_timeout };
+    Config { acts_for: global.act_for.clone(), interface: "mount", timeout, transfer_timeout, on_wait, ..config }
+}
+
+fn callers(args: &FuseServerArgs) -> Callers {
+    if args.multi_user { Callers::ClusterUsers } else { Callers::Accounts }
+}
+
+pub(super) fn server_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
 }
 
 fn refusal(dir: &Path, reason: impl std::fmt::Display) -> CliError {
     CliError::failure(format!("cannot mount at {}: {reason}", dir.display()))
 }
 
-fn run_on(threads: usize, main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+pub(super) fn run_on(threads: usize, main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let result = runtime.block_on(main);
     runtime.shutdown_background();

@@ -6,6 +6,7 @@
 //! progress are finished, and the exit code is 0.
 
 mod cores;
+pub(crate) mod csi;
 mod executor;
 pub(crate) mod fuse;
 pub(crate) mod mounts;

@@ -365,7 +365,7 @@ async fn start_worker(
         advertise,
         socket_path: socket_path(home.dir()),
         journal_dir: flags.journal.clone().unwrap_or_else(|| default_journal(home)),
-        host: host_name(),
+        host: flags.host_name.clone().unwrap_or_else(host_name),
         shards,
         cores: cores.shards.clone(),
         io_engine: flags.io_engine,

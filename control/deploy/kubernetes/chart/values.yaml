@@ -46,3 +46,39 @@ worker:
   seccompProfile: { type: RuntimeDefault }
   nodeSelector: {}
   tolerations: []
+
+# The CSI driver, which gives pods volumes, and lets workers keep their memory. See docs/deploy/volumes.md.
+csi:
+  enabled: true
+  # Volumes and storage classes choose the driver by this name. Default: that of the release.
+  name: ""
+  # Its pods are privileged, so they run beside the other drivers. A `tokenSecret` of yours must be there too.
+  namespace: kube-system
+  # For dynamic volumes: the image of Kubernetes' csi-provisioner, such as sig-storage/csi-provisioner:v6.3.0 in its registry.
+  provisionerImage: ""
+  # A Secret in that namespace with a token of a user who may only impersonate. Nodes then cannot add buckets.
+  nodeTokenSecret: ""
+  kubeletDir: /var/lib/kubelet
+  # How long a node keeps the cached memory for the next worker.
+  keepMemory: 10m
+  # How long a program on a volume waits for masters and workers.
+  timeout: 10m
+  # Further options of `citius csi`, such as --spool-size=20GiB.
+  args: []
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+  # They must cover the nodes of workers.
+  nodeSelector: {}
+  tolerations: [{ operator: Exists }]
+
+# All traffic between pods is encrypted, by default with certificates of the cluster's own authority.
+tls:
+  # A Secret of the type kubernetes.io/tls for the web UI, the HTTP API and S3. A renewed one needs no restart.
+  secret: ""
+
+# A PodMonitor and the alerts for the Prometheus Operator, and the dashboard for Grafana's sidecar.
+monitoring:
+  # Turns them on: a Secret with the keys `token` (of a user with the role monitor) and `ca.crt`.
+  secret: ""
+  # Those by which your Prometheus selects its objects.
+  labels: {}

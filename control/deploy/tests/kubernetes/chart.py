@@ -1,10 +1,11 @@
 """Renders the Helm chart."""
 
 import yaml
+from cluster import IMAGE
 from commands import DEPLOY, run
 
 CHART = DEPLOY / "kubernetes/chart"
-REQUIRED = {"image": "localhost/citius:test", "root": "/shared"}
+REQUIRED = {"image": IMAGE, "root": "/shared"}
 
 
 def render(values):

@@ -7,32 +7,21 @@ from contextlib import ExitStack
 
 import pytest
 from chart import REQUIRED, pod_of, render
-from commands import CITIUS, DEPLOY, Client, background, run, wait_until
-
-PODMAN = ["podman", "--runtime=crun", "--cgroup-manager=cgroupfs", "--events-backend=none", "--storage-driver=overlay"]
-PODMAN += ["--network-config-dir=/run/networks"]
+from cluster import PODMAN, built_image
+from commands import Client, background, run, wait_until
 
 
 @pytest.fixture(scope="module", autouse=True)
 def image(tmp_path_factory):
-    # Podman keeps its state there.
-    run("mount", "-t", "tmpfs", "tmpfs", "/var/lib")
-    context = tmp_path_factory.mktemp("image")
-    base = context.parent / "base.tar"
-    run("tar", "--create", "--file", base, "--exclude=python3*", "--directory", os.environ["DEBIAN_ROOT"], ".")
-    run(*PODMAN, "import", base, "localhost/base")
-    shutil.copy(CITIUS, context / "citius")
-    options = ["--isolation=chroot", "--layers=false", "--ulimit=nofile=1024", "--ulimit=nproc=1024", "--build-arg=BASE=localhost/base"]
-    run(*PODMAN, "build", *options, "--tag", REQUIRED["image"], "--file", DEPLOY / "kubernetes/Dockerfile", context)
-    yield
-    run("umount", "--lazy", "/var/lib")
+    with built_image(tmp_path_factory.mktemp("image")):
+        yield
 
 
 class Release:
     def __init__(self, worker, master_hosts, shared, folder):
         volumes = [{"name": "shared", "hostPath": {"path": str(shared)}}]
         mounts = [{"name": "shared", "mountPath": "/shared"}]
-        self.objects = render({"volumes": volumes, "volumeMounts": mounts, "worker": worker})
+        self.objects = render({"volumes": volumes, "volumeMounts": mounts, "worker": worker, "csi": {"enabled": False}})
         self.master_hosts, self.folder = master_hosts, folder
         token = base64.b64decode(self.objects["Secret", "citius-token"]["data"]["token"]).decode()
         service = self.objects["StatefulSet", "citius-master"]["spec"]["serviceName"]

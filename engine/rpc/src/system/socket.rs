@@ -20,6 +20,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -87,10 +88,16 @@ async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
     }
     // The socket may lie in a folder that all users can write.
     let peer = sockopt::socket_peercred(&this.source.socket)?.uid;
-    if peer != rustix::process::geteuid() && !peer.is_root() {
+    if peer != rustix::process::geteuid() && !peer.is_root() && !is_reserved_for(peer, Path::new(path)) {
         return Err(Errno::PERM.into());
     }
     Ok(this)
+}
+
+/// Whether root has given the folder of a socket to this user: nobody else can change it, or one above it.
+fn is_reserved_for(user: rustix::process::Uid, socket: &Path) -> bool {
+    let is_closed = |it: rustix::fs::Stat| [0, user.as_raw()].contains(&it.st_uid) && it.st_mode & 0o022 == 0;
+    socket.ancestors().skip(1).all(|folder| rustix::fs::lstat(folder).is_ok_and(is_closed))
 }
 
 impl SystemSocket {

@@ -149,7 +149,8 @@ impl Vfs {
 
     /// The master allows an empty change of attributes to the owner and to those who may write, and names them in its audit log.
     pub(super) async fn authorize_write(&self, path: &str) -> Result<()> {
-        if !self.config.acts_for_callers || self.restricted_user().await?.is_none() {
+        let is_checked = self.config.kernel_checks_modes && !self.config.acts_for_callers;
+        if is_checked || self.restricted_user().await?.is_none() {
             return Ok(());
         }
         match Box::pin(self.client().set_attributes(path, Attributes::default())).await {

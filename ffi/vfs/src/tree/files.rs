@@ -21,6 +21,7 @@ use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
 
 /// A shorter file is copied faster through the cache than by its under-store.
 const STORE_COPY_BYTES_MIN: u64 = 1 << 20;
+const WRITE_RIGHTS: u32 = 0o222;
 /// The bits of an epoch or a call that a handle has room for.
 const NUMBER_MASK: u64 = (1 << 30) - 1;
 
@@ -130,6 +131,12 @@ impl Vfs {
         }
         if let Some(path) = path.filter(|_| flags.can_write || flags.truncates) {
             self.check_writable(&path).await?;
+            if !self.config.kernel_checks_modes {
+                if file.record()?.metadata.mode & WRITE_RIGHTS == 0 {
+                    return Err(Errno::ACCESS.into());
+                }
+                Box::pin(self.authorize_write(&path)).await?;
+            }
         }
         file.choose_backing(flags).await?;
         file.add_handle(flags, call).await
@@ -251,9 +258,18 @@ impl Vfs {
 
     /// Publishes the new, empty files that are left after an unmount. The kernel drops the releases that it has not sent yet.
     pub async fn finish(&self) -> Result<()> {
-        let is_left = |it: &&Record| it.is_private && it.version.is_none() && it.metadata.length == 0;
+        self.publish_where(|it| it.version.is_none() && it.metadata.length == 0).await
+    }
+
+    /// Publishes all drafts, as `fsync` would.
+    pub async fn sync_all(&self) -> Result<()> {
+        self.publish_where(|_| true).await
+    }
+
+    async fn publish_where(&self, is_chosen: fn(&Record) -> bool) -> Result<()> {
+        let is_left = |it: &&Record| it.is_private && is_chosen(it);
         let left: Vec<_> = self.nodes.lock().open().map(|node| &node.record).filter(is_left).map(|it| it.id).collect();
-        let publish = async |id| self.edit(id).await?.publish().await;
+        let publish = |id| async move { self.edit(id).await?.publish().await };
         futures::future::join_all(left.into_iter().map(publish)).await.into_iter().collect()
     }
 

@@ -75,6 +75,8 @@ pub struct Config {
     pub acts_for_callers: bool,
     /// How long such a mount caches metadata for each user.
     pub attribute_timeout: Duration,
+    /// Whether the kernel checks modes before a call. Otherwise only the master does.
+    pub kernel_checks_modes: bool,
 }
 
 /// A node with its metadata.

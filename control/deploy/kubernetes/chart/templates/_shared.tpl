@@ -1,7 +1,11 @@
-{{/* What master and workers share. Except for the first two, each takes a list: the chart's context, and the role. */}}
+{{/* What master and workers share. Except for the first three, each takes a list: the chart's context, and the role. */}}
 
 {{- define "citius.tokenSecret" -}}
 {{ .Values.tokenSecret | default (printf "%s-token" .Release.Name) }}
+{{- end }}
+
+{{- define "citius.driver" -}}
+{{ .Values.csi.name | default .Release.Name }}
 {{- end }}
 
 {{- define "citius.masters" -}}
@@ -47,7 +51,7 @@ serviceAccountName: {{ quote . }}
 imagePullSecrets: {{ toJson $values.imagePullSecrets }}
 nodeSelector: {{ toJson $role.nodeSelector }}
 tolerations: {{ toJson $role.tolerations }}
-# Citius takes each pod for a host. Two votes, or the two copies of an async-through file, must not share a node.
+# Two votes, or the two copies of an async-through file, must not share a node.
 affinity:
   podAntiAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -68,6 +72,12 @@ volumes:
       secretName: {{ include "citius.tokenSecret" (first .) }}
   - name: tmp
     emptyDir: {}
+  {{- with $values.tls.secret }}
+  - { name: tls, secret: { secretName: {{ quote . }} } }
+  {{- end }}
+  {{- if and $values.csi.enabled (eq (last .) "worker") }}
+  - { name: sockets, csi: { driver: {{ include "citius.driver" (first .) | quote }} } }
+  {{- end }}
   {{- range $values.volumes }}
   - {{ toJson . }}
   {{- end }}
@@ -82,6 +92,15 @@ env:
   - name: POD_NAME
     valueFrom:
       fieldRef: { fieldPath: metadata.name }
+  {{- if $values.tls.secret }}
+  - { name: CITIUS_TLS_CERT, value: /etc/citius-tls/tls.crt }
+  - { name: CITIUS_TLS_KEY, value: /etc/citius-tls/tls.key }
+  {{- end }}
+  {{- if and $values.csi.enabled (eq (last .) "worker") }}
+  - { name: CITIUS_HOST_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+  - { name: CITIUS_KEEPER, value: /run/citius/worker }
+  - { name: XDG_RUNTIME_DIR, value: /run/citius/worker }
+  {{- end }}
 envFrom: {{ toJson $values.envFrom }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
@@ -93,7 +112,54 @@ volumeMounts:
   - { name: state, mountPath: /var/lib/citius }
   - { name: token, mountPath: /etc/citius, readOnly: true }
   - { name: tmp, mountPath: /tmp }
+  {{- if $values.tls.secret }}
+  - { name: tls, mountPath: /etc/citius-tls, readOnly: true }
+  {{- end }}
+  {{- if and $values.csi.enabled (eq (last .) "worker") }}
+  - { name: sockets, mountPath: /run/citius/worker }
+  {{- end }}
   {{- range $values.volumeMounts }}
   - {{ toJson . }}
   {{- end }}
+{{- end }}
+
+{{/* The pods of the CSI driver. */}}
+
+{{- define "citius.csiMetadata" -}}
+name: {{ include "citius.driver" (first .) }}-{{ last . }}
+namespace: {{ (first .).Values.csi.namespace | quote }}
+labels: {{- include "citius.labels" . | nindent 2 }}
+{{- end }}
+
+{{- define "citius.csiTemplate" -}}
+{{- $values := (first .).Values -}}
+{{- $labels := printf "%s\napp.kubernetes.io/part-of: %q" (include "citius.labels" .) (include "citius.driver" (first .)) -}}
+selector:
+  matchLabels: {{- $labels | nindent 4 }}
+template:
+  metadata:
+    labels: {{- $labels | nindent 6 }}
+  spec:
+    enableServiceLinks: false
+    imagePullSecrets: {{ toJson $values.imagePullSecrets }}
+    nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") $values.csi.nodeSelector | toJson }}
+    {{- if ne (last .) "csi-controller" }}
+    automountServiceAccountToken: false
+    priorityClassName: system-node-critical
+    tolerations: {{ toJson $values.csi.tolerations }}
+    {{- end }}
+{{- end }}
+
+{{- define "citius.csiToken" -}}
+{{ .Values.tokenSecret | default (printf "%s-csi-token" (include "citius.driver" .)) }}
+{{- end }}
+
+{{- define "citius.unprivileged" -}}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  runAsUser: 7700
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+  seccompProfile: { type: RuntimeDefault }
 {{- end }}

@@ -1,5 +1,6 @@
 {{- if not .Values.tokenSecret }}
 {{- $name := include "citius.tokenSecret" . }}
+{{- $token := lookup "v1" "Secret" .Release.Namespace $name | dig "data" "token" (randBytes 32 | sha256sum | b64enc) }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -9,5 +10,13 @@ metadata:
     # It outlives the release, as the volumes do.
     helm.sh/resource-policy: keep
 data:
-  token: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "token" (randBytes 32 | sha256sum | b64enc) }}
+  token: {{ $token }}
+{{- if .Values.csi.enabled }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "citius.csiMetadata" (list . "csi-token") | nindent 2 }}
+data:
+  token: {{ $token }}
+{{- end }}
 {{- end }}

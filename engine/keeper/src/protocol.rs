@@ -1,14 +1,13 @@
-//! Messages between a worker and a keeper, over Unix sockets of type `SOCK_SEQPACKET`.
+//! Messages between an owner and a keeper, over Unix sockets of type `SOCK_SEQPACKET`.
 //!
 //! ```text
 //!  0          4        8          16
-//!  | FORMAT   | kind   | number   |     little endian; `Hold` has a descriptor attached
+//!  | format   | kind   | number   |     little endian; `Hold` has a descriptor attached
 //! ```
 //!
-//! A keeper answers each request of its own worker with `Done`. To the next worker it sends a `Hold` for each memfd, and
-//! closes the connection.
+//! A keeper answers each request of its owner with `Done`. To the next owner it first sends a `Hold` for each descriptor. A child then
+//! closes the connection, and a standalone keeper sends `Done`. That one outlives upgrades, so these bytes must never change.
 
-use super::FORMAT;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::retry_on_intr;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
@@ -21,47 +20,53 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Name of the keeper's socket in the home.
-pub(super) const SOCKET_NAME: &str = "keeper.sock";
+pub(crate) const SOCKET_NAME: &str = "keeper.sock";
 /// A peer that is silent for this long is given up.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const MESSAGE_BYTES: usize = 16;
 
-/// Names a memfd for as long as it is kept, also from one worker to the next.
+/// Names a descriptor for as long as it is kept, also from one owner to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MemfdId(pub(super) u64);
+pub struct DescriptorId(pub u64);
 
-impl MemfdId {
-    pub(super) const CATALOG: Self = Self(0);
+impl DescriptorId {
+    /// Describes the others, and is not worth keeping without them.
+    pub const CATALOG: Self = Self(0);
 }
 
-pub(super) enum Message {
-    Hold(MemfdId, OwnedFd),
-    Release(MemfdId),
-    /// Asks for the allocated bytes of the blocks that are held.
+/// The version of what an owner keeps. It gets back only descriptors of its own format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Format(pub u32);
+
+pub(crate) enum Message {
+    Hold(DescriptorId, Format, Arc<OwnedFd>),
+    Release(DescriptorId),
+    /// Asks for the allocated bytes of the files that are held.
     Measure,
     /// With the result of `Measure`, otherwise 0.
     Done(u64),
 }
 
 /// One end of a connection.
-pub(super) struct Channel(pub(super) OwnedFd);
+pub(crate) struct Channel(pub(crate) OwnedFd);
 
 impl Channel {
-    pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn new(socket: OwnedFd) -> io::Result<Self> {
         set_socket_timeout(&socket, Timeout::Recv, Some(PEER_TIMEOUT))?;
         set_socket_timeout(&socket, Timeout::Send, Some(PEER_TIMEOUT))?;
         Ok(Self(socket))
     }
 
-    pub(super) fn pair() -> io::Result<(Self, Self)> {
+    pub(crate) fn pair() -> io::Result<(Self, Self)> {
         let (one, other) = net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         Ok((Self::new(one)?, Self::new(other)?))
     }
 
-    pub(super) fn connect(home: &Path) -> io::Result<Self> {
+    pub(crate) fn connect(home: &Path) -> io::Result<Self> {
         let channel = Self::new(new_socket()?)?;
         with_address(home, |address| net::connect(&channel.0, address))?;
         Ok(channel)
@@ -72,7 +77,7 @@ impl Channel {
     /// # Errors
     /// If it belongs to another user.
     #[allow(unsafe_code)]
-    pub(super) fn check_peer(&self) -> io::Result<Option<Pid>> {
+    pub(crate) fn check_peer(&self) -> io::Result<Option<Pid>> {
         // The type of rustix cannot hold the process id 0.
         let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
         let (socket, mut bytes) = (self.0.as_raw_fd(), size_of_val(&peer) as libc::socklen_t);
@@ -89,25 +94,25 @@ impl Channel {
         Ok(Pid::from_raw(peer.pid))
     }
 
-    pub(super) fn send(&self, message: &Message) -> io::Result<()> {
-        let (kind, number, memfd) = match message {
-            Message::Hold(id, memfd) => (1_u32, id.0, Some(memfd.as_fd())),
-            Message::Release(id) => (2, id.0, None),
-            Message::Measure => (3, 0, None),
-            Message::Done(bytes) => (4, *bytes, None),
+    pub(crate) fn send(&self, message: &Message) -> io::Result<()> {
+        let (format, kind, number, descriptor) = match message {
+            Message::Hold(id, format, descriptor) => (format.0, 1_u32, id.0, Some(descriptor.as_fd())),
+            Message::Release(id) => (0, 2, id.0, None),
+            Message::Measure => (0, 3, 0, None),
+            Message::Done(bytes) => (0, 4, *bytes, None),
         };
-        let bytes = (u128::from(FORMAT) | u128::from(kind) << 32 | u128::from(number) << 64).to_le_bytes();
+        let bytes = (u128::from(format) | u128::from(kind) << 32 | u128::from(number) << 64).to_le_bytes();
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
-        if memfd.is_some() {
-            control.push(SendAncillaryMessage::ScmRights(memfd.as_slice()));
+        if descriptor.is_some() {
+            control.push(SendAncillaryMessage::ScmRights(descriptor.as_slice()));
         }
         retry_on_intr(|| net::sendmsg(&self.0, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL))?;
         Ok(())
     }
 
     /// The next message; `None` when the peer has closed the connection.
-    pub(super) fn receive(&self) -> io::Result<Option<Message>> {
+    pub(crate) fn receive(&self) -> io::Result<Option<Message>> {
         let mut bytes = [0; MESSAGE_BYTES];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -120,25 +125,25 @@ impl Channel {
             Err(rustix::io::Errno::AGAIN) => return Err(io::Error::other("it does not answer")),
             Err(error) => return Err(error.into()),
         }
-        let memfd = control.drain().find_map(|attached| match attached {
+        let descriptor = control.drain().find_map(|attached| match attached {
             RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
             _ => None,
         });
         let bits = u128::from_le_bytes(bytes);
         let number = (bits >> 64) as u64;
-        Ok(Some(match (bits as u32, (bits >> 32) as u32, memfd) {
-            (FORMAT, 1, Some(memfd)) => Message::Hold(MemfdId(number), memfd),
-            (FORMAT, 1, None) => return Err(io::Error::other("too many files are open: raise `ulimit -n`")),
-            (FORMAT, 2, None) => Message::Release(MemfdId(number)),
-            (FORMAT, 3, None) => Message::Measure,
-            (FORMAT, 4, None) => Message::Done(number),
-            _ => return Err(io::Error::other("it belongs to a release with another memory format")),
+        Ok(Some(match ((bits >> 32) as u32, descriptor) {
+            (1, Some(descriptor)) => Message::Hold(DescriptorId(number), Format(bits as u32), descriptor.into()),
+            (1, None) => return Err(io::Error::other("too many files are open: raise `ulimit -n`")),
+            (2, None) => Message::Release(DescriptorId(number)),
+            (3, None) => Message::Measure,
+            (4, None) => Message::Done(number),
+            _ => return Err(io::Error::other("it has sent an unknown message")),
         }))
     }
 }
 
 /// Creates the keeper's socket in a home.
-pub(super) fn listen(home: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn listen(home: &Path) -> io::Result<OwnedFd> {
     let socket = new_socket()?;
     with_address(home, |address| net::bind(&socket, address))?;
     net::listen(&socket, 1)?;
@@ -160,13 +165,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_message_is_read_and_another_format_is_refused() {
+    fn golden_message_is_read_and_an_unknown_one_is_refused() {
         let (one, other) = Channel::pair().unwrap();
         let mut golden = [3, 0, 0, 0, 2, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0];
         rustix::io::write(&one.0, &golden).unwrap();
-        assert!(matches!(other.receive(), Ok(Some(Message::Release(MemfdId(263))))));
-        golden[0] += 1;
+        assert!(matches!(other.receive(), Ok(Some(Message::Release(DescriptorId(263))))));
+        golden[4] = 5;
         rustix::io::write(&one.0, &golden).unwrap();
-        assert!(other.receive().is_err_and(|error| error.to_string().contains("another memory format")));
+        assert!(other.receive().is_err_and(|error| error.to_string().contains("unknown message")));
     }
 }

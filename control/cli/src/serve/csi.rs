@@ -1,0 +1,52 @@
+//! `citius csi`.
+
+use super::fuse::{client_config, run_on, server_threads};
+use crate::args::{CsiArgs, GlobalArgs};
+use crate::error::CliError;
+use crate::output::eprint_line;
+use crate::signals::StopSignals;
+use citius_client::Config;
+use citius_csi::{Cluster, Driver, NodeConfig};
+
+pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
+    if global.act_for.is_some() {
+        return Err(CliError::usage("the driver acts for each pod, so it cannot be used with --act-for"));
+    }
+    // The kubelet sends the escaped path as the authority of its requests, and hyper accepts escapes only before an @.
+    if args.socket.parent().is_some_and(|dir| dir.ends_with("plugins_registry"))
+        && !args.socket.to_string_lossy().ends_with("@localhost")
+    {
+        return Err(CliError::usage(
+            "the kubelet could not register the driver: add @localhost to the name of --socket",
+        ));
+    }
+    super::raise_open_files_limit()?;
+    let config = client_config(global, Config { host_name: args.node.clone(), ..Config::default() });
+    let cluster = Cluster::new(crate::endpoint(global)?, config);
+    let worker = args.worker_account.clone().zip(args.worker_dir.clone());
+    let node = args.node.clone().map(|name| NodeConfig {
+        name,
+        state_dir: args.state_dir.clone(),
+        spool: args.spool.space(),
+        worker,
+    });
+    if node.is_some() {
+        args.spool.check().map_err(CliError::failure)?;
+    }
+    run_on(server_threads(), async {
+        let mut stop = StopSignals::listen()?;
+        let driver = Driver::start(args.name.clone(), &args.socket, cluster, node).await;
+        let driver = driver.map_err(|error| CliError::failure(format!("cannot start the driver: {error}")))?;
+        if !global.quiet {
+            eprint_line!("citius csi is ready: {} at {}", args.name, args.socket.display());
+        }
+        tokio::select! {
+            () = driver.run() => {}
+            () = stop.next() => {}
+        }
+        tokio::select! {
+            () = driver.stop(args.stop_timeout) => Ok(()),
+            () = stop.next_interrupt() => Err(CliError::interrupted()),
+        }
+    })
+}

@@ -1,0 +1,73 @@
+//! The driver's clients. Their errors become events of pods and claims, so they say what to do.
+
+use citius_client::{AsyncClient, Config, Endpoint, Error};
+use core::time::Duration;
+use tokio::sync::OnceCell;
+use tonic::{Code, Status};
+
+/// The kubelet gives a call two minutes, and would then report no reason.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The cache of each mount's client: about 16 MB.
+const CACHED_NAMES_MAX: usize = 32 << 10;
+
+/// The cluster that has the volumes.
+pub struct Cluster {
+    endpoint: Endpoint,
+    config: Config,
+    client: OnceCell<AsyncClient>,
+}
+
+impl Cluster {
+    /// `config` is that of the mounts. It connects when it is first needed.
+    pub fn new(endpoint: Endpoint, config: Config) -> Self {
+        Self { endpoint, config: Config { interface: "csi", ..config }, client: OnceCell::new() }
+    }
+
+    /// The client with the driver's own rights.
+    pub(crate) async fn client(&self) -> Result<&AsyncClient, Status> {
+        let config =
+            Config { timeout: CALL_TIMEOUT, cached_names_max: 0, cached_listings: false, ..self.config.clone() };
+        let connected = self.client.get_or_try_init(|| Box::pin(AsyncClient::connect(self.endpoint.clone(), config)));
+        connected.await.map_err(|error| Status::unavailable(format!("the driver cannot connect: {error}")))
+    }
+
+    /// A new client with the rights of a user. `PermissionDenied` says that the user is refused, and not the driver.
+    pub(crate) async fn connect_as(&self, user: &str) -> Result<AsyncClient, Status> {
+        let own = self.client().await?;
+        let config =
+            Config { acts_for: Some(user.to_owned()), cached_names_max: CACHED_NAMES_MAX, ..self.config.clone() };
+        match Box::pin(AsyncClient::connect(own.endpoint(), config)).await {
+            Err(error) if error.status() == citius_client::Status::Unauthenticated => {
+                let driver = own.whoami().await.map_err(to_status)?;
+                if !driver.can_impersonate && driver.role != citius_client::UserRole::Administrator {
+                    let advice = "the driver needs the token of a user from `citius user add NAME --impersonate`";
+                    return Err(Status::failed_precondition(format!(
+                        "{} may not act for others; {advice}",
+                        driver.name
+                    )));
+                }
+                let groups = user.split_once('@').map(|(_, group)| format!(" --groups {group}")).unwrap_or_default();
+                let advice = format!("if there is no such user, run `citius user add {user}{groups}`");
+                Err(Status::permission_denied(format!("the driver cannot act for {user}; {advice}")))
+            }
+            client => client.map_err(to_status),
+        }
+    }
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
+pub(crate) fn to_status(error: Error) -> Status {
+    use citius_client::Status::*;
+    let code = match error.status() {
+        NotFound => Code::NotFound,
+        AlreadyExists => Code::AlreadyExists,
+        InvalidArgument => Code::InvalidArgument,
+        PermissionDenied => Code::PermissionDenied,
+        Unauthenticated => Code::Unauthenticated,
+        NoSpace => Code::ResourceExhausted,
+        NotADirectory | ReadOnly | FileBusy => Code::FailedPrecondition,
+        // Kubernetes then knows that the call may have taken effect.
+        _ => Code::Unavailable,
+    };
+    Status::new(code, error.to_string())
+}

@@ -1,0 +1,79 @@
+//! Dynamic volumes: a directory with a quota for each claim. Every call can be repeated, and the controller has no state.
+//!
+//! `DeleteVolume` gets only an id, so that says what the class has asked for: `keep:PATH` or `delete:PATH`. No pod can change it.
+
+use crate::cluster::{Cluster, to_status};
+use crate::messages::{Confirmed, CreateVolume, Created, DeleteVolume, Pairs, ValidateVolume, Validated, Volume};
+use crate::volume::{Options, Settings, invalid, parse_path, require};
+use tonic::Status;
+
+const PARENT_DEFAULT: &str = "/volumes";
+const KEEP: &str = "keep";
+const DELETE: &str = "delete";
+
+pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<Created, Status> {
+    require("name", &request.name)?;
+    require("capabilities", &request.capabilities)?;
+    request.capabilities.iter().try_for_each(|it| Options::words(it).map(drop))?;
+    if request.source.is_some() {
+        return Err(invalid("Citius has no snapshots or clones of volumes: remove dataSource, and use `citius cp -r`"));
+    }
+    let class = Settings(request.parameters);
+    class.allow(&["parent", "onDelete", "user", "group", "mode"])?;
+    let on_delete @ (KEEP | DELETE) = class.get("onDelete").unwrap_or(KEEP) else {
+        return Err(invalid("invalid onDelete: expected keep or delete"));
+    };
+    let path = parse_path(class.get("parent").unwrap_or(PARENT_DEFAULT))?.join(&request.name).map_err(invalid)?;
+    let (path, permissions, capacity) = (path.as_str(), class.permissions()?, request.capacity.unwrap_or_default());
+    let allowed = capacity.required_bytes..=if capacity.limit_bytes == 0 { i64::MAX } else { capacity.limit_bytes };
+    if capacity.required_bytes < 0 || allowed.is_empty() {
+        return Err(Status::out_of_range("the capacity is negative, or above its limit"));
+    }
+
+    let client = cluster.client().await?;
+    let rule = client.cache_rules().await.map_err(to_status)?.into_iter().find(|rule| rule.path == path);
+    // The quota comes last, so a volume with one is complete.
+    let capacity_bytes = match rule.and_then(|rule| rule.quota_bytes).map(u64::cast_signed) {
+        Some(bytes) if allowed.contains(&bytes) => bytes,
+        Some(bytes) => return Err(Status::already_exists(format!("{path} exists with a quota of {bytes} bytes"))),
+        None => {
+            client.mkdir(path, true).await.map_err(to_status)?;
+            client.set_attributes(path, permissions).await.map_err(to_status)?;
+            let bytes = if capacity.required_bytes == 0 { capacity.limit_bytes } else { capacity.required_bytes };
+            if bytes > 0 {
+                client.set_quota(path, Some(bytes.cast_unsigned())).await.map_err(to_status)?;
+            }
+            bytes
+        }
+    };
+    let mut attributes = Pairs::from([("path".to_owned(), path.to_owned())]);
+    attributes.extend(class.get("user").map(|user| ("user".to_owned(), user.to_owned())));
+    Ok(Created { volume: Some(Volume { capacity_bytes, id: format!("{on_delete}:{path}"), attributes }) })
+}
+
+pub(crate) async fn delete(cluster: &Cluster, request: DeleteVolume) -> Result<(), Status> {
+    require("volume id", &request.id)?;
+    let result = match request.id.split_once(':') {
+        Some((DELETE, path)) => cluster.client().await?.delete(path, true).await,
+        Some((KEEP, path)) => cluster.client().await?.set_quota(path, None).await,
+        // A static volume.
+        _ => Ok(()),
+    };
+    match result {
+        Err(error) if error.status() != citius_client::Status::NotFound => Err(to_status(error)),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Result<Validated, Status> {
+    let ValidateVolume { id, attributes, capabilities } = request;
+    require("volume id", &id)?;
+    require("capabilities", &capabilities)?;
+    let path = attributes.get("path").map(String::as_str).or(id.split_once(':').map(|(_, path)| path));
+    let path = path.ok_or_else(|| Status::not_found(format!("there is no volume {id}")))?;
+    cluster.client().await?.stat(path).await.map_err(to_status)?;
+    Ok(match capabilities.iter().find_map(|it| Options::words(it).err()) {
+        Some(refusal) => Validated { confirmed: None, message: refusal.message().to_owned() },
+        None => Validated { confirmed: Some(Confirmed { capabilities }), message: String::new() },
+    })
+}

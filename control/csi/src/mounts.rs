@@ -1,0 +1,260 @@
+//! The FUSE mounts of a node. Each has a number, a record in the file `NUMBER.json`, and two descriptors in the keeper.
+//!
+//! The record is written before the mount, and removed after the unmount. The next driver then finds one of these:
+//!
+//! | record | mounted | kept | it does |
+//! |---|---|---|---|
+//! | yes | yes | yes | goes on; programs have only waited |
+//! | yes | yes | no | mounts anew, for the containers that start from now on |
+//! | otherwise | | | forgets what is left |
+//!
+//! Budget of a mount: a thread, a client with its connections, and four descriptors.
+
+use crate::cluster::Cluster;
+use crate::volume::{Options, parse_path};
+use citius_client::AsyncClient;
+use citius_fuse::{Callers, MountOptions, Server, ServerConfig, Session, SpoolSpace, is_mounted, unmount};
+use citius_keeper::{DescriptorId, Format, Link};
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::{fs, io};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+pub(crate) const MOUNTS_MAX: usize = 1024;
+/// The version of the records, and of the numbering of descriptors.
+const FORMAT: Format = Format(1);
+/// Mounts that connect at the same time after a restart. Each takes one of the master's slots for handshakes.
+const CONNECTS_MAX: usize = 4;
+const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a driver that is to end looks whether it can.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// How long mounts that have stopped wait for those whose programs write one file after the other.
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an unmount waits for the last files of its server, which goes on if a process still uses the mount.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One volume of one pod. It has no secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) target: PathBuf,
+    pub(crate) path: String,
+    pub(crate) user: String,
+    pub(crate) options: Vec<String>,
+}
+
+struct Mount {
+    number: u64,
+    record: Record,
+    task: JoinHandle<()>,
+}
+
+pub(crate) struct Mounts {
+    dir: PathBuf,
+    _lock: fs::File,
+    cluster: Arc<Cluster>,
+    spool: SpoolSpace,
+    keeper: Link,
+    number_next: AtomicU64,
+    connects: Semaphore,
+    by_target: Mutex<HashMap<PathBuf, Mount>>,
+    /// `None` once they retire.
+    servers: Mutex<Option<Vec<Weak<Server>>>>,
+}
+
+impl Mounts {
+    /// Goes on with the mounts of the previous driver. Blocks.
+    pub(crate) fn take_over(dir: &Path, cluster: Arc<Cluster>, spool: SpoolSpace) -> io::Result<Arc<Self>> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let lock = fs::File::open(dir)?;
+        lock.try_lock().map_err(|_| io::Error::other("another driver uses this folder"))?;
+        let (keeper, mut kept) =
+            Link::connect(dir, FORMAT).map_err(|error| io::Error::other(format!("the keeper has failed: {error}")))?;
+        let numbers =
+            dir.read_dir()?.filter_map(|it| it.ok()?.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
+        let numbers: Vec<u64> = numbers.collect();
+        let mounts = Arc::new(Self {
+            dir: dir.to_owned(),
+            _lock: lock,
+            cluster,
+            spool,
+            keeper,
+            number_next: AtomicU64::new(numbers.iter().max().unwrap_or(&0) + 1),
+            connects: Semaphore::new(CONNECTS_MAX),
+            by_target: Mutex::default(),
+            servers: Mutex::new(Some(Vec::new())),
+        });
+        for number in numbers {
+            let record = serde_json::from_slice::<Record>(&fs::read(mounts.file(number))?);
+            let Some(record) = record.ok().filter(|record| is_mounted(&record.target)) else {
+                fs::remove_file(mounts.file(number))?;
+                continue;
+            };
+            let [device, nodes] = descriptor_ids(number).map(|id| kept.remove(&id));
+            mounts.spawn(number, record, device.zip(nodes).map(|(device, nodes)| Session { device, nodes }), None);
+        }
+        kept.into_keys().for_each(|id| drop(mounts.keeper.release(id)));
+        Ok(mounts)
+    }
+
+    /// The record of a mount that works.
+    pub(crate) fn served_at(&self, target: &Path) -> Option<Record> {
+        let record = self.by_target.lock().get(target).filter(|it| !it.task.is_finished())?.record.clone();
+        is_mounted(target).then_some(record)
+    }
+
+    pub(crate) async fn add(self: &Arc<Self>, record: Record, client: AsyncClient) -> Result<(), Status> {
+        if self.by_target.lock().len() >= MOUNTS_MAX {
+            return Err(Status::resource_exhausted(format!("this node has {MOUNTS_MAX} volumes already")));
+        }
+        let number = self.number_next.fetch_add(1, Ordering::Relaxed);
+        fs::create_dir_all(&record.target)?;
+        fs::write(self.file(number), serde_json::to_vec(&record).map_err(io::Error::other)?)?;
+        let session = self.mount(number, &record).await.inspect_err(|_| drop(fs::remove_file(self.file(number))))?;
+        self.spawn(number, record, Some(session), Some(client));
+        Ok(())
+    }
+
+    /// Unmounts a target, if it has a mount.
+    pub(crate) async fn remove(&self, target: &Path) -> io::Result<()> {
+        if is_mounted(target) {
+            let target = target.to_owned();
+            tokio::task::spawn_blocking(move || unmount(&target)).await??;
+        }
+        let Some(mount) = self.by_target.lock().remove(target) else { return Ok(()) };
+        drop(timeout(FINISH_TIMEOUT, mount.task).await);
+        fs::remove_file(self.file(mount.number))
+    }
+
+    /// A mount that has stopped makes its programs wait for the next process. So all go on until none has a draft, or for `patience`.
+    pub(crate) async fn retire(&self, patience: Duration) {
+        let servers: Vec<_> = self.servers.lock().take().iter().flatten().filter_map(Weak::upgrade).collect();
+        let began = std::time::Instant::now();
+        while servers.iter().any(|server| server.has_drafts()) && began.elapsed() < patience {
+            sleep(IDLE_CHECK_INTERVAL).await;
+        }
+        let retire = |server: Arc<Server>| async move {
+            if timeout(RETIRE_TIMEOUT, server.retire()).await.is_err()
+                && let Err(error) = server.sync_and_retire().await
+            {
+                tracing::warn!("cannot sync an open file, whose writer gets EIO: {error}");
+            }
+        };
+        servers.into_iter().map(retire).collect::<JoinSet<_>>().join_all().await;
+    }
+
+    async fn mount(&self, number: u64, record: &Record) -> Result<Session, Status> {
+        let Options { is_read_only, is_noexec, uid, gid, .. } = Options::parse(&record.options)?;
+        let (source, callers) = (format!("citius://{}", record.path), Callers::Anybody { uid, gid });
+        let session = citius_fuse::mount(
+            &record.target,
+            &MountOptions { source, is_read_only, is_noexec, allows_others: true, callers },
+        );
+        let session = session
+            .map_err(|error| Status::internal(format!("cannot mount at {}: {error}", record.target.display())))?;
+        for (id, descriptor) in
+            descriptor_ids(number).into_iter().zip([session.device.try_clone()?, session.nodes.try_clone()?])
+        {
+            // A keeper that is away gets it later.
+            drop(self.keeper.hold(id, descriptor).await);
+        }
+        Ok(session)
+    }
+
+    fn spawn(self: &Arc<Self>, number: u64, record: Record, session: Option<Session>, client: Option<AsyncClient>) {
+        let (mounts, copy) = (Arc::clone(self), record.clone());
+        let task = tokio::spawn(async move {
+            if let Err(error) = mounts.serve(number, &copy, session, client).await {
+                tracing::error!("the volume at {} has failed: {}", copy.target.display(), error.message());
+            }
+            drop(descriptor_ids(number).map(|id| mounts.keeper.release(id)));
+        });
+        self.by_target.lock().insert(record.target.clone(), Mount { number, record, task });
+    }
+
+    async fn serve(
+        &self,
+        number: u64,
+        record: &Record,
+        session: Option<Session>,
+        client: Option<AsyncClient>,
+    ) -> Result<(), Status> {
+        let session = match session {
+            Some(session) => session,
+            None => self.mount_anew(number, record, &"the keeper has ended together with the driver").await?,
+        };
+        let client = match client {
+            Some(client) => client,
+            None => Box::pin(self.reconnect(&record.user)).await?,
+        };
+        let server = match Server::new(client.clone(), self.config(record)?, session).await {
+            Ok(server) => server,
+            Err(error) => {
+                Server::new(client, self.config(record)?, self.mount_anew(number, record, &error).await?).await?
+            }
+        };
+        if !self.enlist(&server) {
+            // The keeper must go on holding it.
+            return core::future::pending().await;
+        }
+        Ok(server.run().await?)
+    }
+
+    /// Returns false if it is left to the next driver.
+    fn enlist(&self, server: &Arc<Server>) -> bool {
+        let Some(servers) = &mut *self.servers.lock() else { return false };
+        servers.retain(|server| server.strong_count() > 0);
+        servers.push(Arc::downgrade(server));
+        true
+    }
+
+    async fn mount_anew(
+        &self,
+        number: u64,
+        record: &Record,
+        reason: &(dyn core::fmt::Display + Sync),
+    ) -> Result<Session, Status> {
+        tracing::error!("restart the containers that use {}: {reason}", record.target.display());
+        unmount(&record.target)?;
+        self.mount(number, record).await
+    }
+
+    /// Waits for a master, and for an operator to mend the driver's token. Only the removal of its user ends a mount.
+    async fn reconnect(&self, user: &str) -> Result<AsyncClient, Status> {
+        let (_turn, mut has_warned) = (self.connects.acquire().await, false);
+        loop {
+            match self.cluster.connect_as(user).await {
+                Err(error) if error.code() != Code::PermissionDenied => {
+                    if !core::mem::replace(&mut has_warned, true) {
+                        tracing::warn!("volumes wait: {}", error.message());
+                    }
+                    sleep(CONNECT_INTERVAL).await;
+                }
+                client => return client,
+            }
+        }
+    }
+
+    fn config(&self, record: &Record) -> Result<ServerConfig, Status> {
+        let Options { uid, gid, write_type, attribute_timeout, .. } = Options::parse(&record.options)?;
+        let (root, spool, callers) = (parse_path(&record.path)?, self.spool.clone(), Callers::Anybody { uid, gid });
+        Ok(ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough: true, callers })
+    }
+
+    fn file(&self, number: u64) -> PathBuf {
+        self.dir.join(format!("{number}.json"))
+    }
+}
+
+/// Those of the device and the nodes.
+fn descriptor_ids(number: u64) -> [DescriptorId; 2] {
+    [2 * number, 2 * number + 1].map(DescriptorId)
+}

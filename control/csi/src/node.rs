@@ -1,0 +1,171 @@
+//! Gives volumes to the pods of a node. All that can be wrong is checked before the mount, so that the pod gets an event instead of a
+//! folder that fails.
+
+use crate::cluster::{Cluster, to_status};
+use crate::messages::{NodeInfo, Pairs, PublishVolume, UnpublishVolume};
+use crate::mounts::{MOUNTS_MAX, Mounts, Record};
+use crate::volume::{OPTION_PREFIX, Options, Settings, invalid, parse_path, require};
+use citius_client::{AsyncClient, EntryKind, MountOptions};
+use citius_fuse::SpoolSpace;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+use tonic::Status;
+
+/// The settings of a driver that mounts volumes.
+pub struct NodeConfig {
+    /// The name of the node in Kubernetes.
+    pub name: String,
+    /// A folder that outlives the driver, with the list of its mounts and the socket of its keeper.
+    pub state_dir: PathBuf,
+    /// Room for the open files of all volumes.
+    pub spool: SpoolSpace,
+    /// The service account of the workers as a user, and the folder that their pods get as an inline volume. The sockets in it connect the
+    /// worker to its keeper and to the mounts. A `hostPath` would do the same, but the Pod Security level `restricted` forbids it.
+    pub worker: Option<(String, PathBuf)>,
+}
+
+pub(crate) struct Node {
+    config: NodeConfig,
+    cluster: Arc<Cluster>,
+    pub(crate) mounts: Arc<Mounts>,
+    /// The targets of the running calls.
+    busy: Mutex<HashSet<PathBuf>>,
+}
+
+/// The canonical path of a volume in a pod. No other call uses it while this lives.
+struct Target<'a>(PathBuf, &'a Node);
+
+impl Node {
+    pub(crate) fn start(config: NodeConfig, cluster: &Arc<Cluster>) -> io::Result<Self> {
+        citius_fuse::check_access()?;
+        let mounts = Mounts::take_over(&config.state_dir, Arc::clone(cluster), config.spool.clone());
+        let mounts = mounts.map_err(|error| io::Error::other(format!("{}: {error}", config.state_dir.display())))?;
+        Ok(Self { config, cluster: Arc::clone(cluster), mounts, busy: Mutex::default() })
+    }
+
+    pub(crate) fn info(&self) -> NodeInfo {
+        NodeInfo { name: self.config.name.clone(), volumes_max: MOUNTS_MAX as i64 }
+    }
+
+    pub(crate) async fn publish(&self, request: PublishVolume) -> Result<(), Status> {
+        require("volume id", &request.id)?;
+        let mut options = Options::words(&request.capability.ok_or_else(|| invalid("the request has no capability"))?)?;
+        options.extend(request.is_read_only.then(|| "ro".to_owned()));
+        let (target, volume) = (self.lock(&request.target)?, Settings(request.attributes));
+        // The author of a pod writes its attributes, and must not choose a user or an under-store.
+        if volume.of_kubernetes("ephemeral") == Some("true") {
+            return self.publish_to_worker(&target.0, &volume);
+        }
+        volume.allow(&["path", "user", "uri", OPTION_PREFIX, "group", "mode"])?;
+        let path = volume.get("path").ok_or_else(|| invalid("set volumeAttributes.path to a directory of Citius"))?;
+        let user = volume.get("user").map(str::to_owned).or_else(|| volume.service_account());
+        let user =
+            user.ok_or_else(|| invalid("the request names no service account: the CSIDriver needs podInfoOnMount"))?;
+        let record = Record { target: target.0.clone(), path: parse_path(path)?.into_string(), user, options };
+        match self.mounts.served_at(&target.0) {
+            Some(served) if served == record => return Ok(()),
+            Some(_) => return Err(Status::already_exists("the target has a volume with other settings")),
+            None => {}
+        }
+        let client = self.cluster.connect_as(&record.user).await?;
+        if let Some(uri) = volume.get("uri") {
+            self.mount_under_store(&record.path, uri, &volume, request.secrets).await?;
+        }
+        check_directory(&client, &record.path).await.map_err(|error| {
+            Status::new(error.code(), format!("{} cannot use {}: {}", record.user, record.path, error.message()))
+        })?;
+        self.mounts.remove(&target.0).await?;
+        self.mounts.add(record, client).await
+    }
+
+    pub(crate) async fn unpublish(&self, request: UnpublishVolume) -> Result<(), Status> {
+        require("volume id", &request.id)?;
+        let target = self.lock(&request.target)?;
+        self.mounts.remove(&target.0).await?;
+        let removed = match rustix::fs::rmdir(&target.0) {
+            // The folder of a worker.
+            Err(Errno::BUSY) => citius_fuse::unmount(&target.0).and_then(|()| fs::remove_dir(&target.0)),
+            Ok(()) | Err(Errno::NOENT) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+        Ok(removed?)
+    }
+
+    /// Does not touch the target itself, which may be a mount that waits for a master.
+    fn lock(&self, target: &str) -> Result<Target<'_>, Status> {
+        let target = Path::new(target);
+        let place = target.parent().zip(target.file_name()).filter(|_| target.is_absolute());
+        let (parent, name) = place.ok_or_else(|| invalid("the request has no absolute target path"))?;
+        let path = parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name);
+        if !self.busy.lock().insert(path.clone()) {
+            return Err(Status::aborted("an earlier call for this volume is still running"));
+        }
+        Ok(Target(path, self))
+    }
+
+    fn publish_to_worker(&self, target: &Path, volume: &Settings) -> Result<(), Status> {
+        let Some((_, dir)) =
+            self.config.worker.as_ref().filter(|(user, _)| Some(user) == volume.service_account().as_ref())
+        else {
+            return Err(Status::permission_denied("only workers get an inline volume: use a PersistentVolumeClaim"));
+        };
+        let identify = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino()));
+        let missing =
+            |error| Status::unavailable(format!("{}: {error}; the pod of the keeper creates it", dir.display()));
+        if Some(identify(dir).map_err(missing)?) != identify(target).ok() {
+            fs::create_dir_all(target)?;
+            nix::mount::mount(Some(dir), target, None::<&str>, nix::mount::MsFlags::MS_BIND, None::<&str>)
+                .map_err(io::Error::from)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a bucket to the namespace, unless it is there. It stays when its volume is deleted.
+    async fn mount_under_store(&self, path: &str, uri: &str, volume: &Settings, secrets: Pairs) -> Result<(), Status> {
+        let (client, permissions) = (self.cluster.client().await?, volume.permissions()?);
+        match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
+            Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => return Ok(()),
+            Some(mount) => {
+                return Err(Status::failed_precondition(format!(
+                    "{path} has {} already: choose another path",
+                    mount.uri
+                )));
+            }
+            None => {}
+        }
+        let mut options = secrets;
+        options.extend(
+            volume
+                .0
+                .iter()
+                .filter_map(|(key, value)| Some((key.strip_prefix(OPTION_PREFIX)?.to_owned(), value.clone()))),
+        );
+        let options = options.into_iter().map(|(key, value)| (key, value.into())).collect();
+        client.mount_add(path, uri, MountOptions { options, ..MountOptions::default() }).await.map_err(to_status)?;
+        if let Err(error) = client.set_attributes(path, permissions).await {
+            // It would be open to every user.
+            client.mount_remove(path).await.map_err(to_status)?;
+            return Err(to_status(error));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Target<'_> {
+    fn drop(&mut self) {
+        self.1.busy.lock().remove(&self.0);
+    }
+}
+
+/// Reading its extended attributes takes the same right as listing it, and no request to the under-store.
+async fn check_directory(client: &AsyncClient, path: &str) -> Result<(), Status> {
+    if client.stat(path).await.map_err(to_status)?.kind != EntryKind::Directory {
+        return Err(Status::failed_precondition("it is a file: name its directory, and the file in subPath"));
+    }
+    client.extended_attributes(path).await.map(drop).map_err(to_status)
+}

@@ -1,0 +1,135 @@
+//! The keeper process. It holds descriptors, and never looks at their content.
+
+use crate::protocol::{self, Channel, DescriptorId, Format, Message, SOCKET_NAME};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often the keeper looks at the clock, and checks that its socket is still in the home.
+const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
+/// Unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
+
+/// Runs a keeper for the owner at the other end of standard input. Returns when the next owner has taken over, when
+/// none has come within `timeout` after the end of the first, or when the keeper's socket is removed from `home`.
+///
+/// # Errors
+/// If standard input is not an owner, or the socket cannot be created.
+pub fn run_child(home: &Path, timeout: Duration) -> io::Result<()> {
+    let owner = Channel::new(io::stdin().as_fd().try_clone_to_owned()?)?;
+    let (listener, mut held) = (Listener::bind(home)?, Held::default());
+    held.serve(&owner, &listener)?;
+    if held.bytes() == 0 || !listener.wait_for(&listener.socket, Some(Instant::now() + timeout))? {
+        return Ok(());
+    }
+    let next = listener.accept()?;
+    drop(listener);
+    held.send_to(&next)
+}
+
+/// Runs a keeper for one owner after the other. It closes all descriptors when it has had no owner for `timeout`, and returns when its
+/// socket is removed from `home`, as the next keeper does.
+///
+/// # Errors
+/// If the socket cannot be created.
+pub fn run_standalone(home: &Path, timeout: Duration) -> io::Result<()> {
+    // If it stays, the next line says so.
+    drop(fs::remove_file(home.join(SOCKET_NAME)));
+    let (listener, mut held) = (Listener::bind(home)?, Held::default());
+    while listener.is_in_home() {
+        if !listener.wait_for(&listener.socket, Some(Instant::now() + timeout))? {
+            held.0.clear();
+            continue;
+        }
+        let served = listener.accept().and_then(|owner| {
+            held.send_to(&owner)?;
+            owner.send(&Message::Done(0))?;
+            held.serve(&owner, &listener)
+        });
+        if let Err(error) = served {
+            tracing::warn!("the keeper has lost its owner: {error}");
+        }
+    }
+    Ok(())
+}
+
+#[derive(Default)]
+struct Held(BTreeMap<DescriptorId, (Format, Arc<OwnedFd>)>);
+
+impl Held {
+    /// Answers an owner until it ends.
+    fn serve(&mut self, owner: &Channel, listener: &Listener) -> io::Result<()> {
+        while listener.wait_for(&owner.0, None)? {
+            let mut result = 0;
+            match owner.receive()? {
+                Some(Message::Hold(id, format, descriptor)) => drop(self.0.insert(id, (format, descriptor))),
+                Some(Message::Release(id)) => drop(self.0.remove(&id)),
+                Some(Message::Measure) => result = self.bytes(),
+                Some(Message::Done(_)) | None => break,
+            }
+            // If the owner has died, its remaining messages are still read.
+            let _ = owner.send(&Message::Done(result));
+        }
+        Ok(())
+    }
+
+    fn send_to(&self, next: &Channel) -> io::Result<()> {
+        next.check_peer()?;
+        self.0
+            .iter()
+            .try_for_each(|(id, (format, descriptor))| next.send(&Message::Hold(*id, *format, Arc::clone(descriptor))))
+    }
+
+    fn bytes(&self) -> u64 {
+        let files = self.0.iter().filter(|(id, _)| **id != DescriptorId::CATALOG);
+        files.flat_map(|(_, (_, file))| rustix::fs::fstat(file)).map(|it| it.st_blocks as u64 * STAT_BLOCK_BYTES).sum()
+    }
+}
+
+/// The socket at which the next owner finds the keeper.
+struct Listener {
+    socket: OwnedFd,
+    path: PathBuf,
+    inode: u64,
+}
+
+impl Listener {
+    fn bind(home: &Path) -> io::Result<Self> {
+        let (socket, path) = (protocol::listen(home)?, home.join(SOCKET_NAME));
+        Ok(Self { socket, inode: fs::metadata(&path)?.ino(), path })
+    }
+
+    fn accept(&self) -> io::Result<Channel> {
+        Channel::new(rustix::net::accept(&self.socket)?)
+    }
+
+    fn is_in_home(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|metadata| metadata.ino() == self.inode)
+    }
+
+    /// Waits until `socket` is readable. Returns false at the deadline, or when no owner can find this keeper any more.
+    fn wait_for(&self, socket: &OwnedFd, deadline: Option<Instant>) -> io::Result<bool> {
+        let wait = || poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&CHECK_INTERVAL));
+        while rustix::io::retry_on_intr(wait)? == 0 {
+            if !self.is_in_home() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if self.is_in_home() {
+            // A socket that stays is removed by the next owner.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}

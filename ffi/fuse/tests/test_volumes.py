@@ -1,0 +1,193 @@
+"""The mounts of the CSI driver, asked for through its socket. `ci/test kubelet` has a real kubelet."""
+
+import contextlib
+import errno
+import multiprocessing
+import os
+import random
+import signal
+import subprocess
+from pathlib import Path
+
+import csi
+import pytest
+import servers
+from conftest import on_a_folder, raises, shell, stopped, wait_until
+
+POD = "setpriv --reuid=4321 --regid=4321 --clear-groups"
+
+
+@pytest.fixture(scope="session")
+def accounts(cluster):
+    for name in "train@ml.svc", "serve@ml.svc", "train@other.svc":
+        cluster.run("user", "add", name, "--groups", name.split("@")[1])
+
+
+@pytest.fixture
+def keeper(cluster, public):
+    with csi.keeper(cluster.program, public / "state") as keeper:
+        yield keeper
+
+
+@pytest.fixture
+def driver(cluster, accounts, keeper, public):
+    with csi.Driver(cluster, public, "--stop-timeout=1s", f"--worker-dir={public}/worker", "--worker-account=w@citius.svc") as driver:
+        yield driver
+
+
+def held(keeper, name="/dev/fuse"):
+    return subprocess.run(["ls", "-l", f"/proc/{keeper.process.pid}/fd"], capture_output=True, text=True).stdout.count(name)
+
+
+def test_any_uid_has_the_rights_of_its_service_account(driver, cluster, directory, stored):
+    driver.create("v", 1 << 30, parent=directory)
+    own, other = driver.publish(path=f"{directory}/v", options=["uid=4321"]), driver.publish("serve@ml", path=f"{directory}/v")
+    script = "mkdir d; echo one >d/f; ln -s f d/l; cp -a d e; tar c d | tar x -C e; (umask 077; echo two >secret); cat secret e/d/l; stat -c %u d"
+    assert shell(f"{POD} sh -ec '{script}'", own) == "two\none\n4321\n"
+    os.chown(own / "d/f", 5, 5)
+    assert "owner: train@ml.svc" in shell(f"{cluster.program} getfacl {directory}/v/d/f", "/")
+    assert (other / "d/f").read_text() == (stored() / "v/d/f").read_text() == "one\n"
+    for name, mode in ("secret", "r"), ("d/f", "w"), ("d/f", "a"), ("d/new", "w"):
+        with raises(errno.EACCES):
+            open(other / name, mode)
+    with pytest.raises(csi.Refused, match=f"^7: train@other.svc cannot use {directory}/v"):
+        driver.publish("train@other", path=f"{directory}/v")
+
+
+@on_a_folder
+def test_read_only_volumes_refuse_changes(driver, directory):
+    (driver.publish(path=directory) / "f").write_text("one")
+    for way in {"options": ["ro,rw"]}, {"access": csi.READ_ONLY_MANY}, {"read_only": True}:
+        volume = driver.publish(path=directory, **way)
+        assert (volume / "f").read_text() == "one"
+        with raises(errno.EROFS):
+            (volume / "f").unlink()
+
+
+@on_a_folder
+def test_refusals_say_why_and_leave_nothing(driver, cluster, directory, keeper):
+    cluster.run("touch", f"{directory}/f")
+    for settings, reason in [
+        ({"path": "/missing"}, "^5: .*/missing"),
+        ({"path": f"{directory}/f"}, "it is a file"),
+        ({"path": ""}, "set volumeAttributes.path"),
+        ({"paht": "/"}, 'unknown setting "paht"'),
+        ({"options": ["write-type=fast"]}, 'invalid mount option "write-type"'),
+        ({"account": "new@ml"}, "citius user add new@ml.svc --groups ml.svc"),
+        ({"inline": True, "user": "admin"}, "only workers get an inline volume"),
+        ({"path": "/folder", "uri": "/elsewhere"}, "choose another path"),
+    ]:
+        with pytest.raises(csi.Refused, match=reason):
+            driver.publish(**{"path": directory} | settings)
+    assert not held(keeper) and not any(map(Path.exists, driver.targets))
+
+
+@on_a_folder
+def test_calls_can_be_repeated(driver, directory, keeper, public):
+    (public / "worker/f").mkdir(parents=True)
+    for settings in {"account": "w@citius", "inline": True}, {"path": directory}:
+        volume = driver.publish(**settings)
+        driver.restart()
+        driver.publish(**settings, target=volume)
+        assert (volume / "f").exists() == ("inline" in settings)
+        driver.unpublish(volume), driver.unpublish(volume)
+        assert not volume.exists()
+    wait_until(lambda: not held(keeper))
+    assert os.listdir(public / "state") == ["keeper.sock"] and (public / "worker/f").exists()
+    with pytest.raises(csi.Refused, match="^6: "):
+        driver.publish(path=directory, read_only=True, target=driver.publish(path=directory))
+
+
+def test_data_is_deleted_only_if_the_class_says_so(driver, cluster, directory, stored):
+    ids = [driver.create("kept", 1 << 30, parent=directory), driver.create("scratch", 1 << 30, parent=directory, onDelete="delete")]
+    for name in "kept", "scratch":
+        (driver.publish(path=f"{directory}/{name}") / "f").write_text(name)
+    assert shell(f"{cluster.program} quota ls", "/").count(f"{directory}/") == 2
+    for volume_id in [*ids, *ids, directory]:
+        driver.call("Controller/DeleteVolume", {1: volume_id})
+    assert [path.read_text() for path in stored().glob("*/f")] == ["kept"]
+    assert f"{directory}/" not in shell(f"{cluster.program} quota ls", "/")
+
+
+def test_open_files_go_on_after_an_upgrade(driver, directory, stored):
+    volume, data = driver.publish(path=directory), random.randbytes(6 << 20)
+    # A child of this process would close a file of the volume at its start, and wait for the driver.
+    with subprocess.Popen(["dd", f"of={volume}/f", "bs=1M"], stdin=subprocess.PIPE, bufsize=0) as writer:
+        writer.stdin.write(data)
+        driver.restart(signal.SIGTERM)
+        writer.stdin.write(data)
+    assert writer.returncode == 0 and (stored() / "f").read_bytes() == data * 2
+
+
+def test_kills_disturb_no_reader_and_lose_no_closed_file(driver, keeper, directory, stored, public):
+    reading, writing, data = driver.publish(path=directory), driver.publish(path=directory), random.randbytes(1 << 20)
+    (public / "data").write_bytes(data), (writing / "input").write_bytes(data), (public / "closed").touch()
+    steps = [f"dd if={reading}/input iflag=direct bs=1M status=none | cmp - data", f"cp data {writing}/$((++n)) && echo $n >>closed"]
+    programs = [subprocess.Popen(["bash", "-ec", f"while [ -e data -a ! -e end ]; do {step}; done"], cwd=public) for step in steps]
+    for number in range(12):
+        before = (public / "closed").read_text()
+        driver.restart(signal.SIGKILL if number % 4 else signal.SIGTERM)
+        wait_until(lambda: (public / "closed").read_text() != before)
+        if number % 5 == 0:
+            keeper.restart()
+            wait_until(lambda: held(keeper, "citius-nodes") == 2)
+    (public / "end").touch()
+    assert [program.wait() for program in programs][0] == 0
+    files = {path.name: path.read_bytes() == data for path in stored().glob("[0-9]*")}
+    assert all(files[name] for name in (public / "closed").read_text().split())
+
+
+@on_a_folder
+def test_a_driver_starts_without_a_master_and_mounts_anew_without_its_keeper(driver, keeper, cluster, directory):
+    volume = driver.publish(path=directory)
+    (volume / "f").write_text("one")
+    with stopped(cluster.pid):
+        driver.restart()
+        driver.call("Node/NodeGetInfo", {})
+    assert (volume / "f").read_text() == "one"
+    driver.stop(), keeper.restart()
+    with raises(errno.ENOTCONN):
+        os.statvfs(volume)
+    driver.start()
+    wait_until(lambda: held(keeper))
+    assert (volume / "f").read_text() == "one"
+
+
+@on_a_folder
+def test_a_keeper_without_an_owner_lets_go(cluster, accounts, directory, public):
+    with csi.keeper(cluster.program, public / "state", "100ms"), csi.Driver(cluster, public) as driver:
+        volume = driver.publish(path=directory)
+        driver.stop()
+        with pytest.raises(OSError, match="not connected|abort"):
+            os.statvfs(volume)
+
+
+def test_a_bucket_is_read_from_the_memory_of_a_worker_that_restarts(tmp_path, public, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    data, fetches = random.randbytes(9 << 20), multiprocessing.Value("q")
+    with contextlib.ExitStack() as stack:
+        enter = stack.enter_context
+        bucket, master = enter(servers.delayed(enter(servers.seaweedfs(tmp_path)), 0.02, fetches=fetches)), enter(servers.citius_master(tmp_path))
+        keeper, driver = enter(csi.keeper(master.program, public / "memory")), enter(csi.Driver(master, public, node="node1"))
+        master.run("user", "add", "train@ml.svc", "--groups=ml.svc"), master.run("user", "add", "train@other.svc")
+        options = {"option.aws_endpoint": bucket.endpoint, "option.aws_region": bucket.region, "option.aws_allow_http": "true"}
+        settings = {"path": "/buckets/lake", "uri": f"s3://{bucket.name}", **options}
+        with pytest.raises(csi.Refused) as refusal:
+            driver.publish(**settings, secrets={"aws_access_key_id": bucket.key, "aws_secret_access_key": "hunter2"})
+        assert "hunter2" not in str(refusal.value)
+        settings["secrets"] = {"aws_access_key_id": bucket.key, "aws_secret_access_key": bucket.secret}
+        volume = driver.publish(**settings)
+        with pytest.raises(csi.Refused, match="^7: "):
+            driver.publish("train@other", **settings)
+        for run in range(3):
+            (public / "home/endpoint").unlink(missing_ok=True)
+            with servers.citius_worker(master, public, 256, "--shards=1", "--hugepage-pool=false", "--host-name=node1", f"--keeper={public}/memory"):
+                if run == 0:
+                    (volume / "f").write_bytes(data)
+                    fetches.value = 0
+                with open(driver.publish(**settings) / "f", "rb") as file:
+                    assert file.read() == data and os.getxattr(file.fileno(), "user.citius.passthrough") == b"1"
+                if run == 1:
+                    keeper.restart()
+                    wait_until(lambda: "the keeper is back" in (public / "citius.log").read_text())
+        assert fetches.value == 0
