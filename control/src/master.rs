@@ -92,7 +92,7 @@ pub struct MasterConfig {
     pub advertise: Option<String>,
     /// Masters of a cluster to join, with commas between them. Without any, an empty home founds a new cluster.
     pub join: Option<String>,
-    /// Whether an empty home founds a new cluster in spite of `join`, if none of the other masters there answers.
+    /// Whether an empty home founds a new cluster in spite of `join`, once all other masters there have said that they have no log.
     pub is_founder: bool,
     /// The token that clients and workers must present.
     pub token: Token,
@@ -219,7 +219,7 @@ impl Master {
         let (http_listener, http_address) = listen("HTTP", config.http_listen)?;
         let addresses = ListenAddresses { rpc: rpc_address, http: http_address };
         let advertised = config.advertise.clone().unwrap_or_else(|| default_advertised(rpc_address));
-        let (member, term) = open_member(&config, addresses, &advertised).await?;
+        let (member, term) = open_member(&config, &rpc_listener, addresses, &advertised).await?;
 
         let runtime = Handle::current();
         let (stop, stopped) = watch::channel(false);
@@ -382,18 +382,28 @@ fn listen_for_rpc(wanted: SocketAddr, listen_file: &Path) -> Result<(TcpListener
 }
 
 /// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same folder.
-async fn inherited_home_root(config: &MasterConfig, raft_dir: &Path) -> Result<Option<String>, Error> {
+async fn inherited_home_root(
+    config: &MasterConfig,
+    listener: &TcpListener,
+    raft_dir: &Path,
+) -> Result<Option<String>, Error> {
     let file = raft_dir.join(home::HOME_ROOT_FILE);
     let recorded = home::read(&file)?;
     // A home with a log and without the record has founded its cluster.
     let Some(masters) = config.join.as_ref().filter(|_| recorded.is_none() && !raft_dir.join("log").exists()) else {
         return Ok(recorded);
     };
-    let others = masters.split(',').filter(|address| Some(*address) != config.advertise.as_deref()).collect();
-    if config.is_founder && !join::any_answers(others, &config.token).await {
+    let others: Vec<_> = masters.split(',').filter(|address| Some(*address) != config.advertise.as_deref()).collect();
+    if config.is_founder && join::are_all_new(&others, &config.token).await {
         return Ok(None);
     }
-    let uri = join::home_root_of(masters, &config.token).await.map_err(Error::Join)?.unwrap_or_default();
+    let copy =
+        listener.set_nonblocking(true).and_then(|()| listener.try_clone()).and_then(tokio::net::TcpListener::from_std);
+    let listener = copy.map_err(Error::listen("the metadata RPC", config.rpc_listen))?;
+    let uri = tokio::select! {
+        uri = join::home_root_of(masters, &config.token) => uri.map_err(Error::Join)?.unwrap_or_default(),
+        never = join::answer_as_new(&listener) => never,
+    };
     if !uri.is_empty() {
         tracing::warn!(
             "the root of the namespace is {uri}, in the home of the first master: paths outside other mounts work only \
@@ -407,6 +417,7 @@ async fn inherited_home_root(config: &MasterConfig, raft_dir: &Path) -> Result<O
 /// Opens the log. If this master is alone, it creates the cluster if necessary, and begins to serve.
 async fn open_member(
     config: &MasterConfig,
+    listener: &TcpListener,
     addresses: ListenAddresses,
     advertised: &str,
 ) -> Result<(Arc<Member>, Option<Term>), Error> {
@@ -415,7 +426,7 @@ async fn open_member(
     if raft_dir.join(home::RETIRED_FILE).exists() {
         return Err(Error::Retired);
     }
-    let inherited = inherited_home_root(config, &raft_dir).await?;
+    let inherited = inherited_home_root(config, listener, &raft_dir).await?;
     let is_joining = inherited.is_some();
     let home_root = inherited.map_or_else(|| home_root(config), Ok)?;
     let root = root_spec(config, &home_root)?;

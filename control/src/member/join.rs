@@ -6,6 +6,8 @@ use citius_wire::{
     Batch, Failure, KnownMasters, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Status,
     Target, Token,
 };
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::{MEMBERS_POLL_INTERVAL, Member, transport};
@@ -16,17 +18,63 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the reason for waiting is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// A founder's question, and the answer of a master without a log. Such a master cannot take part in the usual handshake.
+const ARE_YOU_NEW: [u8; 16] = *b"citius: are new?";
+const I_AM_NEW: [u8; 16] = *b"citius: am new.\n";
+const QUESTIONS_MAX: usize = 64;
 
 /// Asks a cluster for the URI of its root, if that is a folder in the home of its first master.
 pub(crate) async fn home_root_of(masters: &str, token: &Token) -> Result<Option<String>, Failure> {
     Ok(list(&mut KnownMasters::new(masters), token).await?.1)
 }
 
-/// Whether one of these masters belongs to a cluster. One that waits to join does not answer yet.
-pub(crate) async fn any_answers(masters: Vec<&str>, token: &Token) -> bool {
-    let asked: Vec<_> = masters.into_iter().map(|address| transport::connect(address, token, Target::Master)).collect();
-    let is_silence = |failure: &Failure| matches!(failure.status, Status::Unavailable | Status::TimedOut);
-    !futures::future::join_all(asked).await.iter().all(|answer| answer.as_ref().is_err_and(is_silence))
+/// Waits until all these masters have said that they have no log, or one belongs to a cluster. A silent one may have the only log.
+pub(crate) async fn are_all_new(masters: &[&str], token: &Token) -> bool {
+    let mut reported = Instant::now();
+    loop {
+        let answers = futures::future::join_all(masters.iter().map(|address| is_new(address, token))).await;
+        if answers.contains(&Some(false)) {
+            return false;
+        }
+        let Some(silent) = answers.iter().position(Option::is_none) else { return true };
+        if reported.elapsed() >= REPORT_INTERVAL {
+            tracing::warn!("waiting for the master at {}, which may hold a cluster already", masters[silent]);
+            reported = Instant::now();
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// `None` if it does not answer.
+async fn is_new(address: &str, token: &Token) -> Option<bool> {
+    let is_silence = |failure: Failure| matches!(failure.status, Status::Unavailable | Status::TimedOut);
+    if !transport::connect(address, token, Target::Master).await.is_err_and(is_silence) {
+        return Some(false);
+    }
+    let ask = async {
+        let mut stream = TcpStream::connect(address).await.ok()?;
+        stream.write_all(&ARE_YOU_NEW).await.ok()?;
+        (stream.read_u128().await.ok()?.to_be_bytes() == I_AM_NEW).then_some(true)
+    };
+    timeout(LIST_TIMEOUT, ask).await.ok()?
+}
+
+/// Tells founders that this master has no log, and closes other connections. Never returns.
+pub(crate) async fn answer_as_new<T>(listener: &TcpListener) -> T {
+    let answer = |mut stream: TcpStream| async move {
+        stream.read_u128().await.ok().filter(|question| question.to_be_bytes() == ARE_YOU_NEW)?;
+        stream.write_all(&I_AM_NEW).await.ok()
+    };
+    let mut questions = tokio::task::JoinSet::new();
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(questions.spawn(timeout(LIST_TIMEOUT, answer(stream)))),
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+        if questions.len() == QUESTIONS_MAX {
+            questions.join_next().await;
+        }
+    }
 }
 
 async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo>, Option<String>), Failure> {

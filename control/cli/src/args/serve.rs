@@ -168,7 +168,7 @@ pub(crate) struct MasterArgs {
     /// Master of a cluster to join, or several with commas between them. Needs --token-file at the first start.
     #[arg(long, env = "CITIUS_JOIN", value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-    /// The --advertise address of the one master that founds the cluster, if its home is empty and no other of --join answers. With
+    /// The --advertise address of the one master that founds the cluster, once all of --join run with an empty home. With
     /// it, all masters can have the same --join.
     #[arg(long, env = "CITIUS_FOUNDER", value_name = "HOST:PORT")]
     pub(crate) founder: Option<String>,

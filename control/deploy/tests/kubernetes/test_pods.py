@@ -106,11 +106,16 @@ def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, 
 def test_the_first_master_founds_no_second_cluster_when_it_loses_its_volume(new_host, shared, tmp_path):
     release = Release({}, [new_host() for _ in range(3)], shared, tmp_path)
     with ExitStack() as pods:
-        first, *_ = release.start_masters(pods)
+        masters = release.start_masters(pods)
         release.client("user", "add", "ada")
-        first.terminate()
-        first.wait()
+        for master in masters:
+            master.terminate(), master.wait()
         shutil.rmtree(tmp_path / "citius-master-0/state")
+        with (tmp_path / "log").open("w") as log, background(*release.command("master", 0, release.master_hosts[0]), stderr=log) as first:
+            wait_until(lambda: "may hold a cluster already" in (tmp_path / "log").read_text(), first)
+            run(*PODMAN, "kill", "citius-master-0")
+        for master, host in zip([release.start_master(pods, 1), release.start_master(pods, 2)], release.master_hosts[1:]):
+            release.wait_for_probes(master, host)
         release.client("masters", "rm", f"{release.masters[0]}:7700")
         release.wait_for_probes(release.start_master(pods, 0), release.master_hosts[0])
         assert "ada" in run(*PODMAN, "exec", "citius-master-0", "citius", "--master", "127.0.0.1:7700", "user", "ls")

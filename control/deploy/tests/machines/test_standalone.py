@@ -93,7 +93,7 @@ def test_three_masters_survive_a_lost_leader_an_upgrade_and_a_lost_home(new_mach
     assert client.wait_for_masters() == ids
     wait_until(lambda: client.cached_bytes("/file") == 1 << 20)
 
-    # No master answers now, so --founder would let the first one found another cluster.
+    # No master answers now, and the first one must not found another cluster.
     cluster("stop")
     first(f"rm -r {MASTER_HOME}")
     output = cluster("start", status=1)
