@@ -1,12 +1,13 @@
 //! The driver's clients. Their errors become events of pods and claims, so they say what to do.
 
-use citius_client::{AsyncClient, Config, Endpoint, Error};
+use citius_client::Status::*;
+use citius_client::{AsyncClient, Config, Endpoint, Error, UserRole};
 use core::time::Duration;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 
 /// The kubelet gives a call two minutes, and would then report no reason.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cache of each mount's client: about 16 MB.
 const CACHED_NAMES_MAX: usize = 32 << 10;
 
@@ -36,28 +37,30 @@ impl Cluster {
         let own = self.client().await?;
         let config =
             Config { acts_for: Some(user.to_owned()), cached_names_max: CACHED_NAMES_MAX, ..self.config.clone() };
-        match Box::pin(AsyncClient::connect(own.endpoint(), config)).await {
-            Err(error) if error.status() == citius_client::Status::Unauthenticated => {
-                let driver = own.whoami().await.map_err(to_status)?;
-                if !driver.can_impersonate && driver.role != citius_client::UserRole::Administrator {
-                    let advice = "the driver needs the token of a user from `citius user add NAME --impersonate`";
-                    return Err(Status::failed_precondition(format!(
-                        "{} may not act for others; {advice}",
-                        driver.name
-                    )));
-                }
-                let groups = user.split_once('@').map(|(_, group)| format!(" --groups {group}")).unwrap_or_default();
-                let advice = format!("if there is no such user, run `citius user add {user}{groups}`");
-                Err(Status::permission_denied(format!("the driver cannot act for {user}; {advice}")))
-            }
-            client => client.map_err(to_status),
+        let connect = async {
+            let client = AsyncClient::connect(own.endpoint(), config).await?;
+            Ok::<_, Error>((client.whoami().await?.role, client))
+        };
+        match Box::pin(connect).await {
+            // For an administrator, this role also stands in for a user who does not exist.
+            Ok((UserRole::Monitor, _)) => {}
+            Ok((_, client)) => return Ok(client),
+            Err(error) if matches!(error.status(), Unauthenticated | PermissionDenied) => {}
+            Err(error) => return Err(to_status(error)),
         }
+        let driver = own.whoami().await.map_err(to_status)?;
+        if !driver.can_impersonate && driver.role != UserRole::Administrator {
+            let advice = "the driver needs the token of a user from `citius user add NAME --impersonate`";
+            return Err(Status::failed_precondition(format!("{} may not act for others; {advice}", driver.name)));
+        }
+        let groups = user.split_once('@').map(|(_, group)| format!(" --groups {group}")).unwrap_or_default();
+        let advice = format!("add it with `citius user add {user}{groups}`");
+        Err(Status::permission_denied(format!("Citius has no user {user} with the role reader or writer: {advice}")))
     }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
 pub(crate) fn to_status(error: Error) -> Status {
-    use citius_client::Status::*;
     let code = match error.status() {
         NotFound => Code::NotFound,
         AlreadyExists => Code::AlreadyExists,

@@ -5,6 +5,7 @@
 use crate::cluster::{Cluster, to_status};
 use crate::messages::{Confirmed, CreateVolume, Created, DeleteVolume, Pairs, ValidateVolume, Validated, Volume};
 use crate::volume::{Options, Settings, invalid, parse_path, require};
+use citius_client::{AsyncClient, Error, Operation};
 use tonic::Status;
 
 const PARENT_DEFAULT: &str = "/volumes";
@@ -41,7 +42,7 @@ pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<C
             client.set_attributes(path, permissions).await.map_err(to_status)?;
             let bytes = if capacity.required_bytes == 0 { capacity.limit_bytes } else { capacity.required_bytes };
             if bytes > 0 {
-                client.set_quota(path, Some(bytes.cast_unsigned())).await.map_err(to_status)?;
+                set_quota(client, path, Some(bytes.cast_unsigned())).await.map_err(to_status)?;
             }
             bytes
         }
@@ -55,7 +56,7 @@ pub(crate) async fn delete(cluster: &Cluster, request: DeleteVolume) -> Result<(
     require("volume id", &request.id)?;
     let result = match request.id.split_once(':') {
         Some((DELETE, path)) => cluster.client().await?.delete(path, true).await,
-        Some((KEEP, path)) => cluster.client().await?.set_quota(path, None).await,
+        Some((KEEP, path)) => set_quota(cluster.client().await?, path, None).await,
         // A static volume.
         _ => Ok(()),
     };
@@ -76,4 +77,13 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
         Some(refusal) => Validated { confirmed: None, message: refusal.message().to_owned() },
         None => Validated { confirmed: Some(Confirmed { capabilities }), message: String::new() },
     })
+}
+
+/// Unlike the client's method, it does not wait for the next heartbeat of each worker.
+async fn set_quota(client: &AsyncClient, path: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
+    client
+        .batch(vec![Operation::SetQuota { path: path.to_owned(), quota_bytes }])
+        .await
+        .into_iter()
+        .try_for_each(|it| it.map(drop))
 }

@@ -8,7 +8,7 @@
 //! | yes | yes | no | mounts anew, for the containers that start from now on |
 //! | otherwise | | | forgets what is left |
 //!
-//! Budget of a mount: a thread, a client with its connections, and four descriptors.
+//! Budget of a mount: a client with its connections, five descriptors, and a thread while it is in use.
 
 use crate::cluster::Cluster;
 use crate::volume::{Options, parse_path};

@@ -1,7 +1,7 @@
 //! Gives volumes to the pods of a node. All that can be wrong is checked before the mount, so that the pod gets an event instead of a
 //! folder that fails.
 
-use crate::cluster::{Cluster, to_status};
+use crate::cluster::{CALL_TIMEOUT, Cluster, to_status};
 use crate::messages::{NodeInfo, Pairs, PublishVolume, UnpublishVolume};
 use crate::mounts::{MOUNTS_MAX, Mounts, Record};
 use crate::volume::{OPTION_PREFIX, Options, Settings, invalid, parse_path, require};
@@ -72,11 +72,11 @@ impl Node {
             Some(_) => return Err(Status::already_exists("the target has a volume with other settings")),
             None => {}
         }
-        let client = self.cluster.connect_as(&record.user).await?;
+        let client = in_time(self.cluster.connect_as(&record.user)).await?;
         if let Some(uri) = volume.get("uri") {
             self.mount_under_store(&record.path, uri, &volume, request.secrets).await?;
         }
-        check_directory(&client, &record.path).await.map_err(|error| {
+        in_time(check_directory(&client, &record.path)).await.map_err(|error| {
             Status::new(error.code(), format!("{} cannot use {}: {}", record.user, record.path, error.message()))
         })?;
         self.mounts.remove(&target.0).await?;
@@ -160,6 +160,16 @@ impl Drop for Target<'_> {
     fn drop(&mut self) {
         self.1.busy.lock().remove(&self.0);
     }
+}
+
+/// The client of a mount waits for much longer.
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let silent = |_| {
+        Status::unavailable(format!(
+            "no answer from the masters or the under-store in {CALL_TIMEOUT:?}: run `citius doctor`"
+        ))
+    };
+    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(silent)?
 }
 
 /// Reading its extended attributes takes the same right as listing it, and no request to the under-store.

@@ -50,7 +50,7 @@ def control_plane(folder, controllers):
     token = secrets.token_hex()
     (folder / "users").write_text(f"{token},test,1,system:masters")
     config = {
-        "clusters": [{"name": "test", "cluster": {"server": "https://127.0.0.1:6443", "certificate-authority": "apiserver.crt"}}],
+        "clusters": [{"name": "test", "cluster": {"server": "https://localhost:6443", "certificate-authority": "apiserver.crt"}}],
         "users": [{"name": "test", "user": {"token": token}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
         "current-context": "test",
@@ -58,8 +58,8 @@ def control_plane(folder, controllers):
     (folder / "config").write_text(yaml.dump(config))
     run("openssl", "genrsa", "-out", folder / "key")
     server = f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --token-auth-file=users --authorization-mode=RBAC
-        --advertise-address={NODE_ADDRESS} --service-account-issuer=https://127.0.0.1:6443 --service-account-key-file=key
-        --service-account-jwks-uri=https://127.0.0.1:6443/openid/v1/jwks --service-account-signing-key-file=key
+        --advertise-address={NODE_ADDRESS} --service-account-issuer=https://localhost:6443 --service-account-key-file=key
+        --service-account-jwks-uri=https://localhost:6443/openid/v1/jwks --service-account-signing-key-file=key
         --allow-privileged --kubelet-preferred-address-types=InternalIP"""
     manager = f"""kube-controller-manager --kubeconfig=config --controllers={controllers} --leader-elect=false --secure-port=0
         --root-ca-file=apiserver.crt --flex-volume-plugin-dir=/run/flex"""
@@ -92,6 +92,10 @@ def node(images):
     run("mount", "--make-shared", "/run")
     for settings in "/proc/sys/kernel", "/proc/sys/vm":
         run("mount", "--bind", "--read-only", settings, settings)
+    # The kubelet insists on changing these for the whole machine, and gets plain files instead.
+    for name in "vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes".split():
+        (file := Path(name.replace("/", "."))).write_text("0")
+        run("mount", "--bind", file, f"/proc/sys/{name}")
     Path("containerd.toml").write_text(f"""version = 2
         disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs"]
         [plugins."io.containerd.grpc.v1.cri"]
@@ -105,7 +109,7 @@ def node(images):
         "kind": "KubeletConfiguration",
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
         "authorization": {"mode": "AlwaysAllow"},
-        "featureGates": {"KubeletInUserNamespace": True},
+        "oomScoreAdj": 0,
         "cgroupsPerQOS": False,
         "enforceNodeAllocatable": [],
         "evictionHard": {"memory.available": "0%"},

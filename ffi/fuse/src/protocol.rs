@@ -8,20 +8,19 @@
 use citius_client::View;
 use citius_vfs::{Call, DirEntry, Entry, NodeId};
 use core::time::Duration;
-use memmap2::MmapMut;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::AsFd;
+use tokio::io::{Interest, unix::AsyncFd};
 
 pub(crate) const VERSION: [u32; 2] = [7, 45];
 /// Bytes of one read or write.
 pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + 4096;
 /// `st_blksize`, which programs take for the size of their buffers.
 const BLOCK_BYTES: u32 = 128 << 10;
-/// A mount that is idle for this long frees the buffer of its last large write.
-const IDLE_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
-const PAGE_BYTES: usize = 4096;
 const REQUEST_HEADER_BYTES: usize = 40;
 const REPLY_HEADER_BYTES: usize = 16;
 const ENTRY_BYTES: usize = 128;
@@ -200,28 +199,12 @@ impl Reply {
     }
 }
 
-/// Room for the largest request. Only the pages that were used take memory.
-pub(crate) struct RequestBuffer {
-    bytes: MmapMut,
-    has_grown: bool,
-}
-
-impl RequestBuffer {
-    pub(crate) fn new() -> io::Result<Self> {
-        let bytes = MmapMut::map_anon(TRANSFER_BYTES_MAX as usize + PAGE_BYTES)?;
-        // Adjacent buffers would get one together. It fails on kernels that have none.
-        drop(bytes.advise(memmap2::Advice::NoHugePage));
-        Ok(Self { bytes, has_grown: false })
-    }
-}
-
 /// An open /dev/fuse.
 pub(crate) struct Device(pub(crate) File);
 
 impl Device {
     /// Waits for a request. `None` after the unmount.
-    pub(crate) fn receive(&self, buffer: &mut RequestBuffer) -> io::Result<Option<Request>> {
-        let RequestBuffer { bytes: buffer, has_grown } = buffer;
+    pub(crate) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<Request>> {
         let length = loop {
             match (&self.0).read(buffer) {
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INTR | Errno::NOENT)) => {}
@@ -229,24 +212,24 @@ impl Device {
                 read => break read?,
             }
         };
-        *has_grown |= length > 8 * PAGE_BYTES;
         let mut header = Fields(&buffer[..length]);
         let ([_, opcode], [unique, node], [uid, gid, thread, _]) = (header.u32s()?, header.u64s()?, header.u32s()?);
         let body = buffer[REQUEST_HEADER_BYTES..length].to_vec();
         Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
     }
 
-    /// Whether [`Device::receive`] would return at once.
-    pub(crate) fn is_ready(&self) -> bool {
-        poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
+    /// Whether [`Device::receive`] would return within this time.
+    pub(crate) fn is_ready(&self, timeout: Timespec) -> bool {
+        poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)) != Ok(0)
     }
 
-    /// Budget: one system call before a sleep, and only after large writes.
-    pub(crate) fn shrink_if_idle(&self, buffer: &mut RequestBuffer) -> io::Result<()> {
-        if buffer.has_grown && poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&IDLE_TIMEOUT)) == Ok(0) {
-            *buffer = RequestBuffer::new()?;
-        }
-        Ok(())
+    /// Waits for a request or the unmount. The runtime watches the device only meanwhile, or each request would wake it too.
+    #[allow(unsafe_code)]
+    pub(crate) async fn until_ready(&self) -> io::Result<()> {
+        let interest = Interest::READABLE | Interest::ERROR;
+        // SAFETY: a borrowed descriptor stays open and the same.
+        let device = unsafe { AsyncFd::register_with_interest(self.0.as_fd(), interest) }?;
+        device.ready(interest).await.map(drop)
     }
 
     pub(crate) fn reply(&self, unique: u64, result: Result<Reply, Errno>) -> io::Result<()> {

@@ -7,7 +7,7 @@ use crate::accounts::{CommonAccount, HostAccounts};
 use crate::interrupts::until_stop_is_wanted;
 use crate::mount::{Callers, Session};
 use crate::passthrough::KernelBackingFiles;
-use crate::protocol::{Device, Opcode, Request, RequestBuffer, Timeouts};
+use crate::protocol::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
 use crate::recalls::DIRECTORIES_MAX;
 use citius_client::{AsyncClient, NamespacePath, TrafficMeter, WriteType};
 use citius_rpc::Spin;
@@ -17,6 +17,7 @@ use core::panic::AssertUnwindSafe;
 use core::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
+use rustix::event::Timespec;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::io;
@@ -26,6 +27,8 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Longer reads and writes are copied by other threads.
 const INLINE_BYTES_MAX: u32 = 128 << 10;
+/// A mount without a request for this long gives up its thread, and with it its buffer and what the allocator keeps for it.
+const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// How often a server that is to end looks whether it can.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -135,14 +138,8 @@ impl Server {
     /// # Errors
     /// If /dev/fuse cannot be read.
     pub async fn run(self: &Arc<Self>) -> io::Result<()> {
-        let (reader, runtime, (end, ended)) = (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
-        // Many mounts would use up the blocking threads of the runtime.
-        std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
-            let _entered = runtime.enter();
-            drop(end.send(reader.read_requests()));
-        })?;
         tokio::select! {
-            unmounted = ended => unmounted.map_err(io::Error::other)??,
+            unmounted = self.read_until_unmounted() => unmounted?,
             () = self.vfs.renew_locks() => {}
             () = self.meter.keep_reporting(&self.client) => {}
             () = self.follow_recalls() => {}
@@ -170,8 +167,26 @@ impl Server {
         self.vfs.sync_all().await.map_err(io::Error::other)
     }
 
-    fn read_requests(self: &Arc<Self>) -> io::Result<()> {
-        let (mut buffer, mut spin) = (RequestBuffer::new()?, Spin::default());
+    async fn read_until_unmounted(self: &Arc<Self>) -> io::Result<()> {
+        loop {
+            self.device.until_ready().await?;
+            let (reader, runtime, (end, ended)) =
+                (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
+            // Many mounts would use up the blocking threads of the runtime.
+            std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
+                let _entered = runtime.enter();
+                drop(end.send(reader.read_requests()));
+            })?;
+            if !ended.await.map_err(io::Error::other)?? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns true when the mount is idle, and false after the unmount. Budget: a read for each request, and a poll before each sleep.
+    fn read_requests(self: &Arc<Self>) -> io::Result<bool> {
+        // Only the pages that are used take memory.
+        let (mut buffer, mut spin) = (memmap2::MmapMut::map_anon(REQUEST_BYTES_MAX)?, Spin::default());
         while let Some(request) = self.device.receive(&mut buffer)? {
             let mut arguments = request.arguments();
             match request.opcode {
@@ -193,11 +208,11 @@ impl Server {
                 Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
                 _ => self.begin(request, true),
             }
-            if !spin.until(|| self.device.is_ready()) {
-                self.device.shrink_if_idle(&mut buffer)?;
+            if !spin.until(|| self.device.is_ready(Timespec::default())) && !self.device.is_ready(THREAD_TIMEOUT) {
+                return Ok(true);
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {

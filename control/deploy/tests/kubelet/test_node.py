@@ -28,10 +28,6 @@ def fetches(tmp_path_factory):
         yield fetches
 
 
-def events(pod):
-    return kubectl("get", "events", f"--field-selector=involvedObject.name={pod}")
-
-
 def pid_of(pattern):
     """The sandbox shows only the processes of these tests."""
     return int(wait_until(lambda: run("pgrep", "--oldest", "--full", pattern, status=None)))
@@ -64,22 +60,19 @@ def test_a_claim_is_shared_has_a_quota_and_keeps_its_files():
 def test_events_say_what_is_wrong():
     static = re.sub(r".*(uri|option|SecretRef).*\n", "", examples("volumes", "A directory or a bucket that exists")[0])
     kubectl("apply", "--filename=-", input=static.replace("lake", "missing"))
-    create_pod("missing", "missing")
     citius("user", "add", "stranger@default.svc")
-    for account in "unknown", "stranger":
-        kubectl("create", "serviceaccount", account)
-        create_pod(account, "checkpoints", serviceAccountName=account)
+    kubectl("create", "serviceaccount", "unknown"), kubectl("create", "serviceaccount", "stranger")
     claims = {"path": "/", "user": "admin", "csi.storage.k8s.io/ephemeral": "false", "csi.storage.k8s.io/pod.namespace": "citius"}
-    create_pod("inline", {"csi": {"driver": "citius", "volumeAttributes": claims}})
-    reasons = {
-        "missing": "NotFound desc = default@default.svc cannot use /missing",
-        "unknown": "citius user add unknown@default.svc",
-        "stranger": "PermissionDenied desc = stranger@default.svc cannot use /volumes/",
-        "inline": "only workers get an inline volume",
-    }
-    for pod, reason in reasons.items():
-        wait_until(lambda: reason in events(pod))
-    kubectl("delete", "pod", *reasons)
+    # One by one: the kubelet backs off for a volume, not for a pod.
+    for claim, account, reason in [
+        ("missing", "default", "NotFound desc = default@default.svc cannot use /missing"),
+        ("checkpoints", "unknown", "citius user add unknown@default.svc"),
+        ("checkpoints", "stranger", "PermissionDenied desc = stranger@default.svc cannot use /volumes/"),
+        ({"csi": {"driver": "citius", "volumeAttributes": claims}}, "default", "only workers get an inline volume"),
+    ]:
+        create_pod("refused", claim, serviceAccountName=account)
+        wait_until(lambda: reason in kubectl("describe", "pod/refused"))
+        kubectl("delete", "pod/refused")
 
 
 def test_pods_go_on_through_an_upgrade_and_kills(fetches):

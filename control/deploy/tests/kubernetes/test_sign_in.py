@@ -11,7 +11,7 @@ def test_a_service_account_has_the_rights_of_its_user(control_plane, tmp_path):
     for account in ["master", "train", "other"]:
         run("kubectl", "create", "serviceaccount", account)
     token("master")
-    provider = "issuer=https://127.0.0.1:6443,audience=citius,ca-file=apiserver.crt,token-file=master"
+    provider = "issuer=https://localhost:6443,audience=citius,ca-file=apiserver.crt,token-file=master"
     citius = [CITIUS, "--home=home"]
     with background(*citius, "local", "--memory=64MiB", "--keep-memory=0", "--oidc", provider) as process:
         wait_until((tmp_path / "home/endpoint").exists, process)
