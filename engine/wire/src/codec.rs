@@ -265,7 +265,8 @@ impl FrameBuffer {
             // One incomplete frame fills the buffer: `next_head` has refused invalid and too long ones.
             let longer = (self.bytes.len() * 2).min(self.frame_bytes_max);
             assert!(longer > self.bytes.len(), "the frame buffer is full: its owner does not take the received frames");
-            self.bytes.resize(longer, 0);
+            // The content of free space does not matter, and `resize` writes byte by byte in unoptimised builds.
+            self.bytes.extend_from_within(..longer - self.end);
         }
         &mut self.bytes[self.end..]
     }
