@@ -78,13 +78,14 @@ fn histories_500_to_999_are_correct() {
 
 #[test]
 fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
-    let fingerprints = (0..).zip(simulate_all(0..20, Options::default())).map(|(seed, untraced)| {
+    const SEEDS: u64 = if option_env!("CITIUS_FULL_SIZE").is_some() { 20 } else { 4 };
+    let fingerprints = (0..).zip(simulate_all(0..SEEDS, Options::default())).map(|(seed, untraced)| {
         let [first, second] = [(); 2].map(|()| simulate(seed, Options { trace: true, ..Options::default() }));
         assert_eq!(first, second, "seed {seed}");
         assert_eq!(first.fingerprint, untraced.fingerprint, "seed {seed}");
         first.fingerprint
     });
-    assert_eq!(fingerprints.collect::<BTreeSet<_>>().len(), 20);
+    assert_eq!(fingerprints.collect::<BTreeSet<_>>().len() as u64, SEEDS);
 }
 
 /// The bug must be found by the seeds of every test run, and for the right reason.

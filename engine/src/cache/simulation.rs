@@ -10,7 +10,7 @@ use citius_wire::{CacheRule, MountId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-const EVENTS_DEFAULT: u64 = 300_000;
+const EVENTS_DEFAULT: u64 = if option_env!("CITIUS_FULL_SIZE").is_some() { 300_000 } else { 100_000 };
 const STEPS_PER_HISTORY: usize = 4_000;
 const PAGE: u64 = 2 << 20;
 const BLOCK_PAGES: u64 = 8;

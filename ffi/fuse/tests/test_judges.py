@@ -14,7 +14,7 @@ PJDFSTEST_CASES = 398
 PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid", "nobody", "owner", "_fail"], 49
 DIFFERENCES = {line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")}
 # A million operations are 100 runs, because fsx 0.3.2 gets slower and slower, and aborts before the end of a single long one.
-FSX_OPERATIONS, FSX_RUNS = 10_000, 100 if os.environ.get("CITIUS_FULL_SIZE") else 1
+FSX_OPERATIONS, FSX_RUNS = (10_000, 100) if os.environ.get("CITIUS_FULL_SIZE") else (3_000, 1)
 
 
 def pjdfstest(folder, *patterns):

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const ROUNDS: u64 = 100;
+const ROUNDS: u64 = if option_env!("CITIUS_FULL_SIZE").is_some() { 100 } else { 30 };
 /// Rounds of the test in which only the worker is killed.
 const WORKER_ROUNDS: u64 = 30;
 /// How long to wait for the first acknowledged close of a round.

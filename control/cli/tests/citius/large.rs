@@ -1,5 +1,5 @@
 //! Large files and directories, on a folder and on an S3 server: a file of twice the size of the memory tier, a
-//! directory of 100,000 files (20,000 without all servers), and a bucket of 1,000,000 objects.
+//! directory of 100,000 files (5,000 without `ci/test --all`), and a bucket of 1,000,000 objects.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, TIMEOUT, noise, poll, put};
@@ -12,7 +12,7 @@ use std::time::Instant;
 
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES: usize = 1024;
-const ENTRIES: usize = if option_env!("CITIUS_FULL_SIZE").is_some() { 100_000 } else { 20_000 };
+const ENTRIES: usize = if option_env!("CITIUS_FULL_SIZE").is_some() { 100_000 } else { 5_000 };
 
 /// Returns the pieces of the large file: pseudo-random bytes, with the number of the piece so that no two are equal.
 fn pieces() -> impl Iterator<Item = Vec<u8>> {

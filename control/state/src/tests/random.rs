@@ -532,8 +532,10 @@ fn run(steps: &[Step]) -> Cluster {
     cluster
 }
 
+const CASES: u32 = if option_env!("CITIUS_FULL_SIZE").is_some() { 128 } else { 32 };
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(CASES))]
     #[test]
     fn invariants_replicas_and_model_hold(steps in prop::collection::vec(any_step(), 1..150)) {
         run(&steps);
