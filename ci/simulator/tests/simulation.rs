@@ -1,4 +1,4 @@
-//! The histories of every test run, and tests of the simulator itself. All times here are simulated.
+//! The histories that `ci/test` checks, and tests of the simulator itself. All times here are simulated.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -66,6 +66,12 @@ fn check_random_histories(seeds: Range<u64>) {
     }
 }
 
+/// Without `--all`, `ci/test` runs this instead of the next two. So few histories may lack a rare event.
+#[test]
+fn histories_0_to_99_are_correct() {
+    correct_histories(Scenario::Random, 0..100).for_each(drop);
+}
+
 #[test]
 fn histories_0_to_499_are_correct() {
     check_random_histories(0..500);
@@ -88,7 +94,7 @@ fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
     assert_eq!(fingerprints.collect::<BTreeSet<_>>().len() as u64, SEEDS);
 }
 
-/// The bug must be found by the seeds of every test run, and for the right reason.
+/// The bug must be found by the seeds of `ci/test --all`, and for the right reason.
 fn assert_is_found(bug: Bug, scenario: Scenario, is_expected: impl Fn(Violation) -> bool) {
     let run = |seed, bug| simulate(seed, Options { scenario, bug, ..Options::default() }).violation;
     let mut seeds = if scenario == Scenario::Random { 0..1000 } else { RACE_SEEDS };
