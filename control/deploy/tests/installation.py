@@ -74,7 +74,10 @@ def install(root, lake):
         os.mkdir(path := f"/var/lib/disk{number}")
         disk = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": path}, "nodeAffinity": anywhere}
         apply("PersistentVolume", f"disk{number}", spec=disk)
+    run(*"openssl req -x509 -noenc -subj /CN=test -addext subjectAltName=DNS:*.citius.svc -keyout tls.key -out tls.crt".split())
+    kubectl("create", "secret", "tls", "own", "--namespace=citius", "--cert=tls.crt", "--key=tls.key")
     values = {
+        "tls": {"secret": "own"},
         "root": f"s3://{root.name}/root",
         "rootOptions": options_of(root) | {"aws_region": root.region},
         # The worker asks for two cores, which may be all.

@@ -10,14 +10,14 @@ from commands import examples, run, wait_until
 from installation import NEXT_IMAGE, citius, create_pod, in_pod, installed, kubectl, start_pod, upgrade
 
 # The others are for capabilities that the driver does not announce.
-SANITY_TESTS = 27
+SANITY_TESTS = 28
 # One descriptor stays open all the time. The small file is not passed through, and is read past the kernel's cache.
 READER = """cd /data; exec 3<large; large=$(cksum <large); small=$(cksum <small)
     until [ -e /tmp/end ]; do
         [ "$(cksum <large)" = "$large" ]; [ "$(dd if=small iflag=direct bs=1M status=none | cksum)" = "$small" ]
         echo read; sleep 0.5
     done
-    [ "$(cksum <&3)" = "$large" ]; echo done; sleep infinity"""
+    [ "$(cksum <&3)" = "$large" ]; echo done; sleep infinity & wait"""
 WRITER = """head -c 1M /dev/urandom >/tmp/file
     until [ -e /tmp/end ]; do cp /tmp/file /data/$((++n)) && echo $n; sleep 0.5; done; echo done; sleep infinity"""
 
@@ -41,6 +41,14 @@ def test_csi_sanity():
     pod = next(Path("/var/lib/kubelet/pods").iterdir())
     output = run("csi-sanity", *flags, f"--csi.mountdir={pod}/mount", f"--csi.stagingdir={pod}/staging", "--ginkgo.no-color")
     assert f"SUCCESS! -- {SANITY_TESTS} Passed | 0 Failed" in output[-300:]
+
+
+def test_metrics_and_s3_have_the_certificate_of_the_secret():
+    citius("user", "add", "prometheus", "--role=monitor")
+    curl, token = ["curl", "--silent", "--cacert", "tls.crt"], citius("token", "add", "prometheus")
+    assert "# TYPE citius_" in run(*curl, "--oauth2-bearer", token, "https://citius-master.citius.svc:7702/metrics")
+    address = kubectl("get", "--namespace=citius", "endpoints/citius-s3", "--output=jsonpath={..ip}")
+    assert "AccessDenied" in run(*curl, "--connect-to", f"::{address}:", "https://citius-s3.citius.svc:7703")
 
 
 def test_a_claim_is_shared_has_a_quota_and_keeps_its_files():
@@ -108,7 +116,9 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
     for pod in "reader", "writer":
         in_pod(pod, "touch /tmp/end")
         wait_until(lambda: kubectl("logs", pod).endswith("done"))
-    assert "memfd:citius" in Path(f"/proc/{pid_of(servers[0])}/maps").read_text()
+    with open(f"/proc/{pid_of('^bash -ec cd /data')}/root/data/small", "rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        assert file.read() and "memfd:citius-block" in Path(f"/proc/{pid_of(servers[0])}/maps").read_text()
     citius("free", "/volumes")
     start_pod("checker", "checkpoints")
     closed = [line for line in kubectl("logs", "writer").splitlines() if line.isdigit()]

@@ -16,6 +16,8 @@ OPTIONAL = {
     "imagePullSecrets": [{"name": "registry"}],
     "rootOptions": {"flag": True, "number": 100_000_000, "text": 'a: "b"'},
     "tokenSecret": "mine",
+    "tls": {"secret": "certificate"},
+    "csi": {"provisionerImage": "provisioner", "nodeTokenSecret": "less", "nodeSelector": {"pool": "cache"}, "args": ["--spool-size=1GiB"]},
     "serviceAccountName": "citius",
     "envFrom": [{"secretRef": {"name": "keys"}}],
     "volumes": [{"name": "data", "nfs": {"server": "nas", "path": "/"}}],
@@ -54,6 +56,16 @@ def test_values_keep_their_form():
     assert "--memory=2000000MiB" in worker["args"]
     assert worker["resources"]["limits"] == {"cpu": 2, "memory": "2001024Mi"}
     assert "Secret" not in [kind for kind, _ in objects]
+
+
+def test_monitoring_selects_the_masters_as_the_job_of_the_alerts():
+    objects = render({"monitoring": {"secret": "scrape", "labels": {"release": "prometheus"}}})
+    monitor, rules = objects["PodMonitor", "citius"], objects["PrometheusRule", "citius"]
+    labels = objects["StatefulSet", "citius-master"]["spec"]["template"]["metadata"]["labels"]
+    assert monitor["spec"]["selector"]["matchLabels"] == labels
+    assert f'up{{job="{labels[monitor["spec"]["jobLabel"]]}"}}' in str(rules["spec"]["groups"])
+    assert monitor["metadata"]["labels"]["release"] == rules["metadata"]["labels"]["release"] == "prometheus"
+    assert objects["ConfigMap", "citius-dashboard"]["data"]["citius.json"] == (CHART / "files/dashboard.json").read_text()
 
 
 def test_install_creates_the_pods_and_an_upgrade_keeps_the_token(control_plane, tmp_path):
