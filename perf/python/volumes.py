@@ -35,6 +35,7 @@ def main(stack):
     top = Path(enter(tempfile.TemporaryDirectory()))
     bucket, cluster = enter(servers.delayed(enter(servers.seaweedfs(top)), 0.02)), enter(servers.citius_local(top, 1024, "--shards=1"))
     cluster.mount("/volumes", bucket, sync_interval=None)
+    cluster.run("chmod", "755", "/volumes")
     keeper, driver = enter(csi.keeper(cluster.program, top / "state")), enter(csi.Driver(cluster, top))
     pids, supervisors, seconds = [keeper.process.pid, driver.process.pid], [], {"create, mount, list": [], "citius fuse, list": []}
     before = private_mib(*pids)

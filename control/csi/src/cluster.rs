@@ -37,26 +37,34 @@ impl Cluster {
         let own = self.client().await?;
         let config =
             Config { acts_for: Some(user.to_owned()), cached_names_max: CACHED_NAMES_MAX, ..self.config.clone() };
-        let connect = async {
-            let client = AsyncClient::connect(own.endpoint(), config).await?;
-            Ok::<_, Error>((client.whoami().await?.role, client))
-        };
-        match Box::pin(connect).await {
-            // For an administrator, this role also stands in for a user who does not exist.
-            Ok((UserRole::Monitor, _)) => {}
-            Ok((_, client)) => return Ok(client),
-            Err(error) if matches!(error.status(), Unauthenticated | PermissionDenied) => {}
-            Err(error) => return Err(to_status(error)),
+        match Box::pin(AsyncClient::connect(own.endpoint(), config)).await {
+            Err(error) if error.status() == Unauthenticated => {}
+            client => return client.map_err(to_status),
         }
         let driver = own.whoami().await.map_err(to_status)?;
         if !driver.can_impersonate && driver.role != UserRole::Administrator {
             let advice = "the driver needs the token of a user from `citius user add NAME --impersonate`";
             return Err(Status::failed_precondition(format!("{} may not act for others; {advice}", driver.name)));
         }
-        let groups = user.split_once('@').map(|(_, group)| format!(" --groups {group}")).unwrap_or_default();
-        let advice = format!("add it with `citius user add {user}{groups}`");
-        Err(Status::permission_denied(format!("Citius has no user {user} with the role reader or writer: {advice}")))
+        Err(unknown_user(user))
     }
+
+    /// As [`Cluster::connect_as`], but only for a user who may read.
+    pub(crate) async fn connect_as_reader(&self, user: &str) -> Result<AsyncClient, Status> {
+        let client = self.connect_as(user).await?;
+        // For an administrator, this role also stands in for a user who does not exist.
+        if client.whoami().await.map_err(to_status)?.role == UserRole::Monitor {
+            Err(unknown_user(user))
+        } else {
+            Ok(client)
+        }
+    }
+}
+
+fn unknown_user(user: &str) -> Status {
+    let groups = user.split_once('@').map(|(_, group)| format!(" --groups {group}")).unwrap_or_default();
+    let advice = format!("add it with `citius user add {user}{groups}`");
+    Status::permission_denied(format!("Citius has no user {user} with the role reader or writer: {advice}"))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]

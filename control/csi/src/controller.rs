@@ -9,6 +9,8 @@ use citius_client::{AsyncClient, Error, Operation};
 use tonic::Status;
 
 const PARENT_DEFAULT: &str = "/volumes";
+const OTHERS_WRITE: u32 = 0o002;
+const STICKY: u32 = 0o1000;
 const KEEP: &str = "keep";
 const DELETE: &str = "delete";
 
@@ -38,6 +40,9 @@ pub(crate) async fn create(cluster: &Cluster, request: CreateVolume) -> Result<C
         Some(bytes) if allowed.contains(&bytes) => bytes,
         Some(bytes) => return Err(Status::already_exists(format!("{path} exists with a quota of {bytes} bytes"))),
         None => {
+            if permissions.mode.is_some_and(|mode| mode & OTHERS_WRITE == 0) {
+                check_parents(client, path).await?;
+            }
             client.mkdir(path, true).await.map_err(to_status)?;
             client.set_attributes(path, permissions).await.map_err(to_status)?;
             let bytes = if capacity.required_bytes == 0 { capacity.limit_bytes } else { capacity.required_bytes };
@@ -77,6 +82,26 @@ pub(crate) async fn validate(cluster: &Cluster, request: ValidateVolume) -> Resu
         Some(refusal) => Validated { confirmed: None, message: refusal.message().to_owned() },
         None => Validated { confirmed: Some(Confirmed { capabilities }), message: String::new() },
     })
+}
+
+/// Refuses a place at which any user could rename a volume, and put a directory of their own under its pods.
+async fn check_parents(client: &AsyncClient, path: &str) -> Result<(), Status> {
+    for parent in core::iter::successors(parse_path(path)?.parent(), citius_client::NamespacePath::parent) {
+        let info = match client.stat(parent.as_str()).await {
+            Err(error) if error.status() == citius_client::Status::NotFound => continue,
+            info => info.map_err(to_status)?,
+        };
+        if info.attributes.and_then(|it| it.mode).is_none_or(|mode| mode & (OTHERS_WRITE | STICKY) == OTHERS_WRITE) {
+            let advice = format!("run `citius chmod 1777 {parent}`, or give it a stricter mode");
+            return Err(Status::failed_precondition(format!(
+                "every user could replace a volume below {parent}: {advice}"
+            )));
+        }
+        if info.is_mount {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Unlike the client's method, it does not wait for the next heartbeat of each worker.

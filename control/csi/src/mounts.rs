@@ -148,7 +148,11 @@ impl Mounts {
                 tracing::warn!("cannot sync an open file, whose writer gets EIO: {error}");
             }
         };
-        servers.into_iter().map(retire).collect::<JoinSet<_>>().join_all().await;
+        // Syncing may take long, and the other volumes go on meanwhile.
+        let (writing, others): (Vec<_>, _) = servers.into_iter().partition(|server| server.has_drafts());
+        for group in [writing, others] {
+            group.into_iter().map(retire).collect::<JoinSet<_>>().join_all().await;
+        }
     }
 
     async fn mount(&self, number: u64, record: &Record) -> Result<Session, Status> {
@@ -227,11 +231,15 @@ impl Mounts {
         self.mount(number, record).await
     }
 
-    /// Waits for a master, and for an operator to mend the driver's token. Only the removal of its user ends a mount.
+    /// Waits for a master, and for an operator to mend the driver's token. Only a refusal of its user ends a mount.
     async fn reconnect(&self, user: &str) -> Result<AsyncClient, Status> {
-        let (_turn, mut has_warned) = (self.connects.acquire().await, false);
+        let mut has_warned = false;
         loop {
-            match self.cluster.connect_as(user).await {
+            let attempt = async {
+                let _turn = self.connects.acquire().await;
+                self.cluster.connect_as(user).await
+            };
+            match attempt.await {
                 Err(error) if error.code() != Code::PermissionDenied => {
                     if !core::mem::replace(&mut has_warned, true) {
                         tracing::warn!("volumes wait: {}", error.message());
@@ -246,7 +254,15 @@ impl Mounts {
     fn config(&self, record: &Record) -> Result<ServerConfig, Status> {
         let Options { uid, gid, write_type, attribute_timeout, .. } = Options::parse(&record.options)?;
         let (root, spool, callers) = (parse_path(&record.path)?, self.spool.clone(), Callers::Anybody { uid, gid });
-        Ok(ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough: true, callers })
+        Ok(ServerConfig {
+            root,
+            write_type,
+            spool,
+            attribute_timeout,
+            wants_passthrough: true,
+            wants_leases: citius_fuse::can_die_in_recall(),
+            callers,
+        })
     }
 
     fn file(&self, number: u64) -> PathBuf {

@@ -72,7 +72,7 @@ impl Node {
             Some(_) => return Err(Status::already_exists("the target has a volume with other settings")),
             None => {}
         }
-        let client = in_time(self.cluster.connect_as(&record.user)).await?;
+        let client = in_time(self.cluster.connect_as_reader(&record.user)).await?;
         if let Some(uri) = volume.get("uri") {
             self.mount_under_store(&record.path, uri, &volume, request.secrets).await?;
         }
@@ -129,7 +129,14 @@ impl Node {
     async fn mount_under_store(&self, path: &str, uri: &str, volume: &Settings, secrets: Pairs) -> Result<(), Status> {
         let (client, permissions) = (self.cluster.client().await?, volume.permissions()?);
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
-            Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => return Ok(()),
+            Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
+                // An earlier call may have ended between its two steps.
+                let mode = client.stat(path).await.map_err(to_status)?.attributes.and_then(|it| it.mode);
+                let advice = "give it a mode with `citius chmod`, or leave out uri";
+                return mode
+                    .map(drop)
+                    .ok_or_else(|| Status::failed_precondition(format!("{path} is open to every user: {advice}")));
+            }
             Some(mount) => {
                 return Err(Status::failed_precondition(format!(
                     "{path} has {} already: choose another path",

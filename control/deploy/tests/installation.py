@@ -88,7 +88,7 @@ def install(root, lake):
     Path("values.yaml").write_text(yaml.dump(values))
     upgrade(cluster.IMAGE)
     Path("token").write_text(kubectl("get", "--namespace=citius", "secret/citius-token", "--output=go-template={{base64decode .data.token}}"))
-    citius("user", "add", "default@default.svc", "--groups=default.svc")
+    run("bash", "-ec", examples("volumes", "Users")[0])
     apply("Secret", "lake-keys", stringData=options_of(lake))
     for heading in "A new volume", "A directory or a bucket that exists":
         kubectl("apply", "--filename=-", input=examples("volumes", heading)[0].replace("s3://bucket", f"s3://{lake.name}"))

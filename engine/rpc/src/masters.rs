@@ -145,11 +145,18 @@ impl Masters {
         deadline: Deadline,
     ) -> Result<Checkout, Fault> {
         let mut tried = vec![last.name().to_owned()];
+        let mut faults = vec![fault.clone()];
         loop {
-            let Some(address) = self.known.lock().next(&tried) else { return Err(fault) };
+            let Some(address) = self.known.lock().next(&tried) else {
+                let of_leader = tried.iter().zip(faults).find(|(address, _)| self.known.lock().can_refuse(address));
+                return Err(of_leader
+                    .map(|it| it.1)
+                    .filter(|it| it.status() == Status::Unauthenticated)
+                    .unwrap_or(fault));
+            };
             tried.push(address.clone());
             let peer = Peer::leader(&self.dialer, address, &self.known);
-            match peer.checkout(usage, self.attempt(deadline)).await {
+            match peer.checkout(usage, self.attempt(deadline)).await.inspect_err(|fault| faults.push(fault.clone())) {
                 Ok(checkout) => {
                     *self.leader.lock() = peer;
                     return Ok(checkout);

@@ -197,7 +197,7 @@ async fn connect(
             let (mut known, name) = (known.lock(), address.to_string());
             let channel = connected.map_err(|fault| {
                 known.demote(&name);
-                if known.is_admitted() { fault.unreachable_if_stranger() } else { fault }
+                if known.is_admitted() && !known.can_refuse(&name) { fault.unreachable_if_stranger() } else { fault }
             })?;
             known.learn(&name, channel.welcome_payload())?;
             channel

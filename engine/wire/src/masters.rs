@@ -181,13 +181,23 @@ pub struct KnownMasters {
     cluster: Option<ClusterId>,
     /// Whether a master has accepted the token.
     is_admitted: bool,
+    has_met_leader: bool,
+    /// The leader, as the last follower has said.
+    named_leader: Option<String>,
 }
 
 impl KnownMasters {
     /// Takes `HOST:PORT`, or several with commas between them.
     pub fn new(list: &str) -> Self {
         let seeds: Vec<String> = list.split(',').map(str::to_owned).collect();
-        Self { order: seeds.clone(), seeds, cluster: None, is_admitted: false }
+        Self {
+            order: seeds.clone(),
+            seeds,
+            cluster: None,
+            is_admitted: false,
+            has_met_leader: false,
+            named_leader: None,
+        }
     }
 
     /// Follows only this cluster, instead of the first one that answers.
@@ -205,6 +215,11 @@ impl KnownMasters {
     /// stranger at the address of a dead master, and no mistake of the user.
     pub fn is_admitted(&self) -> bool {
         self.is_admitted
+    }
+
+    /// Whether a refusal from this address outweighs the welcomes so far. Only the leader checks users and revocations.
+    pub fn can_refuse(&self, address: &str) -> bool {
+        !self.has_met_leader && self.named_leader.as_deref() == Some(address)
     }
 
     /// All addresses, in the order in which to try them.
@@ -238,6 +253,8 @@ impl KnownMasters {
             return Err(Failure::new(Status::Unavailable, message));
         }
         (self.cluster, self.is_admitted) = (self.cluster.or(cluster), true);
+        self.has_met_leader |= is_leader;
+        self.named_leader.clone_from(&leader);
         // A follower may have missed changes, so only the leader makes a member forgotten.
         if is_leader {
             self.order.retain(|known| known == from || self.seeds.contains(known));

@@ -33,5 +33,6 @@ mod supervisor;
 pub use citius_vfs::SpoolSpace;
 pub use mount::{Callers, MountOptions, Session, check_access, is_mounted, mount, unmount};
 pub use passthrough::{can_pass_through, passthrough_of_mounts};
+pub use recalls::can_die_in_recall;
 pub use server::{Server, ServerConfig};
 pub use supervisor::{Supervisor, serve_supervised};

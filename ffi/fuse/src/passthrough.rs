@@ -49,12 +49,15 @@ impl BackingFiles for KernelBackingFiles {
 
 /// Whether a mount of this process would have the kernel and the privilege for passthrough.
 pub fn can_pass_through() -> bool {
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let is_recent = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge(KERNEL_MIN);
     let users = std::fs::read_to_string("/proc/self/uid_map");
     let is_in_user_namespace = users.is_ok_and(|users| users.split_whitespace().ne(["0", "0", "4294967295"]));
     let is_privileged = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN));
-    is_recent && is_privileged && !is_in_user_namespace
+    is_kernel_at_least(KERNEL_MIN) && is_privileged && !is_in_user_namespace
+}
+
+pub(crate) fn is_kernel_at_least(version: [u32; 2]) -> bool {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge(version)
 }
 
 /// The mounts of this host that answer this user, and whether each passes files through.

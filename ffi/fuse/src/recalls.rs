@@ -16,10 +16,16 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A reply that was on its way can overtake the notification. So recent names are dropped again after this time.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Whether a server that is killed while it drops a name is known to end. On older kernels it may stay until the next one answers, which a
+/// [`Supervisor`](crate::Supervisor) arranges, but no container runtime does.
+pub fn can_die_in_recall() -> bool {
+    crate::passthrough::is_kernel_at_least([7, 3])
+}
+
 impl Server {
     /// Leases are no use if the user wants changes to show sooner than a lost recall is noticed.
     pub(crate) fn enable_leases(&self) {
-        if self.timeouts.attributes >= citius_wire::SESSION_TERM {
+        if self.wants_leases && self.timeouts.attributes >= citius_wire::SESSION_TERM {
             self.vfs.enable_leases();
         }
     }

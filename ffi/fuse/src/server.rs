@@ -44,6 +44,8 @@ pub struct ServerConfig {
     pub attribute_timeout: Duration,
     /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
     pub wants_passthrough: bool,
+    /// Whether the kernel caches names until their lease is recalled. See [`can_die_in_recall`](crate::can_die_in_recall).
+    pub wants_leases: bool,
     /// Whose rights its programs have.
     pub callers: Callers,
 }
@@ -56,6 +58,7 @@ pub struct Server {
     pub(crate) device: Device,
     pub(crate) timeouts: Timeouts,
     pub(crate) wants_passthrough: bool,
+    pub(crate) wants_leases: bool,
     /// The threads whose last open has got `ESTALE`, and when.
     pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
     pub(crate) recall_turns: Semaphore,
@@ -71,6 +74,18 @@ struct Calls {
     notifications: usize,
     /// Further requests are left to the next server.
     is_closed: bool,
+    /// So are those that nothing waits for, and further notifications.
+    is_draining: bool,
+}
+
+impl Calls {
+    fn admits(&self, opcode: Opcode) -> bool {
+        use Opcode::{Read, WaitForLock, Write};
+        // A call that drops the pages of a file waits for their reads and writes.
+        let may_drop_pages = || self.running.values().any(|it| !matches!(it.0, Read | Write | WaitForLock));
+        !self.is_closed
+            && (!self.is_draining || self.notifications > 0 || matches!(opcode, Read | Write) && may_drop_pages())
+    }
 }
 
 impl Server {
@@ -79,7 +94,8 @@ impl Server {
     /// # Errors
     /// If the mount cannot be taken over.
     pub async fn new(client: AsyncClient, config: ServerConfig, session: Session) -> io::Result<Arc<Self>> {
-        let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, callers } = config;
+        let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, wants_leases, callers } =
+            config;
         let (Session { device, nodes }, acts_for_callers) = (session, callers == Callers::ClusterUsers);
         let [users, groups]: [Box<dyn Accounts>; 2] = match callers.common_ids() {
             Some((uid, gid)) => {
@@ -115,6 +131,7 @@ impl Server {
             device,
             timeouts,
             wants_passthrough,
+            wants_leases,
             stale_opens,
             recall_turns,
             meter,
@@ -163,6 +180,7 @@ impl Server {
     /// # Errors
     /// If one is lost. Its writer gets `EIO`.
     pub async fn sync_and_retire(&self) -> io::Result<()> {
+        self.calls.lock().is_draining = true;
         self.close_when(|| true).await;
         self.vfs.sync_all().await.map_err(io::Error::other)
     }
@@ -217,7 +235,7 @@ impl Server {
 
     fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {
         let (signalled, mut calls) = (Arc::new(Notify::new()), self.calls.lock());
-        if calls.is_closed {
+        if !calls.admits(request.opcode) {
             return;
         }
         calls.running.insert(request.unique, (request.opcode, Arc::clone(&signalled)));
@@ -264,7 +282,7 @@ impl Server {
     /// Sends a notification that may wait for requests, unless these are left to the next server.
     pub(crate) fn unless_closed(&self, notify: impl FnOnce()) {
         let mut calls = self.calls.lock();
-        if !calls.is_closed {
+        if !calls.is_closed && !calls.is_draining {
             calls.notifications += 1;
             parking_lot::MutexGuard::unlocked(&mut calls, notify);
             calls.notifications -= 1;

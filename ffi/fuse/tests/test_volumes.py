@@ -39,8 +39,23 @@ def held(keeper, name="/dev/fuse"):
     return subprocess.run(["ls", "-l", f"/proc/{keeper.process.pid}/fd"], capture_output=True, text=True).stdout.count(name)
 
 
+def test_nobody_can_replace_the_volume_of_another(driver, cluster, tmp_path):
+    cluster.run("mount", "add", "/claims", tmp_path)
+    with pytest.raises(csi.Refused, match="citius chmod 1777 /claims`"):
+        driver.create("v", 1 << 30, parent="/claims/all")
+    cluster.run("chmod", "1777", "/claims")
+    driver.create("v", 1 << 30, parent="/claims/all")
+    above = driver.publish("train@other", path="/claims")
+    for name in "all", "all/v":
+        with raises(errno.EACCES):
+            os.rename(above / name, above / f"{name}.old")
+    with pytest.raises(csi.Refused, match="^7: train@other.svc cannot use /claims/all/v"):
+        driver.publish("train@other", path="/claims/all/v")
+    cluster.run("mount", "rm", "/claims")
+
+
 def test_any_uid_has_the_rights_of_its_service_account(driver, cluster, directory, stored):
-    driver.create("v", 1 << 30, parent=directory)
+    driver.create("v", 1 << 30, parent=directory, mode="777")
     own, other = driver.publish(path=f"{directory}/v", options=["uid=4321"]), driver.publish("serve@ml", path=f"{directory}/v")
     script = "mkdir d; echo one >d/f; ln -s f d/l; cp -a d e; tar c d | tar x -C e; (umask 077; echo two >secret); cat secret e/d/l; stat -c %u d"
     assert shell(f"{POD} sh -ec '{script}'", own) == "two\none\n4321\n"
@@ -50,8 +65,6 @@ def test_any_uid_has_the_rights_of_its_service_account(driver, cluster, director
     for name, mode in ("secret", "r"), ("d/f", "w"), ("d/f", "a"), ("d/new", "w"):
         with raises(errno.EACCES):
             open(other / name, mode)
-    with pytest.raises(csi.Refused, match=f"^7: train@other.svc cannot use {directory}/v"):
-        driver.publish("train@other", path=f"{directory}/v")
 
 
 @on_a_folder
@@ -99,7 +112,7 @@ def test_calls_can_be_repeated(driver, directory, keeper, public):
 
 
 def test_data_is_deleted_only_if_the_class_says_so(driver, cluster, directory, stored):
-    ids = [driver.create("kept", 1 << 30, parent=directory), driver.create("scratch", 1 << 30, parent=directory, onDelete="delete")]
+    ids = [driver.create(name, 1 << 30, parent=directory, mode="777", **more) for name, more in [("kept", {}), ("scratch", {"onDelete": "delete"})]]
     for name in "kept", "scratch":
         (driver.publish(path=f"{directory}/{name}") / "f").write_text(name)
     assert shell(f"{cluster.program} quota ls", "/").count(f"{directory}/") == 2
@@ -112,11 +125,38 @@ def test_data_is_deleted_only_if_the_class_says_so(driver, cluster, directory, s
 def test_open_files_go_on_after_an_upgrade(driver, directory, stored):
     volume, data = driver.publish(path=directory), random.randbytes(6 << 20)
     # A child of this process would close a file of the volume at its start, and wait for the driver.
-    with subprocess.Popen(["dd", f"of={volume}/f", "bs=1M"], stdin=subprocess.PIPE, bufsize=0) as writer:
+    with subprocess.Popen(["dd", f"of={volume}/f", "bs=1M"], stdin=subprocess.PIPE, bufsize=0, umask=0o222) as writer:
         writer.stdin.write(data)
         driver.restart(signal.SIGTERM)
         writer.stdin.write(data)
     assert writer.returncode == 0 and (stored() / "f").read_bytes() == data * 2
+    assert (volume / "f").stat().st_mode & 0o777 == 0o444
+    with raises(errno.EACCES):
+        open(volume / "f", "a")
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_volume_that_is_never_idle_does_not_hold_up_an_upgrade(driver, directory, stored, public):
+    volume = driver.publish(path=directory)
+    script = f"until [ -e end -o ! -e state ]; do echo whole | dd status=none of={volume}/$$-$((++n)); touch begun; done"
+    writers = [subprocess.Popen(["bash", "-ec", script], cwd=public) for _ in range(8)]
+    wait_until((public / "begun").exists)
+    driver.restart(signal.SIGTERM)
+    (public / "end").touch()
+    assert {writer.wait() for writer in writers} == {0} and {path.read_text() for path in stored().iterdir()} == {"whole\n"}
+
+
+def test_the_refusal_of_the_leader_counts_although_a_follower_admits(tmp_path, public, monkeypatch):
+    monkeypatch.setenv("CITIUS_HOME", "")
+    with servers.citius_master(tmp_path) as leader:
+        first = (leader.home / "endpoint").read_text().strip()
+        with servers.citius_master(public, f"--join={first}", f"--token-file={leader.home}/token") as follower:
+            leader.run("user", "add", "csi", "--impersonate"), leader.run("user", "add", "train@ml.svc")
+            shell(f"{leader.program} --home={leader.home} token add csi >token", tmp_path)
+            with csi.Driver(follower, public, f"--token-file={tmp_path}/token") as driver:
+                assert os.listdir(driver.publish(path="/")) == []
+                with pytest.raises(csi.Refused, match="citius user add new@ml.svc"):
+                    driver.publish("new@ml", path="/")
 
 
 def test_kills_disturb_no_reader_and_lose_no_closed_file(driver, keeper, directory, stored, public):

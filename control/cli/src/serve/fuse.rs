@@ -50,6 +50,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
         spool: args.spool.space(),
         attribute_timeout: args.attribute_timeout,
         wants_passthrough: args.passthrough,
+        wants_leases: true,
         callers: callers(args),
     };
     run_on(server_threads(), async {

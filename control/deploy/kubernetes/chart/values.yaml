@@ -52,14 +52,14 @@ csi:
   enabled: true
   # Volumes and storage classes choose the driver by this name. Default: that of the release.
   name: ""
-  # Its pods are privileged, so they run beside the other drivers. A `tokenSecret` of yours must be there too.
+  # Its pods are privileged, so they run beside the other drivers. Your `tokenSecret` and `imagePullSecrets` must be there too.
   namespace: kube-system
   # For dynamic volumes: the image of Kubernetes' csi-provisioner, such as sig-storage/csi-provisioner:v6.3.0 in its registry.
   provisionerImage: ""
   # A Secret in that namespace with a token of a user who may only impersonate. Nodes then cannot add buckets.
   nodeTokenSecret: ""
   kubeletDir: /var/lib/kubelet
-  # How long a node keeps the cached memory for the next worker.
+  # How long a node keeps the cached memory for the next worker. The scheduler takes it for free meanwhile.
   keepMemory: 10m
   # How long a program on a volume waits for masters and workers.
   timeout: 10m

@@ -46,7 +46,8 @@ def test_csi_sanity():
 def test_metrics_and_s3_have_the_certificate_of_the_secret():
     citius("user", "add", "prometheus", "--role=monitor")
     curl, token = ["curl", "--silent", "--cacert", "tls.crt"], citius("token", "add", "prometheus")
-    assert "# TYPE citius_" in run(*curl, "--oauth2-bearer", token, "https://citius-master.citius.svc:7702/metrics")
+    # A follower knows the token once it has applied the entry.
+    wait_until(lambda: "# TYPE citius_" in run(*curl, "--oauth2-bearer", token, "https://citius-master.citius.svc:7702/metrics"))
     address = kubectl("get", "--namespace=citius", "endpoints/citius-s3", "--output=jsonpath={..ip}")
     assert "AccessDenied" in run(*curl, "--connect-to", f"::{address}:", "https://citius-s3.citius.svc:7703")
 
@@ -92,7 +93,7 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
         assert fetches.value == 0
 
     start_pod("loader", "lake")
-    in_pod("loader", "head -c 100M /dev/urandom >/data/large; head -c 3M /dev/urandom >/data/small")
+    in_pod("loader", "head -c 100M /dev/urandom >/data/large; head -c 6M /dev/urandom >/data/small")
     citius("free", "/lake"), citius("load", "/lake")
     assert fetches.value > 0
     fetches.value = 0

@@ -97,8 +97,8 @@ def test_pods_form_a_cluster_and_come_back_at_other_addresses(new_host, shared, 
             (tmp_path / "ca.pem").write_text(release.client("tls", "ca"))
             s3 = ["--cacert", tmp_path / "ca.pem", "--connect-to", f"::{hosts[0].address}:", "https://citius-s3.default.svc:7703"]
             assert "AccessDenied" in run("curl", "--silent", *s3)
-            link = run(*PODMAN, "exec", "citius-master-0", "citius", "--master", "127.0.0.1:7700", "ui")
-            assert link.startswith("http://127.0.0.1:7702/")
+            links = [run(*PODMAN, "exec", f"citius-master-{it}", "citius", "--master", "127.0.0.1:7700", "ui") for it in range(3)]
+            assert any(link.startswith("http://127.0.0.1:7702/") for link in links)
         assert [master.returncode for master in masters] == [0] * 3
     assert identities[0] == identities[1]
 

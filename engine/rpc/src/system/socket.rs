@@ -94,7 +94,7 @@ async fn connect_unix(path: &str) -> io::Result<SystemSocket> {
     Ok(this)
 }
 
-/// Whether root has given the folder of a socket to this user: nobody else can change it, or one above it.
+/// Whether only this user and root can have put a socket at the path that the worker has named: nobody else can change a folder above it.
 fn is_reserved_for(user: rustix::process::Uid, socket: &Path) -> bool {
     let is_closed = |it: rustix::fs::Stat| [0, user.as_raw()].contains(&it.st_uid) && it.st_mode & 0o022 == 0;
     socket.ancestors().skip(1).all(|folder| rustix::fs::lstat(folder).is_ok_and(is_closed))

@@ -37,6 +37,7 @@ pub(crate) const FILE_BYTES_MAX: u64 = 1 << 44;
 const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
 /// Bytes that are copied at once.
 const CHUNK_BYTES: u64 = 4 << 20;
+const OWNER_WRITES: u32 = 0o200;
 
 /// The first content of a draft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +92,8 @@ pub struct Draft {
     attributes: Attributes,
     /// Whether it was deleted, so that it is never published.
     is_unlinked: bool,
+    /// Whether it is behind a POSIX descriptor, which can write whatever mode the file has got since its open.
+    pub(crate) outlives_mode: bool,
     /// Whether it has taken over another client's version.
     is_rebased: bool,
     /// Set during each change, so that it stays set if one is cancelled.
@@ -152,6 +155,7 @@ impl Draft {
             has_unspooled_bytes: false,
             attributes: Attributes::default(),
             is_unlinked: false,
+            outlives_mode: false,
             is_rebased: false,
             is_interrupted: false,
             failure: None,
@@ -367,6 +371,9 @@ impl Draft {
             let writer = match self.client.in_turn(|| self.client.create(&self.path, self.options)).await {
                 // Its directory may have been renamed.
                 Err(error) if error.status() == Status::NotFound && self.follow_stable_id().await? => continue,
+                Err(error) if error.status() == Status::PermissionDenied && self.outlives_mode => {
+                    Box::new(Box::pin(self.create_as_owner()).await?.ok_or(error)?)
+                }
                 created => Box::new(created?),
             };
             let is_in_place = match self.follow_stable_id().await {
@@ -384,6 +391,18 @@ impl Draft {
             }
         }
         Err(changed_by_another_client())
+    }
+
+    /// Lifts the write protection of a file for a moment. `None` if it has none, or if this is not its owner.
+    async fn create_as_owner(&self) -> Result<Option<AsyncWriter>, Error> {
+        let mode = self.client.stat(&self.path).await.ok().and_then(|info| info.attributes?.mode);
+        let Some(mode) = mode.filter(|mode| mode & OWNER_WRITES == 0) else { return Ok(None) };
+        let chmod = |mode| self.store_attributes(Attributes { mode: Some(mode), ..Attributes::default() });
+        if chmod(mode | OWNER_WRITES).await.is_err() {
+            return Ok(None);
+        }
+        let created = self.client.in_turn(|| self.client.create(&self.path, self.options)).await;
+        chmod(mode).await.and(created.map(Some))
     }
 
     async fn follow_other_clients(&mut self) -> Result<(), Error> {

@@ -439,7 +439,8 @@ impl Editor<'_> {
         self.begin(user, draft.with_stable_id(stable_id));
     }
 
-    fn begin(&mut self, user: &Vfs, draft: Draft) {
+    fn begin(&mut self, user: &Vfs, mut draft: Draft) {
+        draft.outlives_mode = true;
         *self.draft = Some(Box::new(draft));
         drop(user.nodes.lock().update(self.id, |node| node.record.draft_uid = user.caller.uid));
     }

@@ -1,6 +1,11 @@
 {{- if .Values.csi.enabled }}
 {{- $csi := .Values.csi }}
 {{- $name := include "citius.driver" . }}
+{{- /* Workers wait for the driver, so it must be able to start. */}}
+{{- $token := $csi.nodeTokenSecret | default .Values.tokenSecret }}
+{{- if and $token (lookup "v1" "Namespace" "" $csi.namespace) (not (lookup "v1" "Secret" $csi.namespace $token)) }}
+{{- fail (printf "the CSI driver needs the Secret %s in the namespace %s too" $token $csi.namespace) }}
+{{- end }}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
@@ -80,12 +85,14 @@ spec:
         - name: mounts
           image: {{ quote .Values.image }}
           args: [keeper, --standalone, --home=/run/citius/driver, --keep-memory=24h]
+          resources: { requests: { memory: 32Mi } }
           # AppArmor and SELinux may keep a confined container from receiving /dev/fuse.
           securityContext: { privileged: true, runAsUser: 0 }
           volumeMounts: [{ name: run, mountPath: /run/citius }]
         - name: memory
           image: {{ quote .Values.image }}
           args: [keeper, --standalone, --home=/run/citius/worker, --keep-memory={{ $csi.keepMemory }}]
+          resources: { requests: { memory: 32Mi } }
           {{- include "citius.unprivileged" . | nindent 10 }}
           volumeMounts: [{ name: run, mountPath: /run/citius }]
 {{- end }}
