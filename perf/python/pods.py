@@ -21,19 +21,19 @@ def measure():
     # The mount of the host finds the worker by the node's name and the path of its socket.
     run("hostname", NODE)
     run("mount", "--bind", "--mkdir", "/run/citius-csi/citius", "/run/citius")
-    citius("fuse", "/run/host", "--path=/lake", "--background", "--log-file=fuse.log")
-    run("cp", "/run/host/gib", "/run/gib")
-    with open("/run/host/gib", "rb") as file:
+    citius("fuse", "/run/lake", "--path=/lake", "--background", "--log-file=fuse.log")
+    run("cp", "/run/lake/gib", "/run/gib")
+    with open("/run/lake/gib", "rb") as file:
         assert os.getxattr(file.fileno(), "user.citius.passthrough") == b"1"
     # The pause lets kubectl settle. The time includes the open.
     read = "sleep 0.3; TIMEFORMAT=%R; {{ time dd if={} of=/dev/null bs=1M status=none; }} 2>&1".format
     ways = {
         "pod": lambda: in_pod("speed", read("/data/gib")),
-        "mount of the host": lambda: run("bash", "-ec", read("/run/host/gib")),
+        "mount of the host": lambda: run("bash", "-ec", read("/run/lake/gib")),
         "tmpfs": lambda: run("bash", "-ec", read("/run/gib")),
     }
     rounds = [[float(way()) for way in ways.values()] for _ in range(ROUNDS)]
-    run("umount", "/run/host")
+    run("umount", "/run/lake")
     lines = [f"{name}: {1 / statistics.median(seconds):.2f} GiB/s" for name, seconds in zip(ways, zip(*rounds))]
     return "\n".join([*lines, f"pod / host: {statistics.median(host / pod for pod, host, _ in rounds):.2f}"])
 
