@@ -74,7 +74,7 @@ class Driver(Service):
     def __init__(self, cluster, folder, *flags, node=socket.gethostname()):
         self.folder, self.targets = folder, []
         command = [cluster.program, "csi", f"--home={cluster.home}", f"--socket={folder}/socket", f"--state-dir={folder}/state"]
-        super().__init__([*command, f"--node={node}", *flags], folder / "socket")
+        super().__init__([*command, f"--node={node}", f"--spool-dir={folder}", *flags], folder / "socket")
 
     def __exit__(self, *_):
         subprocess.run(["umount", "--lazy", "--no-canonicalize", *self.targets], capture_output=True, check=False)

@@ -243,6 +243,25 @@ def write(stack: ExitStack, options: argparse.Namespace) -> None:
     ratio(title, [(once(open, top / "written"), once(client.open, "/s3/written")) for _ in range(options.rounds)])
 
 
+def drafts(stack: ExitStack, options: argparse.Namespace) -> None:
+    """The cost of saving drafts. A mount whose folder for them is gone keeps short ones in memory, and long ones in a file without a name."""
+    rig, piece = Rig(stack, options, 1024), os.urandom(4096)
+    rig.upload()
+    (rig.folder / "spool").mkdir()
+    unsaved = rig.mount("unsaved", "--write-type=must-cache", f"--spool-dir={rig.folder}/spool")
+    os.statvfs(unsaved)
+    [folder.rmdir() for folder in (rig.folder / "spool").iterdir()]
+    saved = rig.mount("saved", "--write-type=must-cache", f"--spool-dir={rig.folder}/spool")
+
+    def write(top: Path, files: int, writes: int, data: bytes) -> None:
+        for number in range(files):
+            with open(top / f"{top.name}-{number}", "wb", buffering=0) as file:
+                [file.write(data) for _ in range(writes)]
+
+    for title, *work in ("200 files of 4 KiB", 200, 1, piece), ("64 MiB by 4 KiB", 1, 16384, piece), ("128 MiB by 1 MiB", 1, 128, piece * 256):
+        ratio(f"{title}: saved to unsaved", [(seconds(write, saved, *work), seconds(write, unsaved, *work)) for _ in range(options.rounds)])
+
+
 def kill(stack: ExitStack, options: argparse.Namespace) -> None:
     rig = Rig(stack, options, 512)
     names = write_files(rig.tmpfs, min(options.small_files, FILES_PER_DIRECTORY), FILE_BYTES)
@@ -257,7 +276,7 @@ def kill(stack: ExitStack, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in [large, cold, small, find, write, kill]}
+    parts = {part.__name__: part for part in [large, cold, small, find, write, drafts, kill]}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts), metavar="PARTS", help="default: %(default)s")
     parser.add_argument("--rclone", metavar="PROGRAM", help="also measure `rclone mount --vfs-cache-mode full`")

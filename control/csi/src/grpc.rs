@@ -68,7 +68,7 @@ impl Driver {
         }
     }
 
-    /// Leaves the mounts to the next driver, so that the process can end. Files that are still being written after `timeout` are synced.
+    /// Leaves the mounts to the next driver, so that the process can end. It waits up to `timeout` for files that are being written.
     pub async fn stop(&self, timeout: Duration) {
         // The kubelet then waits for the next driver, which replaces a socket that stays.
         drop(fs::remove_file(&self.socket));

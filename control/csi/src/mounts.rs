@@ -1,4 +1,5 @@
-//! The FUSE mounts of a node. Each has a number, a record in the file `NUMBER.json`, and two descriptors in the keeper.
+//! The FUSE mounts of a node. Each has a number, a record in the file `NUMBER.json`, two descriptors in the keeper, and a folder
+//! for its drafts.
 //!
 //! The record is written before the mount, and removed after the unmount. The next driver then finds one of these:
 //!
@@ -8,7 +9,7 @@
 //! | yes | yes | no | mounts anew, for the containers that start from now on |
 //! | otherwise | | | forgets what is left |
 //!
-//! Budget of a mount: a client with its connections, five descriptors, and a thread while it is in use.
+//! Budget of a mount: a client with its connections, six descriptors, and a thread while it is in use.
 
 use crate::cluster::Cluster;
 use crate::volume::{Options, parse_path};
@@ -20,7 +21,7 @@ use core::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::{fs, io};
@@ -59,7 +60,8 @@ struct Mount {
 
 pub(crate) struct Mounts {
     dir: PathBuf,
-    _lock: fs::File,
+    drafts_dir: PathBuf,
+    _locks: [fs::File; 2],
     cluster: Arc<Cluster>,
     spool: SpoolSpace,
     keeper: Link,
@@ -72,18 +74,20 @@ pub(crate) struct Mounts {
 
 impl Mounts {
     /// Goes on with the mounts of the previous driver. Blocks.
-    pub(crate) fn take_over(dir: &Path, cluster: Arc<Cluster>, spool: SpoolSpace) -> io::Result<Arc<Self>> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let lock = fs::File::open(dir)?;
-        lock.try_lock().map_err(|_| io::Error::other("another driver uses this folder"))?;
+    pub(crate) fn take_over(
+        dir: &Path,
+        cluster: Arc<Cluster>,
+        spool: SpoolSpace,
+        drafts_dir: &Path,
+    ) -> io::Result<Arc<Self>> {
+        let locks = [lock_folder(dir)?, lock_folder(drafts_dir)?];
         let (keeper, mut kept) =
             Link::connect(dir, FORMAT).map_err(|error| io::Error::other(format!("the keeper has failed: {error}")))?;
-        let numbers =
-            dir.read_dir()?.filter_map(|it| it.ok()?.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
-        let numbers: Vec<u64> = numbers.collect();
+        let numbers = numbers_in(dir, ".json")?;
         let mounts = Arc::new(Self {
             dir: dir.to_owned(),
-            _lock: lock,
+            drafts_dir: drafts_dir.to_owned(),
+            _locks: locks,
             cluster,
             spool,
             keeper,
@@ -102,6 +106,9 @@ impl Mounts {
             mounts.spawn(number, record, device.zip(nodes).map(|(device, nodes)| Session { device, nodes }), None);
         }
         kept.into_keys().for_each(|id| drop(mounts.keeper.release(id)));
+        for number in numbers_in(drafts_dir, "")?.into_iter().filter(|number| !mounts.file(*number).exists()) {
+            drop(fs::remove_dir_all(mounts.drafts(number)));
+        }
         Ok(mounts)
     }
 
@@ -134,7 +141,8 @@ impl Mounts {
         fs::remove_file(self.file(mount.number))
     }
 
-    /// A mount that has stopped makes its programs wait for the next process. So all go on until none has a draft, or for `patience`.
+    /// A mount that has stopped makes its programs wait for the next process. So all go on until none has a draft, or for `patience`: the
+    /// node may be shutting down, and the next driver would send each draft to the cluster again.
     pub(crate) async fn retire(&self, patience: Duration) {
         let servers: Vec<_> = self.servers.lock().take().iter().flatten().filter_map(Weak::upgrade).collect();
         let began = std::time::Instant::now();
@@ -180,6 +188,7 @@ impl Mounts {
                 tracing::error!("the volume at {} has failed: {}", copy.target.display(), error.message());
             }
             drop(descriptor_ids(number).map(|id| mounts.keeper.release(id)));
+            drop(fs::remove_dir_all(mounts.drafts(number)));
         });
         self.by_target.lock().insert(record.target.clone(), Mount { number, record, task });
     }
@@ -199,10 +208,12 @@ impl Mounts {
             Some(client) => client,
             None => Box::pin(self.reconnect(&record.user)).await?,
         };
-        let server = match Server::new(client.clone(), self.config(record)?, session).await {
+        let drafts = self.drafts(number);
+        let server = match Server::new(client.clone(), self.config(record)?, session, &drafts).await {
             Ok(server) => server,
             Err(error) => {
-                Server::new(client, self.config(record)?, self.mount_anew(number, record, &error).await?).await?
+                let session = self.mount_anew(number, record, &error).await?;
+                Server::new(client, self.config(record)?, session, &drafts).await?
             }
         };
         if !self.enlist(&server) {
@@ -268,6 +279,27 @@ impl Mounts {
     fn file(&self, number: u64) -> PathBuf {
         self.dir.join(format!("{number}.json"))
     }
+
+    fn drafts(&self, number: u64) -> PathBuf {
+        self.drafts_dir.join(number.to_string())
+    }
+}
+
+/// Creates a folder if it is missing, and keeps other drivers away.
+fn lock_folder(dir: &Path) -> io::Result<fs::File> {
+    let lock = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        if dir.symlink_metadata()?.uid() != rustix::process::geteuid().as_raw() {
+            return Err(io::Error::other("this folder belongs to another user"));
+        }
+        let lock = fs::File::open(dir)?;
+        lock.try_lock().map(|()| lock).map_err(|_| io::Error::other("another driver uses this folder"))
+    };
+    lock().map_err(|error| io::Error::other(format!("{}: {error}", dir.display())))
+}
+
+fn numbers_in(dir: &Path, suffix: &str) -> io::Result<Vec<u64>> {
+    Ok(dir.read_dir()?.filter_map(|it| it.ok()?.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect())
 }
 
 /// Those of the device and the nodes.

@@ -24,6 +24,8 @@ pub struct NodeConfig {
     pub state_dir: PathBuf,
     /// Room for the open files of all volumes.
     pub spool: SpoolSpace,
+    /// A folder on that disk for their changes. If it outlives the driver, so do they.
+    pub drafts_dir: PathBuf,
     /// The service account of the workers as a user, and the folder that their pods get as an inline volume. The sockets in it connect the
     /// worker to its keeper and to the mounts. A `hostPath` would do the same, but the Pod Security level `restricted` forbids it.
     pub worker: Option<(String, PathBuf)>,
@@ -43,8 +45,8 @@ struct Target<'a>(PathBuf, &'a Node);
 impl Node {
     pub(crate) fn start(config: NodeConfig, cluster: &Arc<Cluster>) -> io::Result<Self> {
         citius_fuse::check_access()?;
-        let mounts = Mounts::take_over(&config.state_dir, Arc::clone(cluster), config.spool.clone());
-        let mounts = mounts.map_err(|error| io::Error::other(format!("{}: {error}", config.state_dir.display())))?;
+        let mounts =
+            Mounts::take_over(&config.state_dir, Arc::clone(cluster), config.spool.clone(), &config.drafts_dir)?;
         Ok(Self { config, cluster: Arc::clone(cluster), mounts, busy: Mutex::default() })
     }
 
@@ -131,11 +133,11 @@ impl Node {
         match client.mounts().await.map_err(to_status)?.into_iter().find(|mount| mount.path == path) {
             Some(mount) if mount.uri.trim_end_matches('/') == uri.trim_end_matches('/') => {
                 // An earlier call may have ended between its two steps.
-                let mode = client.stat(path).await.map_err(to_status)?.attributes.and_then(|it| it.mode);
                 let advice = "give it a mode with `citius chmod`, or leave out uri";
-                return mode
-                    .map(drop)
-                    .ok_or_else(|| Status::failed_precondition(format!("{path} is open to every user: {advice}")));
+                return match has_mode(client, path).await? {
+                    true => Ok(()),
+                    false => Err(Status::failed_precondition(format!("{path} is open to every user: {advice}"))),
+                };
             }
             Some(mount) => {
                 return Err(Status::failed_precondition(format!(
@@ -154,7 +156,10 @@ impl Node {
         );
         let options = options.into_iter().map(|(key, value)| (key, value.into())).collect();
         client.mount_add(path, uri, MountOptions { options, ..MountOptions::default() }).await.map_err(to_status)?;
-        if let Err(error) = client.set_attributes(path, permissions).await {
+        // A call that has failed may still have taken effect, and other nodes then use the bucket already.
+        if let Err(error) = client.set_attributes(path, permissions).await
+            && !has_mode(client, path).await.unwrap_or(false)
+        {
             // It would be open to every user.
             client.mount_remove(path).await.map_err(to_status)?;
             return Err(to_status(error));
@@ -177,6 +182,10 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
         ))
     };
     tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(silent)?
+}
+
+async fn has_mode(client: &AsyncClient, path: &str) -> Result<bool, Status> {
+    Ok(client.stat(path).await.map_err(to_status)?.attributes.is_some_and(|it| it.mode.is_some()))
 }
 
 /// Reading its extended attributes takes the same right as listing it, and no request to the under-store.

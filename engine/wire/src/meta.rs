@@ -243,7 +243,8 @@ pub enum Operation {
         /// Only files that entered the backlog until this time count; see [`BacklogInfo::now_ms`].
         until_ms: u64,
     },
-    /// Looks up the new key of a file that was persisted or recomputed recently. Returns [`Outcome::Persisted`].
+    /// Looks up the key that a recent write has now: it gets a new one when it is persisted or recomputed. Returns [`Outcome::Persisted`].
+    /// Fails with `FileBusy` while the write goes on, with `Aborted` if it was aborted, and with `NotFound` if it is unknown.
     PersistedKey {
         /// The key that it was written under.
         file: FileKey,

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `mount` | mounting and unmounting, with or without root |
 //! | `supervisor` | the process that outlives the servers |
+//! | `drafts_dir` | its folder, in which they save their drafts |
 //! | `server` | reads requests, runs each as a task, and replies |
 //! | `operations` | each request as a call of the `Vfs` |
 //! | `protocol` | the bytes of requests and replies |
@@ -21,6 +22,7 @@
 //! `INIT`, and fuse-backend-rs lacks passthrough.
 
 mod accounts;
+mod drafts_dir;
 mod interrupts;
 mod mount;
 mod operations;

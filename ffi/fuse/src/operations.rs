@@ -102,7 +102,7 @@ impl Server {
             Opcode::Rename | Opcode::Rename2 => self.rename(vfs, request).boxed(),
             Opcode::Open => self.open(vfs, request).boxed(),
             Opcode::Read => self.read(vfs, node, arguments).boxed(),
-            Opcode::Write => self.write(vfs, node, arguments).boxed(),
+            Opcode::Write => self.write(vfs, request).boxed(),
             Opcode::Fallocate => self.allocate(vfs, node, arguments).boxed(),
             Opcode::CopyRange | Opcode::CopyRange64 => self.copy(vfs, request).boxed(),
             Opcode::Flush | Opcode::Fsync => self.flush(vfs, request).boxed(),
@@ -210,10 +210,7 @@ impl Server {
     }
 
     async fn remove(&self, vfs: &Vfs, request: &Request) -> Answer {
-        match vfs.remove((request.node, request.arguments().name()?)).await {
-            Err(error) if error.errno() != Errno::NOENT || !request.call().is_resent => Err(error),
-            _ => Ok(Reply::default()),
-        }
+        vfs.remove((request.node, request.arguments().name()?), request.call()).await.map(|()| Reply::default())
     }
 
     async fn rename(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
@@ -257,12 +254,14 @@ impl Server {
         })
     }
 
-    async fn write(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+    async fn write(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
         let ([handle, offset], [length, kind], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
         let [flags, _] = arguments.u32s()?;
-        let appends = flags & OFlags::APPEND.bits() != 0 && kind & WRITE_OF_PAGE_CACHE == 0;
+        let call = (kind & WRITE_OF_PAGE_CACHE == 0).then(|| request.call());
+        let appends = flags & OFlags::APPEND.bits() != 0 && call.is_some();
         let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
-        vfs.write(node, Handle(handle), Write { bytes: arguments.0, offset, author }).await?;
+        vfs.write(request.node, Handle(handle), Write { bytes: arguments.0, offset, author, call }).await?;
         self.meter.count_written(arguments.0.len());
         Ok(Reply::default().u32s(&[length, 0]))
     }

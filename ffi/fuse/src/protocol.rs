@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use tokio::io::{Interest, unix::AsyncFd};
 
 pub(crate) const VERSION: [u32; 2] = [7, 45];
@@ -200,15 +200,20 @@ impl Reply {
 }
 
 /// An open /dev/fuse.
-pub(crate) struct Device(pub(crate) File);
+pub(crate) struct Device(File);
 
 impl Device {
-    /// Waits for a request. `None` after the unmount.
+    pub(crate) fn new(device: OwnedFd) -> io::Result<Self> {
+        rustix::fs::fcntl_setfl(&device, rustix::fs::fcntl_getfl(&device)? | rustix::fs::OFlags::NONBLOCK)?;
+        Ok(Self(device.into()))
+    }
+
+    /// The next request, if one is waiting. Fails with `ENODEV` after the unmount.
     pub(crate) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<Request>> {
         let length = loop {
             match (&self.0).read(buffer) {
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INTR | Errno::NOENT)) => {}
-                Err(error) if Errno::from_io_error(&error) == Some(Errno::NODEV) => return Ok(None),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 read => break read?,
             }
         };
@@ -218,7 +223,7 @@ impl Device {
         Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
     }
 
-    /// Whether [`Device::receive`] would return within this time.
+    /// Whether [`Device::receive`] has something to return within this time.
     pub(crate) fn is_ready(&self, timeout: Timespec) -> bool {
         poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)) != Ok(0)
     }

@@ -21,6 +21,7 @@ use rustix::event::Timespec;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -29,6 +30,8 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 const INLINE_BYTES_MAX: u32 = 128 << 10;
 /// A mount without a request for this long gives up its thread, and with it its buffer and what the allocator keeps for it.
 const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+/// The pause while the process has no thread or memory left for a mount.
+const SHORTAGE_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a server that is to end looks whether it can.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -38,7 +41,7 @@ pub struct ServerConfig {
     pub root: NamespacePath,
     /// Where a file is when it has been closed.
     pub write_type: WriteType,
-    /// Room for files that are not written in order.
+    /// Room for the changes of open files.
     pub spool: SpoolSpace,
     /// How long the kernel answers `stat` by itself without a lease.
     pub attribute_timeout: Duration,
@@ -90,10 +93,16 @@ impl Calls {
 
 impl Server {
     /// Prepares to serve a new mount, or takes one over. The client must serve no other: it holds the mount's locks and leases.
+    /// `drafts_dir` is a folder for the changes of open files, the same for each server of the mount. It is created if it is missing.
     ///
     /// # Errors
     /// If the mount cannot be taken over.
-    pub async fn new(client: AsyncClient, config: ServerConfig, session: Session) -> io::Result<Arc<Self>> {
+    pub async fn new(
+        client: AsyncClient,
+        config: ServerConfig,
+        session: Session,
+        drafts_dir: &Path,
+    ) -> io::Result<Arc<Self>> {
         let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, wants_leases, callers } =
             config;
         let (Session { device, nodes }, acts_for_callers) = (session, callers == Callers::ClusterUsers);
@@ -103,6 +112,10 @@ impl Server {
             }
             None => [Box::new(HostAccounts::users()), Box::new(HostAccounts::groups())],
         };
+        let spool = spool.saving_in(drafts_dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "files that are open for writing will not outlast a crash: check --spool-dir");
+            spool
+        });
         let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
         let vfs = Vfs::new(
             client.clone(),
@@ -119,7 +132,7 @@ impl Server {
             },
             nodes.into(),
         )?;
-        let (device, stale_opens, calls) = (Device(device.into()), Mutex::default(), Mutex::default());
+        let (device, stale_opens, calls) = (Device::new(device)?, Mutex::default(), Mutex::default());
         let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
         // The kernel has one cache for all users.
         let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
@@ -138,7 +151,7 @@ impl Server {
             calls,
         });
         if server.vfs.is_taken_over() {
-            if let Err(error) = server.vfs.abort_lost_drafts().await {
+            if let Err(error) = server.vfs.abort_previous_writers().await {
                 tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
             }
             let too_old =
@@ -157,7 +170,7 @@ impl Server {
     pub async fn run(self: &Arc<Self>) -> io::Result<()> {
         tokio::select! {
             unmounted = self.read_until_unmounted() => unmounted?,
-            () = self.vfs.renew_locks() => {}
+            _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.renew_locks()) => {}
             () = self.meter.keep_reporting(&self.client) => {}
             () = self.follow_recalls() => {}
         }
@@ -165,72 +178,109 @@ impl Server {
         self.vfs.finish().await.map_err(io::Error::other)
     }
 
-    /// Whether the end of this process would lose content.
+    /// Whether the end of the mount would lose content.
     pub fn has_drafts(&self) -> bool {
         self.vfs.has_drafts()
     }
 
-    /// Leaves all requests to the next process, from the first moment without a draft. Can be cancelled.
+    /// Leaves all requests to the next process, from the first moment at which all drafts are saved. Can be cancelled.
     pub async fn retire(&self) {
-        self.close_when(|| !self.has_drafts()).await;
+        self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
     }
 
-    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts, so that their writers can go on with the next one.
+    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts that are not saved, so that their writers can go on with the next one.
     ///
     /// # Errors
     /// If one is lost. Its writer gets `EIO`.
     pub async fn sync_and_retire(&self) -> io::Result<()> {
         self.calls.lock().is_draining = true;
         self.close_when(|| true).await;
-        self.vfs.sync_all().await.map_err(io::Error::other)
+        self.vfs.sync_unsaved().await.map_err(io::Error::other)
     }
 
     async fn read_until_unmounted(self: &Arc<Self>) -> io::Result<()> {
+        let mut has_warned = false;
         loop {
-            self.device.until_ready().await?;
-            let (reader, runtime, (end, ended)) =
-                (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
-            // Many mounts would use up the blocking threads of the runtime.
-            std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
-                let _entered = runtime.enter();
-                drop(end.send(reader.read_requests()));
-            })?;
-            if !ended.await.map_err(io::Error::other)?? {
+            let Err(error) = self.read_until_idle().await else {
+                has_warned = false;
+                continue;
+            };
+            match Errno::from_io_error(&error) {
+                Some(Errno::NODEV) => return Ok(()),
+                Some(Errno::AGAIN | Errno::NOMEM | Errno::NOSPC) => {
+                    if !core::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "a mount waits for a thread or for memory: raise the limits of this process");
+                    }
+                    tokio::time::sleep(SHORTAGE_INTERVAL).await;
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Waits for a request, and starts a thread for [`Server::read_requests`].
+    async fn read_until_idle(self: &Arc<Self>) -> io::Result<()> {
+        self.device.until_ready().await?;
+        let (reader, runtime, (end, ended)) = (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
+        // Many mounts would use up the blocking threads of the runtime.
+        std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
+            let _entered = runtime.enter();
+            drop(end.send(reader.read_requests()));
+        })?;
+        ended.await.map_err(io::Error::other)?
+    }
+
+    /// Returns when the mount is idle. Budget: a read for each request, and a poll before each sleep.
+    fn read_requests(self: &Arc<Self>) -> io::Result<()> {
+        // Only the pages that are used take memory.
+        let (mut buffer, mut spin) = (memmap2::MmapMut::map_anon(REQUEST_BYTES_MAX)?, Spin::default());
+        loop {
+            match self.device.receive(&mut buffer)? {
+                Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffer)?,
+                Some(request) => self.accept(request)?,
+                None => {}
+            }
+            if !spin.until(|| self.device.is_ready(Timespec::default())) && !self.device.is_ready(THREAD_TIMEOUT) {
                 return Ok(());
             }
         }
     }
 
-    /// Returns true when the mount is idle, and false after the unmount. Budget: a read for each request, and a poll before each sleep.
-    fn read_requests(self: &Arc<Self>) -> io::Result<bool> {
-        // Only the pages that are used take memory.
-        let (mut buffer, mut spin) = (memmap2::MmapMut::map_anon(REQUEST_BYTES_MAX)?, Spin::default());
-        while let Some(request) = self.device.receive(&mut buffer)? {
-            let mut arguments = request.arguments();
-            match request.opcode {
-                Opcode::Forget => self.vfs.forget(request.node, arguments.u64s::<1>()?[0]),
-                Opcode::BatchForget => {
-                    for _ in 0..arguments.u32s::<2>()?[0] {
-                        arguments.u64s().map(|[node, count]| self.vfs.forget(NodeId(node), count))?;
-                    }
-                }
-                Opcode::Interrupt => {
-                    if let Some((_, signalled)) = self.calls.lock().running.get(&arguments.u64s::<1>()?[0]) {
-                        signalled.notify_one();
-                    }
-                }
-                Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => {
-                    self.begin(request, false)
-                }
-                // Python sends an ioctl for each file that it opens.
-                Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
-                _ => self.begin(request, true),
-            }
-            if !spin.until(|| self.device.is_ready(Timespec::default())) && !self.device.is_ready(THREAD_TIMEOUT) {
-                return Ok(true);
-            }
+    /// The kernel resends requests before all others, but in the order of its hash table. A close that overtook a half-done rename would publish
+    /// the file that this has replaced.
+    fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8]) -> io::Result<()> {
+        let may_precede_more =
+            |it: &Request| it.call().is_resent || matches!(it.opcode, Opcode::Forget | Opcode::BatchForget);
+        let mut requests = vec![first];
+        while requests.last().is_some_and(may_precede_more)
+            && let Some(request) = self.device.receive(buffer)?
+        {
+            requests.push(request);
         }
-        Ok(false)
+        requests.sort_by_key(|request| request.call().id);
+        requests.into_iter().try_for_each(|request| self.accept(request))
+    }
+
+    fn accept(self: &Arc<Self>, request: Request) -> io::Result<()> {
+        let mut arguments = request.arguments();
+        match request.opcode {
+            Opcode::Forget => self.vfs.forget(request.node, arguments.u64s::<1>()?[0]),
+            Opcode::BatchForget => {
+                for _ in 0..arguments.u32s::<2>()?[0] {
+                    arguments.u64s().map(|[node, count]| self.vfs.forget(NodeId(node), count))?;
+                }
+            }
+            Opcode::Interrupt => {
+                if let Some((_, signalled)) = self.calls.lock().running.get(&arguments.u64s::<1>()?[0]) {
+                    signalled.notify_one();
+                }
+            }
+            Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
+            // Python sends an ioctl for each file that it opens.
+            Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
+            _ => self.begin(request, true),
+        }
+        Ok(())
     }
 
     fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {
@@ -290,7 +340,7 @@ impl Server {
     }
 
     /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
-    async fn close_when(&self, can_end: impl Fn() -> bool) {
+    pub(crate) async fn close_when(&self, can_end: impl Fn() -> bool) {
         use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock};
         let try_to_close = || {
             let mut calls = self.calls.lock();

@@ -1,7 +1,8 @@
 //! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of failing.
 //!
-//! A server gets the device as its standard input, and the saved nodes as its standard output.
+//! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts in a variable.
 
+use crate::drafts_dir::DraftsDir;
 use crate::mount::{MountOptions, Session, device_number, mount, unmount};
 use crate::server::{Server, ServerConfig};
 use citius_client::AsyncClient;
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use tokio::signal::unix::{SignalKind, signal};
 
+const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
 /// Keeps a server that crashes at its start from taking a whole core.
 const RESTART_INTERVAL: Duration = Duration::from_millis(20);
 /// How often it looks whether the server is stuck, which no signal tells.
@@ -30,20 +32,31 @@ pub struct Supervisor {
     server: Child,
     /// Earlier servers, until they are reaped.
     replaced: Vec<Child>,
+    drafts: DraftsDir,
 }
 
 impl Supervisor {
-    /// Mounts at a canonical path, and starts `command`, which must call [`serve_supervised`]. Calls wait until it does.
+    /// Mounts at a canonical path, and starts `command`, which must call [`serve_supervised`]. Calls wait until it does. Drafts are saved
+    /// in a new folder in `spool_dir`.
     ///
     /// # Errors
     /// If either fails.
-    pub fn start(dir: &Path, options: &MountOptions, mut command: Command) -> io::Result<Self> {
+    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
+        let drafts = DraftsDir::create(spool_dir)?;
         let Session { device, nodes } = mount(dir, options)?;
         // In a group of its own, so that Ctrl-C reaches only the supervisor.
-        command.stdout(nodes).process_group(0);
+        command.stdout(nodes).env(DRAFTS_VARIABLE, drafts.path()).process_group(0);
         let server =
             device.try_clone().and_then(|input| command.stdin(input).spawn()).inspect_err(|_| drop(unmount(dir)))?;
-        Ok(Self { dir: dir.to_owned(), number: device_number(dir), device, command, server, replaced: Vec::new() })
+        Ok(Self {
+            dir: dir.to_owned(),
+            number: device_number(dir),
+            device,
+            command,
+            server,
+            replaced: Vec::new(),
+            drafts,
+        })
     }
 
     /// Replaces each server that ends, and returns after an unmount. Needs tokio, and can be cancelled.
@@ -60,7 +73,7 @@ impl Supervisor {
                 return Ok(());
             }
             if !status.success() {
-                tracing::warn!(%status, "the server of the mount has died; files that were being written fail with EIO");
+                tracing::warn!(%status, "the server of the mount has died; the next one goes on");
                 tokio::time::sleep(RESTART_INTERVAL).await;
             }
             self.replaced.push(core::mem::replace(&mut self.server, self.command.spawn()?));
@@ -69,9 +82,7 @@ impl Supervisor {
 
     /// Has the server end once that loses nothing. [`Supervisor::run`] then starts the program anew, which may have been upgraded.
     pub fn retire_server(&mut self) {
-        if matches!(self.server.try_wait(), Ok(None)) {
-            let _ = kill_process(Pid::from_child(&self.server), Signal::TERM);
-        }
+        self.signal_server(Signal::HUP);
     }
 
     /// Unmounts, and waits until the files that are being written are closed.
@@ -80,8 +91,16 @@ impl Supervisor {
     /// As [`unmount`].
     pub async fn stop(mut self) -> io::Result<()> {
         self.unmount()?;
-        self.retire_server();
-        self.end_of_server().await.map(drop)
+        self.signal_server(Signal::TERM);
+        self.end_of_server().await?;
+        // It may have crashed, or have just been replaced. The next one serves until the last file is closed.
+        if self.drafts.is_empty() { Ok(()) } else { self.run().await }
+    }
+
+    fn signal_server(&mut self, signal: Signal) {
+        if matches!(self.server.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&self.server), signal);
+        }
     }
 
     fn unmount(&mut self) -> io::Result<()> {
@@ -113,6 +132,7 @@ impl Drop for Supervisor {
     fn drop(&mut self) {
         drop(self.unmount());
         drop(self.server.kill());
+        self.drafts.remove();
         // A stuck server would keep the device open, and its callers waiting.
         if let Some(minor) = self.number.as_ref().and_then(|number| number.strip_prefix("0:"))
             && matches!(self.is_unmounted(), Ok(false))
@@ -122,28 +142,35 @@ impl Drop for Supervisor {
     }
 }
 
-/// Runs in the process that a [`Supervisor`] has started, on tokio. SIGTERM ends it at the next moment without a draft.
-/// The runtime must not wait for its blocking threads then.
+/// Runs in the process that a [`Supervisor`] has started, on tokio. SIGTERM ends it at the next moment without a draft, and SIGHUP
+/// as soon as the next server can go on with them all. The runtime must not wait for its blocking threads then.
 ///
 /// # Errors
 /// As [`Server::new`] and [`Server::run`].
 pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
+    let (mut terminate, mut upgrade) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let (device, nodes) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
     rustix::fs::fcntl_get_seals(&nodes).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
-    let server = Server::new(client, config, Session { device, nodes }).await?;
+    let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
+    let server = Server::new(client, config, Session { device, nodes }, &drafts_dir).await?;
+    let _in_use = DraftsDir::open(drafts_dir);
     let retired = async {
+        upgrade.recv().await;
+        server.retire().await;
+    };
+    let stopped = async {
         terminate.recv().await;
         if server.has_drafts() {
             tracing::warn!(
                 "the server of the mount ends once all changed or deleted files are closed; `fuser -m` shows who has any"
             );
         }
-        server.retire().await;
+        server.close_when(|| !server.has_drafts()).await;
     };
     tokio::select! {
         unmounted = server.run() => unmounted,
         () = retired => Ok(()),
+        () = stopped => Ok(()),
     }
 }
 

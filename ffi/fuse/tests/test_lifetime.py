@@ -1,16 +1,11 @@
-"""Starting and ending a mount, and faults of its server and of the cluster."""
+"""Starting and ending a mount, upgrades, and faults of the cluster."""
 
-import concurrent.futures
 import contextlib
 import errno
-import itertools
-import mmap
 import os
 import random
 import signal
 import subprocess
-import threading
-import time
 
 import servers
 from conftest import TIMEOUT, children, is_mounted, on_a_folder, raises, shell, stopped, wait_until
@@ -18,72 +13,32 @@ from conftest import TIMEOUT, children, is_mounted, on_a_folder, raises, shell, 
 pytestmark = on_a_folder
 
 
-def test_a_hundred_kills_disturb_no_reader_and_publish_no_part(here, stored):
-    data, done = random.randbytes(1 << 20), threading.Event()
-    (here / "input").write_bytes(data)
-
-    def read():
-        with open(here / "input", "rb") as file:
-            while not done.is_set():
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-                with mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as memory:
-                    assert memory[:] == data
-                assert (here / "input").read_bytes() == data and "input" in os.listdir(here.path)
-
-    def write():
-        for number in itertools.takewhile(lambda _: not done.is_set(), itertools.count()):
-            try:
-                with open(here / f"{number}", "wb") as file:
-                    for start in range(0, len(data), 1 << 18):
-                        file.write(data[start : start + (1 << 18)])
-                acknowledged.append(f"{number}")
-            except OSError as error:
-                assert error.errno == errno.EIO
-
-    acknowledged = []
-    with concurrent.futures.ThreadPoolExecutor() as threads:
-        programs = [threads.submit(read), threads.submit(write)]
-        try:
-            for kill in range(100):
-                before = len(acknowledged)
-                wait_until(lambda: kill % 10 or len(acknowledged) > before or programs[1].done())
-                time.sleep(random.random() / 20)
-                here.kill_server()
-        finally:
-            done.set()
-        [program.result() for program in programs]
-    files = {path.name: path.read_bytes() == data for path in stored().glob("[0-9]*")}
-    assert all(files.values()) and set(acknowledged) <= set(files)
-
-
-def test_a_lost_draft_fails_for_good_and_its_path_is_free_at_once(here):
-    (here / "old").write_text("old")
-    descriptors = [os.open(here / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in ["old", "new"]]
-    [os.write(descriptor, b"first half") for descriptor in descriptors]
-    here.kill_server()
-    for descriptor in descriptors:
-        with raises(errno.EIO):
-            os.write(descriptor, b"second half")
-        with raises(errno.EIO):
-            os.close(descriptor)
-    assert (os.listdir(here.path), (here / "old").read_text()) == (["old"], "old")
-    open(here / "new", "x").close()
-
-
-def test_an_upgrade_and_a_stop_wait_for_drafts(here, stored):
+def test_an_upgrade_passes_drafts_on_and_a_stop_waits_for_them(here, stored):
     with open(here / "f", "wb", buffering=0) as file:
         file.write(b"1")
+        first = here.server()
+        here.supervisor.send_signal(signal.SIGHUP)
+        [file.write(b"2") for _ in range(500)]
+        wait_until(lambda: first not in children(here.supervisor.pid))
+        file.write(b"3")
+        here.supervisor.terminate()
+        wait_until(lambda: "waiting for programs" in here.log.read_text())
+        assert not is_mounted(here.path) and not os.listdir(stored())
+    assert here.supervisor.wait(TIMEOUT) == 0
+    assert (stored() / "f").read_bytes() == b"1" + b"2" * 500 + b"3"
+
+
+def test_an_upgrade_waits_for_a_draft_that_does_not_fit_into_the_spool(fuse, stored):
+    here = fuse("--spool-size=1")
+    with open(here / "f", "wb", buffering=0) as file:
+        file.write(b"11")
         first = here.server()
         here.supervisor.send_signal(signal.SIGHUP)
         [file.write(b"2") for _ in range(500)]
         os.fsync(file)
         wait_until(lambda: first not in children(here.supervisor.pid))
         file.write(b"3")
-        here.supervisor.terminate()
-        wait_until(lambda: "waiting for programs" in here.log.read_text())
-        assert not is_mounted(here.path)
-    assert here.supervisor.wait(TIMEOUT) == 0
-    assert (stored() / "f").read_bytes() == b"1" + b"2" * 500 + b"3"
+    assert (stored() / "f").read_bytes() == b"11" + b"2" * 500 + b"3"
 
 
 def test_without_a_master_calls_wait_time_out_or_are_interrupted(fuse, cluster):
@@ -137,14 +92,6 @@ def test_local_mounts_and_unmounts(store, tmp_path, monkeypatch):
         finally:
             os.kill(int((local.home / "lock").read_text()), signal.SIGTERM)
             wait_until(lambda: not is_mounted(tmp_path / "mount"))
-
-
-def test_a_directory_that_has_lost_a_file_is_not_committed(here):
-    (here / "draft").mkdir()
-    with raises(errno.EIO), open(here / "draft/f", "w"):
-        here.kill_server()
-    with raises(errno.EIO):
-        os.rename(here / "draft", here / "final")
 
 
 def test_open_files_outlive_a_restart_of_the_cluster(store, tmp_path, monkeypatch):

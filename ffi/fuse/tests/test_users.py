@@ -132,15 +132,15 @@ def test_a_token_that_may_not_impersonate_shares_no_mount(cluster, tmp_path):
 def test_the_next_server_acts_for_the_same_users(cluster, directory, shared, there, users):
     ada, bo, eve = users
     run(ada, "umask 007; mkdir d; echo a >d/f", shared.path)
-    with start(ada, "exec 3<d/f 4>>d/f 5>d/lost; flock -s 3; echo; read; echo b >&4; cat <&3; flock -u 3", shared.path) as holder:
+    with start(ada, "exec 3<d/f 4>>d/f 5>d/new; echo c >&5; flock -s 3; echo; read; echo b >&4; echo d >&5; cat <&3; flock -u 3", shared.path) as holder:
         assert holder.stdout.readline() == "\n"
         shared.kill_server()
         run(bo, "flock -sn d/f true", shared.path)
         run(eve, "cat d/f", shared.path, is_refused=True)
-        shell("set -C; echo again >d/lost; ! flock -n d/f true", there.path)
+        shell("! flock -n d/f true", there.path)
         assert holder.communicate("\n")[0] == "a\nb\n" and holder.returncode == 0
     wait_until(lambda: subprocess.run(["flock", "-n", there / "d/f", "true"]).returncode == 0)
-    assert shell("cat d/f d/lost", there.path) == "a\nb\nagain\n"
+    assert shell("cat d/f d/new; stat -c %u d/new", there.path) == f"a\nb\nc\nd\n{ada}\n"
 
 
 @on_a_folder

@@ -122,17 +122,23 @@ def test_data_is_deleted_only_if_the_class_says_so(driver, cluster, directory, s
     assert f"{directory}/" not in shell(f"{cluster.program} quota ls", "/")
 
 
-def test_open_files_go_on_after_an_upgrade(driver, directory, stored):
+@pytest.mark.parametrize(("end", "spool"), [(signal.SIGTERM, "1MiB"), (signal.SIGTERM, "1GiB"), (signal.SIGKILL, "1GiB")])
+def test_open_files_go_on_after_an_upgrade_or_a_crash(driver, directory, stored, public, end, spool):
+    driver.command.append(f"--spool-size={spool}"), driver.restart()
     volume, data = driver.publish(path=directory), random.randbytes(6 << 20)
     # A child of this process would close a file of the volume at its start, and wait for the driver.
     with subprocess.Popen(["dd", f"of={volume}/f", "bs=1M"], stdin=subprocess.PIPE, bufsize=0, umask=0o222) as writer:
         writer.stdin.write(data)
-        driver.restart(signal.SIGTERM)
+        driver.restart(end)
         writer.stdin.write(data)
+        # Only a file that does not fit is synced.
+        assert (stored() / "f").exists() == (spool == "1MiB")
     assert writer.returncode == 0 and (stored() / "f").read_bytes() == data * 2
     assert (volume / "f").stat().st_mode & 0o777 == 0o444
     with raises(errno.EACCES):
         open(volume / "f", "a")
+    driver.unpublish(volume)
+    wait_until(lambda: not os.listdir(public / "citius-csi-citius"))
 
 
 @pytest.mark.parametrize("store", ["s3"])
@@ -159,10 +165,10 @@ def test_the_refusal_of_the_leader_counts_although_a_follower_admits(tmp_path, p
                     driver.publish("new@ml", path="/")
 
 
-def test_kills_disturb_no_reader_and_lose_no_closed_file(driver, keeper, directory, stored, public):
+def test_kills_disturb_no_reader_and_no_writer(driver, keeper, directory, stored, public):
     reading, writing, data = driver.publish(path=directory), driver.publish(path=directory), random.randbytes(1 << 20)
     (public / "data").write_bytes(data), (writing / "input").write_bytes(data), (public / "closed").touch()
-    steps = [f"dd if={reading}/input iflag=direct bs=1M status=none | cmp - data", f"cp data {writing}/$((++n)) && echo $n >>closed"]
+    steps = [f"dd if={reading}/input iflag=direct bs=1M status=none | cmp - data", f"cp data {writing}/$((++n)); echo $n >>closed"]
     programs = [subprocess.Popen(["bash", "-ec", f"while [ -e data -a ! -e end ]; do {step}; done"], cwd=public) for step in steps]
     for number in range(12):
         before = (public / "closed").read_text()
@@ -172,9 +178,9 @@ def test_kills_disturb_no_reader_and_lose_no_closed_file(driver, keeper, directo
             keeper.restart()
             wait_until(lambda: held(keeper, "citius-nodes") == 2)
     (public / "end").touch()
-    assert [program.wait() for program in programs][0] == 0
+    assert [program.wait() for program in programs] == [0, 0]
     files = {path.name: path.read_bytes() == data for path in stored().glob("[0-9]*")}
-    assert all(files[name] for name in (public / "closed").read_text().split())
+    assert files == dict.fromkeys((public / "closed").read_text().split(), True)
 
 
 @on_a_folder

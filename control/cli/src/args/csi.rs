@@ -28,7 +28,7 @@ pub(crate) struct CsiArgs {
     /// Service account of that pod.
     #[arg(long, value_name = "NAME@NAMESPACE.svc", requires = "worker_dir")]
     pub(crate) worker_account: Option<String>,
-    /// How long a stopping driver waits for files that are being written. It then syncs them, and their writers go on with the next one.
+    /// How long a stopping driver waits for files that are being written. Their writers then go on with the next one.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub(crate) stop_timeout: Duration,
     #[command(flatten)]

@@ -28,6 +28,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
         name,
         state_dir: args.state_dir.clone(),
         spool: args.spool.space(),
+        drafts_dir: args.spool.dir().join(format!("citius-csi-{}", args.name)),
         worker,
     });
     if node.is_some() {

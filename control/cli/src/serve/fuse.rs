@@ -124,7 +124,7 @@ async fn start(global: &GlobalArgs, args: &FuseArgs) -> Result<Supervisor, CliEr
         callers: callers(&args.server),
         allows_others: args.allow_other || args.server.multi_user,
     };
-    let supervisor = Supervisor::start(&dir, &options, server_command(global, &args.server)?);
+    let supervisor = Supervisor::start(&dir, &options, &args.server.spool.dir(), server_command(global, &args.server)?);
     let supervisor = supervisor.map_err(|error| refusal(&dir, error))?;
     if !global.quiet {
         eprint_line!("{} is mounted at {}", options.source, dir.display());

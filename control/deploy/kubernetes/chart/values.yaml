@@ -59,6 +59,8 @@ csi:
   # A Secret in that namespace with a token of a user who may only impersonate. Nodes then cannot add buckets.
   nodeTokenSecret: ""
   kubeletDir: /var/lib/kubelet
+  # A folder of each node for the changes of open files. Default: plugins/NAME in `kubeletDir`.
+  spoolDir: ""
   # How long a node keeps the cached memory for the next worker. The scheduler takes it for free meanwhile.
   keepMemory: 10m
   # How long a program on a volume waits for masters and workers.

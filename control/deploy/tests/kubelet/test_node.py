@@ -18,8 +18,9 @@ READER = """cd /data; exec 3<large; large=$(cksum <large); small=$(cksum <small)
         echo read; sleep 0.5
     done
     [ "$(cksum <&3)" = "$large" ]; echo done; sleep infinity & wait"""
-WRITER = """head -c 1M /dev/urandom >/tmp/file
-    until [ -e /tmp/end ]; do cp /tmp/file /data/$((++n)) && echo $n; sleep 0.5; done; echo done; sleep infinity"""
+# The log is written by one process, which closes it only at the end.
+WRITER = """head -c 1M /dev/urandom >/tmp/file; set -o pipefail
+    until [ -e /tmp/end ]; do cp /tmp/file /data/$((++n)); echo $n; sleep 0.5; done | tee /data/log; echo done; sleep infinity"""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -89,7 +90,8 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
         for pod in "reader", "writer":
             lines = len(kubectl("logs", pod).split())
             wait_until(lambda: len(kubectl("logs", pod).split()) > lines + 2 or "Error" in kubectl("get", "pod", pod))
-        assert set(kubectl("logs", "reader").split()) == {"read"} and "Running" in kubectl("get", "pod/reader")
+            assert "Running" in kubectl("get", "pod", pod), kubectl("logs", pod)
+        assert set(kubectl("logs", "reader").split()) == {"read"} and kubectl("logs", "writer").replace("\n", "").isdigit()
         assert fetches.value == 0
 
     start_pod("loader", "lake")
@@ -106,7 +108,6 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
     upgrade(NEXT_IMAGE)
     assert not before & set(map(pid_of, servers))
     wait_for_progress()
-    assert kubectl("logs", "writer").replace("\n", "").isdigit()
     kubectl("delete", "pod", "--namespace=kube-system", "--selector=app.kubernetes.io/component=keeper")
     for owner in ["--namespace=kube-system", "daemonset/citius-csi"], ["--namespace=citius", "citius-worker-0"]:
         wait_until(lambda: "the keeper is back" in kubectl("logs", *owner))
@@ -123,5 +124,6 @@ def test_pods_go_on_through_an_upgrade_and_kills(fetches):
     citius("free", "/volumes")
     start_pod("checker", "checkpoints")
     closed = [line for line in kubectl("logs", "writer").splitlines() if line.isdigit()]
+    assert in_pod("checker", "cat /data/log").split() == closed
     sums = in_pod("checker", f"for name in {' '.join(closed)}; do cksum </data/$name; done")
     assert sums.splitlines() == [in_pod("writer", "cksum </tmp/file")] * len(closed)

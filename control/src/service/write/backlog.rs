@@ -311,10 +311,17 @@ impl Service {
         std::iter::successors(next(&file), next).last()
     }
 
-    pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
-        match self.latest_key(file) {
-            Some(file) => Ok(Outcome::Persisted { file }),
-            _ => Err(Failure::new(Status::NotFound, format!("file {file} was not persisted recently"))),
+    pub(crate) fn persisted_key(&self, written: FileKey) -> Result<Outcome, Failure> {
+        let file = self.latest_key(written).unwrap_or(written);
+        match self.state(|state| (state.file(file), state.write_outcome(file))) {
+            (_, Some(WriteOutcome::Persisted(file) | WriteOutcome::Recomputed(file))) => {
+                Ok(Outcome::Persisted { file })
+            }
+            _ if file != written => Ok(Outcome::Persisted { file }),
+            (Some(found), _) if found.is_complete() => Ok(Outcome::Persisted { file }),
+            (Some(_), _) => Err(Failure::new(Status::FileBusy, format!("file {file} is being written"))),
+            (None, Some(_)) => Err(Failure::new(Status::Aborted, format!("the write of file {file} was aborted"))),
+            (None, None) => Err(Failure::new(Status::NotFound, format!("file {file} was not written recently"))),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::parse_path;
 use crate::client::AsyncClient;
 use crate::error::Error;
 use citius_wire::{
-    ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileLocks, LOCKS_MAX, LockChange, LockedFile, NamespacePath,
+    ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange, LockedFile, NamespacePath,
     Operation, Outcome, StableId, Status,
 };
 
@@ -101,5 +101,19 @@ impl AsyncClient {
     /// Any status that the master returns.
     pub async fn abort_writes_of(&self, client: ClientId) -> Result<(), Error> {
         self.execute_expecting_done(Operation::AbortWrites(client), &NamespacePath::root()).await
+    }
+
+    /// The version that a write has become, by the [key](crate::AsyncWriter::key) of its writer; `None` if it was aborted. Waits until it has ended.
+    ///
+    /// # Errors
+    /// `FileBusy` if it goes on for [`Config::timeout`](crate::Config::timeout). `NotFound` if the master no longer knows: many files were written
+    /// since, or this one was replaced or deleted before it was persisted.
+    pub async fn outcome_of_write(&self, write: FileKey) -> Result<Option<FileKey>, Error> {
+        match self.in_turn(|| self.0.execute(Operation::PersistedKey { file: write }, self.0.deadline())).await {
+            Ok(Outcome::Persisted { file }) => Ok(Some(file)),
+            Ok(_) => Err(self.unexpected_outcome()),
+            Err(error) if error.status() == Status::Aborted => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -294,7 +294,8 @@ impl AsyncWriter {
         &self.path
     }
 
-    pub(crate) fn key(&self) -> FileKey {
+    /// Identifies this write; see [`AsyncClient::outcome_of_write`].
+    pub fn key(&self) -> FileKey {
         self.created.file
     }
 

@@ -22,13 +22,17 @@
 mod base;
 mod blocking;
 mod naming;
+mod saved;
 mod spool;
+mod spool_file;
 
 pub(crate) use base::{Base, open_if_there};
 pub use blocking::BlockingDraft;
+pub(crate) use saved::SavedDraft;
 pub use spool::SpoolSpace;
 
-use citius_client::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, StableId, Status};
+use citius_client::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, StableId, Status};
+use rkyv::{Archive, Deserialize, Serialize};
 use spool::{Need, Spool};
 
 /// The longest file: 16 TiB, which a spool on ext4 can hold.
@@ -51,7 +55,7 @@ pub enum OpenMode {
 }
 
 /// How a draft differs from its base. Each includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     None,
     Appended,
@@ -203,14 +207,19 @@ impl Draft {
     /// `Conflict` if another client has changed the file, unless the draft only appends or has emptied it. `FileBusy` if another
     /// client has been writing it for the whole time limit. Otherwise as [`AsyncWriter::close`].
     pub async fn publish(&mut self) -> Result<(), Error> {
+        self.publish_with(|_, _| {}).await
+    }
+
+    /// As [`Draft::publish`]. `before_close` gets the key and the length of each write before that can take effect.
+    pub(crate) async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin()?;
         let has_appended = self.change == Change::Appended;
-        let mut result = if self.is_dirty() { Box::pin(self.write_out()).await } else { Ok(()) };
+        let mut result = if self.is_dirty() { Box::pin(self.write_out(&before_close)).await } else { Ok(()) };
         if result.as_ref().is_err_and(|error| self.can_start_over(error)) {
             self.abort_writer().await;
             // In case the first attempt has succeeded after all, its bytes must not be appended again.
             self.change = self.change.max(Change::Edited);
-            result = Box::pin(self.write_out()).await;
+            result = Box::pin(self.write_out(&before_close)).await;
         }
         self.is_emptied = false;
         self.end(result)?;
@@ -420,14 +429,19 @@ impl Draft {
         Ok(())
     }
 
-    /// Moves appended bytes to the end of another version. None of them is streamed yet, so they are few.
+    /// Moves appended bytes to the end of another version. The spool has them all, because no writer has kept the path.
     fn rebase(&mut self, file: AsyncFile) -> Result<(), Error> {
-        let (mut appended, change) = (vec![0; (self.length - self.kept) as usize], self.change);
-        self.spool.overlay(self.kept, &mut appended)?;
+        let (appended, change, old) = (self.kept..self.length, self.change, self.spool.take());
         self.reset(Some(Base::of(file)));
-        (self.change, self.is_rebased, self.length) = (change, true, self.kept + appended.len() as u64);
-        self.ordered_until = Some(if appended.is_empty() { 0 } else { self.length });
-        self.spool.write(self.kept, &appended, Need::OnlyCopy)
+        (self.change, self.is_rebased) = (change, true);
+        for offset in appended.clone().step_by(CHUNK_BYTES as usize) {
+            let mut chunk = vec![0; (appended.end - offset).min(CHUNK_BYTES) as usize];
+            old.overlay(offset, &mut chunk)?;
+            self.spool.write(self.length, &chunk, Need::OnlyCopy)?;
+            self.length += chunk.len() as u64;
+            self.ordered_until = Some(self.length);
+        }
+        Ok(())
     }
 
     async fn stream(&mut self, start: u64, bytes: &[u8]) -> Result<(), Error> {
@@ -465,7 +479,7 @@ impl Draft {
         Ok(())
     }
 
-    async fn write_out(&mut self) -> Result<(), Error> {
+    async fn write_out(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         if self.writer().await?.position() == 0 && self.is_dirty() {
             Box::pin(self.extend_base()).await?;
         }
@@ -475,7 +489,9 @@ impl Draft {
         if self.is_dirty() {
             self.stream_until(self.length).await?;
             self.store_attributes(others).await?;
-            let written = self.take_writer().await?.close().await?;
+            let writer = self.take_writer().await?;
+            before_close(writer.key(), writer.position());
+            let written = writer.close().await?;
             self.reset(Some(Base::new(written.version, written.length)));
         } else {
             // Another client has created the file too, and this one has added nothing.

@@ -87,6 +87,8 @@ pub struct Write<'a> {
     pub offset: Option<u64>,
     /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle does.
     pub author: Option<u64>,
+    /// A file has one such call at a time. `None` for the pages of a mapping, which can be written twice.
+    pub call: Option<Call>,
 }
 
 /// The state that the handles of a node share.
@@ -145,8 +147,11 @@ impl Vfs {
     /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
+        if call.is_resent {
+            Box::pin(self.undo_create(&new, call)).await?;
+        }
         let (metadata, attributes) = Box::pin(self.describe_new(&path, FileType::RegularFile, &new)).await?;
-        let mut draft = Draft::new(self.client(), &path, None, self.create_options(), self.config.spool.clone());
+        let mut draft = self.new_draft(&path, None);
         match flags.is_exclusive {
             true => draft = self.create_exclusively(&path).await?,
             false => draft.create_unless_there().await?,
@@ -177,11 +182,17 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         file.check(handle)?;
+        if let Some(call) = write.call.filter(|call| call.is_resent)
+            && self.nodes.lock().get(id)?.written_by == call.id
+        {
+            return Ok(());
+        }
         file.adopt()?;
         file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
         self.nodes.lock().change(id, |node| {
             node.record.metadata.touch();
             node.authors.insert(write.author);
+            node.written_by = write.call.map_or(node.written_by, |call| call.id);
             node.record.is_mutable |=
                 !handle.has_truncated() && node.record.version.is_some_and(|(_, length)| length > 0);
         })
@@ -251,7 +262,7 @@ impl Vfs {
         let unlocked = file.unlock_all(|lock| handles == 0 || owners.contains(&lock.owner)).await;
         self.nodes.lock().update(id, |Node { record, .. }| {
             (record.handles, record.writers, record.uses_locks) = (handles, writers, record.uses_locks && handles > 0);
-            record.released_by = call.id;
+            (record.has_locks, record.released_by) = (record.has_locks && handles > 0, call.id);
         })?;
         published.and(unlocked)
     }
@@ -261,9 +272,9 @@ impl Vfs {
         self.publish_where(|it| it.version.is_none() && it.metadata.length == 0).await
     }
 
-    /// Publishes all drafts, as `fsync` would.
-    pub async fn sync_all(&self) -> Result<()> {
-        self.publish_where(|_| true).await
+    /// Publishes the drafts that are not saved, as `fsync` would.
+    pub async fn sync_unsaved(&self) -> Result<()> {
+        self.publish_where(Record::is_unsaved).await
     }
 
     async fn publish_where(&self, is_chosen: fn(&Record) -> bool) -> Result<()> {
@@ -285,19 +296,8 @@ impl Vfs {
     pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
         let mut file = Editor { vfs: self, id, draft: Arc::clone(&content.draft).write_owned().await, content };
-        // The previous process has opened it.
-        if file.draft.is_none()
-            && let Record { handles: 1.., version: Some((key, length)), stable_id, draft_uid, .. } = file.record()?
-        {
-            // The file must still be closed if its user is gone.
-            let user = self.for_user(draft_uid).await.unwrap_or_else(|_| self.clone());
-            if let Some(stable_id) = stable_id.filter(|_| self.last_path(id).is_none()) {
-                let path = Box::pin(user.client().locate(stable_id)).await?;
-                self.nodes.lock().update(id, |node| node.last_path = path)?;
-            }
-            if let Some(path) = self.last_path(id) {
-                file.begin_with(&user, &path, Base::new(key, length), stable_id);
-            }
+        if file.draft.is_none() {
+            file.resume().await?;
         }
         Ok(file)
     }
@@ -347,11 +347,18 @@ impl Editor<'_> {
     }
 
     pub(super) async fn publish(&mut self) -> Result<()> {
-        if self.draft_if_open().is_some_and(|draft| draft.is_dirty()) {
+        let (vfs, id, is_dirty) = (self.vfs, self.id, self.draft_if_open().is_some_and(|draft| draft.is_dirty()));
+        if is_dirty {
             Box::pin(self.confirm_locks()).await?;
         }
         let Some(draft) = self.draft_if_open() else { return Ok(()) };
-        draft.publish().await.map_err(Error::of_draft)
+        let note = |key, length| drop(vfs.nodes.lock().update(id, |node| node.record.publishing = Some((key, length))));
+        let published = draft.publish_with(note).await.map_err(Error::of_draft);
+        if is_dirty {
+            // The call may go on to give up locks. The next process must not find a failed draft then, and try it again.
+            self.update_node();
+        }
+        published
     }
 
     /// Returns true if another host has just moved or deleted the open file. The node has no name then.
@@ -434,12 +441,32 @@ impl Editor<'_> {
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }
 
-    fn begin_with(&mut self, user: &Vfs, path: &str, base: Base, stable_id: Option<StableId>) {
-        let draft = Draft::new(user.client(), path, Some(base), user.create_options(), user.config.spool.clone());
-        self.begin(user, draft.with_stable_id(stable_id));
+    /// Saves the draft, and copies its state to the node.
+    pub(super) fn update_node(&mut self) {
+        let saved_as = self.save();
+        let Some(draft) = &mut *self.draft else { return };
+        let mut nodes = self.vfs.nodes.lock();
+        detach_if_moved(draft, &mut nodes, self.id);
+        let (was_private, was_saved_as) =
+            nodes.get(self.id).map_or((false, None), |node| (node.record.is_private, node.record.saved_as));
+        let (is_changed, describe) =
+            (was_private || draft.is_private(), |node: &mut Node| describe(draft, saved_as, node));
+        let has_content = if is_changed { nodes.change(self.id, describe) } else { nodes.update(self.id, describe) };
+        if !has_content.unwrap_or(false) {
+            nodes.relocate(self.id, None);
+            *self.draft = None;
+        }
+        drop(nodes);
+        if let Some(number) = was_saved_as.filter(|_| was_saved_as != saved_as) {
+            self.vfs.config.spool.remove_saved(number);
+        }
     }
 
-    fn begin(&mut self, user: &Vfs, mut draft: Draft) {
+    pub(super) fn begin_with(&mut self, user: &Vfs, path: &str, base: Base, stable_id: Option<StableId>) {
+        self.begin(user, user.new_draft(path, Some(base)).with_stable_id(stable_id));
+    }
+
+    pub(super) fn begin(&mut self, user: &Vfs, mut draft: Draft) {
         draft.outlives_mode = true;
         *self.draft = Some(Box::new(draft));
         drop(user.nodes.lock().update(self.id, |node| node.record.draft_uid = user.caller.uid));
@@ -479,18 +506,8 @@ impl Editor<'_> {
 
 impl Drop for Editor<'_> {
     fn drop(&mut self) {
+        self.update_node();
         let mut nodes = self.vfs.nodes.lock();
-        if let Some(draft) = &mut *self.draft {
-            detach_if_moved(draft, &mut nodes, self.id);
-            let was_private = nodes.get(self.id).is_ok_and(|node| node.record.is_private);
-            let (is_changed, describe) = (was_private || draft.is_private(), |node: &mut Node| describe(draft, node));
-            let has_content =
-                if is_changed { nodes.change(self.id, describe) } else { nodes.update(self.id, describe) };
-            if !has_content.unwrap_or(false) {
-                nodes.relocate(self.id, None);
-                *self.draft = None;
-            }
-        }
         if !nodes.get(self.id).is_ok_and(|node| node.record.handles > 0) {
             self.vfs.close_unused_backing(&mut nodes, self.id);
             nodes.forget(self.id, 0);
@@ -511,7 +528,8 @@ fn detach_if_moved(draft: &mut Draft, nodes: &mut Nodes, id: NodeId) -> bool {
 }
 
 /// Copies the state of a draft to its node. Returns false if the draft is lost, and there is no version to go back to.
-fn describe(draft: &mut Draft, node: &mut Node) -> bool {
+fn describe(draft: &mut Draft, saved_as: Option<u64>, node: &mut Node) -> bool {
+    (node.record.saved_as, node.record.publishing) = (saved_as, None);
     (node.is_closing, node.record.stable_id) = (false, draft.stable_id());
     node.record.version = draft.base().map(|base| (base.version, base.length));
     node.record.has_stale_pages |= draft.take_rebased();
@@ -524,6 +542,7 @@ fn describe(draft: &mut Draft, node: &mut Node) -> bool {
     }
     if !draft.is_dirty() {
         node.authors.clear();
+        node.record.written_by = node.written_by;
         // From its publication on, a file has the time that other hosts see.
         node.source_of_times.take_if(|_| node.record.is_private);
     }

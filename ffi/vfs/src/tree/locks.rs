@@ -104,6 +104,9 @@ impl Vfs {
         let Ok(content) = self.nodes.lock().get(id).map(|node| Arc::clone(&node.content)) else { return Ok(()) };
         let mut state = content.locks.lock().await;
         let locks = self.own_locks(id, &mut state).await?.to_vec();
+        if locks.is_empty() && self.nodes.lock().get(id).is_ok_and(|node| node.record.has_locks) {
+            return Err(Error::new(Status::Aborted, "another host has taken its locks while the mount had no server"));
+        }
         let now = self.client().config().runtime.lease_time();
         if locks.is_empty() || state.confirmed.is_some_and(|confirmed| now < confirmed + age_max) {
             return Ok(());
@@ -120,10 +123,17 @@ impl Vfs {
     }
 
     async fn send_locks(&self, id: NodeId, state: &mut LockState, locks: Vec<Lock>) -> core::result::Result<(), Error> {
-        let is_held = state.locks.as_ref().is_some_and(|locks| !locks.is_empty());
+        let give_up = |Node { record, .. }: &mut Node| {
+            let had_locks = record.has_locks;
+            record.has_locks &= !locks.is_empty();
+            had_locks
+        };
+        let had_locks = self.nodes.lock().update(id, give_up).unwrap_or(false);
+        let is_held = had_locks || state.locks.as_ref().is_some_and(|locks| !locks.is_empty());
         let asked = self.client().config().runtime.lease_time();
         let client = self.client_of_locks(id, is_held).await?;
         Box::pin(client.set_locks(LockChange { file: self.locked_file(id), locks: locks.clone(), is_held })).await?;
+        drop(self.nodes.lock().update(id, |node| node.record.has_locks = !locks.is_empty()));
         *state = LockState { locks: Some(locks), confirmed: Some(asked) };
         Ok(())
     }
@@ -140,9 +150,7 @@ impl Vfs {
     }
 
     fn locked_file(&self, id: NodeId) -> LockedFile {
-        // No other mount can reach a deleted file.
-        let path = self.last_path(id).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0));
-        LockedFile { holder: self.holder, number: id.0, path }
+        LockedFile { holder: self.holder, number: id.0, path: self.path_or_placeholder(id) }
     }
 }
 
@@ -215,7 +223,9 @@ impl Editor<'_> {
 
     async fn lose_locks(&mut self, error: Error) -> Result<()> {
         self.content.locks.lock().await.locks = Some(Vec::new());
-        Ok(self.draft()?.end(Err(error))?)
+        let failed = self.draft().and_then(|draft| Ok(draft.end(Err(error))?));
+        self.update_node();
+        self.vfs.nodes.lock().update(self.id, |node| node.record.has_locks = false).and(failed)
     }
 }
 

@@ -7,6 +7,7 @@
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
 //! | `files` | handles, and the one draft that those of a file share |
+//! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
 //! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
 //! | `leases` | the names and attributes that the kernel caches until they are recalled |
@@ -29,6 +30,7 @@ mod passthrough;
 mod path_locks;
 mod reads;
 mod saved;
+mod takeover;
 
 pub use directories::{DirEntry, ListingCache};
 pub use files::{Handle, OpenFlags, Opened, Write};
@@ -38,7 +40,7 @@ pub use nodes::NodeId;
 pub use passthrough::{BackingFiles, BackingId};
 pub use reads::ReadBytes;
 
-use crate::SpoolSpace;
+use crate::draft::{Base, Draft, SpoolSpace};
 use crate::error::Result;
 use callers::{Caller, Callers, ROOT_UID};
 use citius_client::{AsyncClient, CreateOptions, NamespacePath, WriteType};
@@ -63,7 +65,7 @@ pub struct Config {
     pub root: NamespacePath,
     /// Where a file is when it has been published.
     pub write_type: WriteType,
-    /// The room of all drafts.
+    /// The room of all drafts. They outlive this process if it [saves them](SpoolSpace::saving_in).
     pub spool: SpoolSpace,
     /// The users of this host.
     pub users: Box<dyn Accounts>,
@@ -168,7 +170,7 @@ impl Vfs {
         let shared = Shared {
             holder: left.header.map_or(client.id(), |header| header.holder),
             predecessors: own.into_iter().chain(left.users).collect(),
-            nodes: Mutex::new(Nodes::new(saved, left.records)),
+            nodes: Mutex::new(Nodes::new(saved, left.records, &config.spool)),
             paths: PathLocks::default(),
             listings: directories::Listings::new(),
             leases: leases::Leases::default(),
@@ -188,18 +190,26 @@ impl Vfs {
         !self.predecessors.is_empty()
     }
 
-    /// Frees the paths that the previous process was writing.
-    pub async fn abort_lost_drafts(&self) -> Result<()> {
+    /// Frees the paths that the previous process was writing. It must be the first call after a takeover.
+    pub async fn abort_previous_writers(&self) -> Result<()> {
         let abort = |UserClient { uid, client }| async move {
             let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
             Ok(successor.abort_writes_of(client).await?)
         };
-        futures::future::join_all(self.predecessors.iter().copied().map(abort)).await.into_iter().collect()
+        let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
+        // A process that dies before this leaves the task to the next one.
+        self.nodes.lock().saved.save_header(self.holder, self.root.client.id());
+        aborted.into_iter().collect()
     }
 
-    /// Whether the end of this process would lose content.
+    /// Whether the end of this mount would lose content.
     pub fn has_drafts(&self) -> bool {
         self.nodes.lock().open().any(|node| node.record.is_private)
+    }
+
+    /// Whether the end of this process would lose content, because the spool has no room for it.
+    pub fn has_unsaved_drafts(&self) -> bool {
+        self.nodes.lock().open().any(|node| node.record.is_unsaved())
     }
 
     /// Takes back lookups of a node.
@@ -215,6 +225,10 @@ impl Vfs {
         CreateOptions { write_type: self.config.write_type, ..CreateOptions::default() }
     }
 
+    fn new_draft(&self, path: &str, base: Option<Base>) -> Draft {
+        Draft::new(self.client(), path, base, self.create_options(), self.config.spool.clone())
+    }
+
     /// The path in the namespace; `None` if the node has no name.
     fn path(&self, (node, name): Target<'_>) -> Option<String> {
         let (root, below) = (self.config.root.as_str().trim_end_matches('/'), self.nodes.lock().path(node)?);
@@ -225,6 +239,11 @@ impl Vfs {
     /// The path of a node, or the one that it has lost to a newer version.
     fn last_path(&self, id: NodeId) -> Option<String> {
         self.path((id, None)).or_else(|| self.nodes.lock().get(id).ok()?.last_path.clone())
+    }
+
+    /// A deleted file gets a path that no other mount can reach.
+    fn path_or_placeholder(&self, id: NodeId) -> String {
+        self.last_path(id).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0))
     }
 
     async fn lock_paths<const N: usize>(

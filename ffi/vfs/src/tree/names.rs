@@ -67,12 +67,12 @@ impl Vfs {
     }
 
     /// Deletes a file or an empty directory. An open file goes on in the spool if it fits there, and otherwise while it is cached.
-    pub async fn remove(&self, (parent, name): Name<'_>) -> Result<()> {
+    pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
-        let mut victim = self.prepare_removal((parent, name), &path).await?;
+        let mut victim = self.prepare_removal((parent, name), &path, call).await?;
         let is_new = victim.as_mut().and_then(Editor::draft_if_open).is_some_and(|draft| draft.base().is_none());
         match self.client().delete(&path, false).await {
-            Err(missing) if missing.status() == Status::NotFound && is_new => {}
+            Err(missing) if missing.status() == Status::NotFound && (is_new || call.is_resent) => {}
             // The cluster has looked into the target of a link. A recursive delete removes only the link.
             Err(full)
                 if full.status() == Status::NotEmpty
@@ -104,7 +104,7 @@ impl Vfs {
             let is_current = is_done || matches!(file.draft()?.newer_version().await, Ok(None));
             moved.push((id, format!("{new}{}", &path[old.len()..]), is_current));
         }
-        let victim = self.prepare_removal(to, &new).await?;
+        let victim = self.prepare_removal(to, &new, call).await?;
         if !is_done {
             Box::pin(self.rename_in_cluster(&old, &new, source.metadata.kind(), overwrite)).await?;
         }
@@ -148,7 +148,7 @@ impl Vfs {
         named.filter(|(_, path)| is_at_or_below(path, top)).collect()
     }
 
-    async fn prepare_removal(&self, (parent, name): Name<'_>, path: &str) -> Result<Option<Editor<'_>>> {
+    async fn prepare_removal(&self, (parent, name): Name<'_>, path: &str, call: Call) -> Result<Option<Editor<'_>>> {
         let Some(entry) = self.nodes.lock().child(parent, name).map(|node| node.entry()) else { return Ok(None) };
         let is_draft = |(id, _): &(NodeId, _)| self.nodes.lock().get(*id).is_ok_and(|node| node.record.is_private);
         if entry.metadata.kind() == FileType::Directory && self.open_at_or_below(path).iter().any(is_draft) {
@@ -156,7 +156,9 @@ impl Vfs {
         }
         let mut file = self.edit(entry.node).await?;
         if file.has_left().await? {
-            return Ok(None);
+            // The previous process may have deleted it for this call.
+            let is_gone = file.draft()?.path().is_none();
+            return Ok(Some(file).filter(|_| call.is_resent && is_gone));
         }
         file.announce_permissions().await?;
         if file.record()?.backing.is_none()
@@ -164,16 +166,21 @@ impl Vfs {
         {
             // A full spool must not keep users from deleting. Reads report what is missing.
             drop(Box::pin(draft.spool_base()).await);
+            file.update_node();
         }
         Ok(Some(file))
     }
 
     async fn finish_removal(&self, parent: NodeId, victim: Option<Editor<'_>>) -> Result<()> {
         if let Some(mut file) = victim {
-            self.nodes.lock().relocate(file.id, None);
             if let Some(draft) = file.draft_if_open() {
                 draft.unlink().await;
+                // For the next process, a draft that has only lost its name is one that another host has deleted.
+                if draft.check().is_ok() {
+                    file.update_node();
+                }
             }
+            self.nodes.lock().relocate(file.id, None);
         }
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())
     }

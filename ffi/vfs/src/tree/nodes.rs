@@ -1,7 +1,7 @@
 //! The table of the files and directories that the kernel knows.
 //!
 //! Invariants:
-//! - A node stays while the kernel counts a lookup of it, while it is open, and while it has a child.
+//! - A node stays while the kernel counts a lookup of it, while it is open or its draft is saved, and while it has a child.
 //! - A node is a child of the directory in its `place`, and of no other.
 
 use super::callers::Viewer;
@@ -9,6 +9,7 @@ use super::files::Content;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
 use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
+use crate::draft::{SavedDraft, SpoolSpace};
 use crate::error::Result;
 use citius_wire::{FileInfo, FileKey, MountId, Permissions};
 use core::time::Duration;
@@ -49,6 +50,10 @@ pub(super) struct Node {
     /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     pub(super) content: Arc<Content>,
+    /// The draft of the previous process, until its first use.
+    pub(super) inherited: Option<Box<SavedDraft>>,
+    /// The id of its last [write](super::Write::call).
+    pub(super) written_by: u64,
     /// Whether its last writer is being released. The program thinks that this is over.
     pub(super) is_closing: bool,
     /// The path that it has lost to a newer version, which may be the same file. Its locks are still those of this path.
@@ -107,6 +112,7 @@ impl Node {
         let record = &mut self.record;
         (record.epoch, record.has_failed, record.has_stale_pages) = (record.epoch.wrapping_add(1), true, true);
         (self.failure, self.source_of_times, record.is_private) = (Some(errno), None, false);
+        (record.saved_as, record.publishing) = (None, None);
         // A file without a name has nothing to go back to. Its readers must get an error, and not an early end.
         record.version.take_if(|_| record.place.is_none());
         record.metadata.length = record.version.map_or(record.metadata.length, |(_, length)| length);
@@ -125,15 +131,16 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// The nodes of an earlier process, without its drafts; or only the root.
-    pub(super) fn new(mut saved: SavedNodes, mut records: Vec<(usize, Record)>) -> Self {
+    /// The nodes of an earlier process, with the drafts that it has saved in `spool`; or only the root.
+    pub(super) fn new(mut saved: SavedNodes, mut records: Vec<(usize, Record)>, spool: &SpoolSpace) -> Self {
         if records.is_empty() {
             let metadata = Metadata { mode: DIRECTORY_MODE, ..Metadata::default() };
             records.push((saved.allocate(), Record { id: NodeId::ROOT, lookups: 1, metadata, ..Record::default() }));
             saved.save(records[0].0, &records[0].1);
         }
-        let node =
-            |(slot, record): &(_, Record)| (record.id, Node { record: record.clone(), slot: *slot, ..Node::default() });
+        let node = |(slot, record): &(_, Record)| {
+            (record.id, Node { record: record.clone(), slot: *slot, written_by: record.written_by, ..Node::default() })
+        };
         let mut nodes = Self {
             by_id: records.iter().map(node).collect(),
             open: records.iter().filter(|(_, record)| record.handles > 0).map(|(_, record)| record.id).collect(),
@@ -143,11 +150,21 @@ impl Nodes {
             moves: 0,
         };
         for (_, Record { id, place, is_private, version, .. }) in records {
-            if is_private {
-                drop(nodes.update(id, |node| node.fail(Errno::IO)));
-            }
-            nodes.attach(id, place.filter(|_| !is_private || version.is_some()));
+            let inherit = |node: &mut Node| match node.inherit_draft(spool) {
+                None if is_private => node.fail(Errno::IO),
+                None => node.record.saved_as = None,
+                Some(()) => {}
+            };
+            drop(nodes.update(id, inherit));
+            let is_lost = is_private && nodes.by_id[&id].inherited.is_none();
+            nodes.attach(id, place.filter(|_| !is_lost || version.is_some()));
         }
+        let valid: HashSet<_> = nodes.saved_drafts().map(|(_, number)| number).collect();
+        spool
+            .saved()
+            .into_iter()
+            .filter(|number| !valid.contains(number))
+            .for_each(|number| spool.remove_saved(number));
         nodes
     }
 
@@ -183,7 +200,7 @@ impl Nodes {
         let node = self.by_id.get_mut(&id).ok_or(Errno::STALE)?;
         let (mut before, result) = (node.record.without_place(), update(node));
         if node.record.is_private {
-            // They are lost with the draft, so a write needs no system call here.
+            // They are saved or lost with the draft, so a write needs no system call here.
             before.metadata = node.record.metadata;
         }
         if before.epoch != node.record.epoch {
@@ -243,7 +260,9 @@ impl Nodes {
     /// Takes lookups back, and removes the nodes that nothing keeps any more.
     pub(super) fn forget(&mut self, mut id: NodeId, count: u64) {
         drop(self.update(id, |node| node.record.lookups = node.record.lookups.saturating_sub(count)));
-        let is_unused = |it: &Node| it.record.lookups == 0 && it.record.handles == 0 && it.children.is_empty();
+        let is_unused = |it: &Node| {
+            it.record.lookups == 0 && it.record.handles == 0 && it.record.saved_as.is_none() && it.children.is_empty()
+        };
         while id != NodeId::ROOT
             && self.by_id.get(&id).is_some_and(is_unused)
             && let Some(node) = self.by_id.remove(&id)
@@ -279,7 +298,7 @@ mod tests {
 
     fn take_over(file: &File) -> Nodes {
         let (saved, left) = SavedNodes::open(file.try_clone().unwrap(), citius_wire::ClientId([1; 16])).unwrap();
-        Nodes::new(saved, left.records)
+        Nodes::new(saved, left.records, &SpoolSpace::none())
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! A copy of the table of nodes in a file in memory, from which the next process of a mount goes on.
 //!
 //! ```text
-//!  page:  | slot | slot | … 9 of 455 bytes |        slot 0 of the file has the Header, and the next USERS_MAX a UserClient each
+//!  page:  | slot | slot | … 8 of 512 bytes |        slot 0 of the file has the Header, and the next USERS_MAX a UserClient each
 //!  slot:  | length u16, 0 if free | rkyv archive of a Record |
 //! ```
 //!
@@ -15,10 +15,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-const VERSION: u32 = 4;
-const PAGE_BYTES: usize = 4096;
-const SLOTS_PER_PAGE: usize = 9;
-const SLOT_BYTES: usize = PAGE_BYTES / SLOTS_PER_PAGE;
+/// It also covers the format of saved drafts.
+const VERSION: u32 = 5;
+const SLOT_BYTES: usize = 512;
 
 const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <= SLOT_BYTES);
 
@@ -27,7 +26,7 @@ pub(super) struct Header {
     version: u32,
     /// The holder of the mount's locks: the client of its first process.
     pub(super) holder: ClientId,
-    /// The client of the last process.
+    /// The client of the last process that may have written.
     pub(super) client: ClientId,
 }
 
@@ -62,14 +61,22 @@ pub(super) struct Record {
     pub(super) opened_by: u64,
     pub(super) released_by: u64,
     pub(super) renamed_by: u64,
+    /// That of the last write that was published.
+    pub(super) written_by: u64,
+    /// The number of the file that its draft is saved in.
+    pub(super) saved_as: Option<u64>,
+    /// Key and length of the write that is publishing its draft.
+    pub(super) publishing: Option<(FileKey, u64)>,
     /// Grows when a draft is lost. Older handles can write no more.
     pub(super) epoch: u32,
-    /// Whether some of its content is only in this process.
+    /// Whether some of its content is only in this mount.
     pub(super) is_private: bool,
     /// Whether its last draft was lost, so that it must not get another name.
     pub(super) has_failed: bool,
     /// Whether a lock was asked for since it was opened.
     pub(super) uses_locks: bool,
+    /// Whether the master has granted it a lock that it has not given up.
+    pub(super) has_locks: bool,
     /// Whether the kernel may have pages of another version.
     pub(super) has_stale_pages: bool,
     /// The file that all of its handles are passed through to.
@@ -84,6 +91,11 @@ impl Record {
     /// A copy that needs no allocation.
     pub(super) fn without_place(&self) -> Self {
         Self { place: None, ..*self }
+    }
+
+    /// Whether the end of this process would lose some of its content.
+    pub(super) fn is_unsaved(&self) -> bool {
+        self.is_private && self.saved_as.is_none()
     }
 
     /// Whether its handles go on with a version that another host has published.
@@ -107,15 +119,14 @@ pub(super) struct Inheritance {
 }
 
 impl SavedNodes {
-    /// Takes the file over for a process with this client.
+    /// Reads the file. If it is empty, `client` starts the mount.
     pub(super) fn open(file: File, client: ClientId) -> io::Result<(Self, Inheritance)> {
         let mut bytes = vec![0; file.metadata()?.len() as usize];
         file.read_exact_at(&mut bytes, 0)?;
         let foreign = || io::Error::other("another release has started this mount: unmount it, and mount it again");
         let (mut saved, mut left) =
             (Self { file, slot_count: 1 + USERS_MAX, free_slots: Vec::new() }, Inheritance::default());
-        let slots = bytes.chunks(PAGE_BYTES).flat_map(|page| page.chunks(SLOT_BYTES).take(SLOTS_PER_PAGE));
-        for (slot, bytes) in slots.enumerate() {
+        for (slot, bytes) in bytes.chunks(SLOT_BYTES).enumerate() {
             let (length, rest) = bytes.split_first_chunk().ok_or_else(foreign)?;
             match rest.get(..u16::from_le_bytes(*length).into()).ok_or_else(foreign)? {
                 archive if slot == 0 => {
@@ -134,9 +145,15 @@ impl SavedNodes {
             }
             saved.slot_count = saved.slot_count.max(slot + 1);
         }
-        let header = Header { version: VERSION, holder: left.header.map_or(client, |header| header.holder), client };
-        saved.write(0, &rkyv::to_bytes::<rancor::Error>(&header).map_err(io::Error::other)?);
+        if left.header.is_none() {
+            saved.save_header(client, client);
+        }
         Ok((saved, left))
+    }
+
+    pub(super) fn save_header(&self, holder: ClientId, client: ClientId) {
+        let header = Header { version: VERSION, holder, client };
+        self.write(0, &rkyv::to_bytes::<rancor::Failure>(&header).expect(OUT_OF_MEMORY));
     }
 
     pub(super) fn allocate(&mut self) -> usize {
@@ -163,10 +180,9 @@ impl SavedNodes {
     }
 
     fn write(&self, slot: usize, archive: &[u8]) {
-        let offset = slot / SLOTS_PER_PAGE * PAGE_BYTES + slot % SLOTS_PER_PAGE * SLOT_BYTES;
         let bytes = [&(archive.len() as u16).to_le_bytes(), archive].concat();
         assert!(bytes.len() <= SLOT_BYTES);
-        self.file.write_all_at(&bytes, offset as u64).expect(OUT_OF_MEMORY);
+        self.file.write_all_at(&bytes, (slot * SLOT_BYTES) as u64).expect(OUT_OF_MEMORY);
     }
 }
 

@@ -28,14 +28,15 @@ spec:
   {{- include "citius.csiTemplate" (list . "csi") | nindent 2 }}
       # The kernel names callers by their process ids, and a mount looks whether they were interrupted.
       hostPID: true
-      # It waits 30 s for open files, and then syncs them.
+      # It waits 30 s for open files, and then syncs those that do not fit into the spool.
       terminationGracePeriodSeconds: 300
       volumes:
         - { name: run, hostPath: { path: /run/citius-csi/{{ $name }}, type: DirectoryOrCreate } }
         - { name: pods, hostPath: { path: {{ $csi.kubeletDir }}/pods, type: Directory } }
         - { name: plugins, hostPath: { path: {{ $csi.kubeletDir }}/plugins_registry, type: Directory } }
         - { name: token, secret: { secretName: {{ $csi.nodeTokenSecret | default (include "citius.csiToken" .) }} } }
-        - { name: spool, emptyDir: {} }
+        # The next pod goes on with the open files in it.
+        - { name: spool, hostPath: { path: {{ $csi.spoolDir | default (printf "%s/plugins/%s" $csi.kubeletDir $name) }}, type: DirectoryOrCreate } }
       containers:
         - name: driver
           image: {{ quote .Values.image }}

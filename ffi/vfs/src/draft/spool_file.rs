@@ -1,0 +1,216 @@
+//! The file of a spool. One with a name also has the state of its draft, so that the next process of a mount can go on with it.
+//!
+//! ```text
+//!  0                                              4 KiB                     64 MiB
+//!  | logged u64 | entry | length u16 | state    | entry | entry | …       | the content, each byte at its offset
+//!  entry:  | start u64 | end u64 |    a range that was written; an end of 2^64 - 1 truncates at the start
+//! ```
+//!
+//! The first page is written last, and a process that is killed has written all of it or nothing. It counts the entries of the log that are
+//! valid, and has the newest one itself, so writes in order add none. Nothing is synced: a mount does not outlive its machine.
+//!
+//! Budget: a create and an unlink for each draft; for each change a write of the first page.
+
+use core::ops::Range;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use rangemap::RangeSet;
+use rustix::fs::{AtFlags, Dir, Mode, OFlags};
+use rustix::process::{Resource, geteuid, getrlimit};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+const PAGE_BYTES: usize = 4096;
+const ENTRY_BYTES: usize = 16;
+const STATE_START: usize = 8 + ENTRY_BYTES + 2;
+const CONTENT_START: u64 = 64 << 20;
+/// About four million. A draft with more separate writes is no longer saved.
+const ENTRIES_MAX: u64 = (CONTENT_START - PAGE_BYTES as u64) / ENTRY_BYTES as u64;
+const TRUNCATION: u64 = u64::MAX;
+
+/// The folder with the saved drafts of one mount. Their names are numbers.
+pub(super) struct DraftFolder {
+    dir: OwnedFd,
+    number_next: AtomicU64,
+}
+
+impl DraftFolder {
+    /// Creates it if it is missing.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        match rustix::fs::mkdir(path, Mode::RWXU) {
+            Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let dir = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        if rustix::fs::fstat(&dir)?.st_uid != geteuid().as_raw() {
+            return Err(io::Error::other("it belongs to another user"));
+        }
+        let folder = Self { dir, number_next: 0.into() };
+        folder.number_next.store(folder.numbers()?.into_iter().max().map_or(0, |last| last + 1), Relaxed);
+        Ok(folder)
+    }
+
+    pub(super) fn numbers(&self) -> io::Result<Vec<u64>> {
+        let entries = Dir::read_from(&self.dir)?.collect::<Result<Vec<_>, _>>()?;
+        Ok(entries.iter().filter_map(|entry| entry.file_name().to_str().ok()?.parse().ok()).collect())
+    }
+
+    /// A file that stays is harmless: only the table of nodes says which ones are valid.
+    pub(super) fn remove(&self, number: u64) {
+        let _ = rustix::fs::unlinkat(&self.dir, number.to_string(), AtFlags::empty());
+    }
+
+    fn file(&self, number: u64, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(&self.dir, number.to_string(), flags, Mode::RUSR | Mode::WUSR)?.into())
+    }
+}
+
+pub(super) struct SpoolFile {
+    file: File,
+    name: Option<Name>,
+}
+
+/// Dropping it removes the file, unless that has been saved.
+struct Name {
+    folder: Arc<DraftFolder>,
+    number: u64,
+    is_saved: bool,
+    /// Whether it was truncated since.
+    is_cut: bool,
+    /// The number of entries in the log, and those that follow them.
+    logged: u64,
+    unlogged: Vec<Range<u64>>,
+}
+
+/// A file that an earlier process has saved.
+pub(super) struct Loaded {
+    pub(super) file: SpoolFile,
+    pub(super) ranges: RangeSet<u64>,
+    pub(super) state: Vec<u8>,
+}
+
+impl SpoolFile {
+    pub(super) fn unnamed(dir: &Path) -> io::Result<Self> {
+        Ok(Self { file: tempfile::tempfile_in(dir)?, name: None })
+    }
+
+    /// Leaves half of the descriptors to connections. The kernel always gives out the lowest one, so that tells how many are in use.
+    pub(super) fn named(folder: &Arc<DraftFolder>) -> io::Result<Self> {
+        let number = folder.number_next.fetch_add(1, Relaxed);
+        let file = folder.file(number, OFlags::CREATE | OFlags::EXCL)?;
+        let name = Name {
+            folder: Arc::clone(folder),
+            number,
+            is_saved: false,
+            is_cut: false,
+            logged: 0,
+            unlogged: Vec::new(),
+        };
+        if getrlimit(Resource::Nofile).current.is_some_and(|limit| file.as_raw_fd() as u64 > limit / 2) {
+            return Err(rustix::io::Errno::MFILE.into());
+        }
+        Ok(Self { file, name: Some(name) })
+    }
+
+    pub(super) fn load(folder: &Arc<DraftFolder>, number: u64) -> io::Result<Loaded> {
+        let (file, mut page) = (folder.file(number, OFlags::empty())?, [0; PAGE_BYTES]);
+        let damaged = || io::Error::from(io::ErrorKind::InvalidData);
+        let count = file.read_at(&mut page, 0)?;
+        let (logged, rest) = page[..count].split_first_chunk().ok_or_else(damaged)?;
+        let (newest, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let (length, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let state = rest.get(..u16::from_le_bytes(*length).into()).ok_or_else(damaged)?.to_vec();
+        let logged = Some(u64::from_le_bytes(*logged)).filter(|logged| *logged <= ENTRIES_MAX).ok_or_else(damaged)?;
+        let (mut log, mut ranges) = (vec![0; logged as usize * ENTRY_BYTES], RangeSet::new());
+        file.read_exact_at(&mut log, PAGE_BYTES as u64)?;
+        for entry in log.as_chunks().0.iter().chain([newest]).map(decode).filter(|entry| !entry.is_empty()) {
+            if entry.end == TRUNCATION { ranges.remove(entry) } else { ranges.insert(entry) }
+        }
+        let name = Name {
+            folder: Arc::clone(folder),
+            number,
+            is_saved: true,
+            is_cut: false,
+            logged,
+            unlogged: vec![decode(newest)],
+        };
+        Ok(Loaded { file: Self { file, name: Some(name) }, ranges, state })
+    }
+
+    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, CONTENT_START + offset)
+    }
+
+    pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, CONTENT_START + offset)
+    }
+
+    /// Notes that a range has been written for the first time.
+    pub(super) fn add_range(&mut self, range: Range<u64>) {
+        let Some(Name { unlogged, .. }) = &mut self.name else { return };
+        match unlogged
+            .last_mut()
+            .filter(|last| last.end != TRUNCATION && (last.start..=last.end).contains(&range.start))
+        {
+            Some(last) => last.end = last.end.max(range.end),
+            None => unlogged.push(range),
+        }
+    }
+
+    /// Cuts off content that it has. The state that was saved last still needs these bytes, so they stay until the next.
+    pub(super) fn truncate(&mut self, length: u64) -> io::Result<()> {
+        let Some(name) = &mut self.name else { return self.file.set_len(CONTENT_START + length) };
+        name.unlogged.push(length..TRUNCATION);
+        name.is_cut = true;
+        Ok(())
+    }
+
+    /// Stores the state of the draft together with the ranges, which end at `content_end`. Returns the number of the file. The first failure is final.
+    pub(super) fn save(&mut self, state: &[u8], content_end: u64) -> Option<u64> {
+        let mut name = self.name.take()?;
+        let newest = name.unlogged.pop().unwrap_or_default();
+        let (log_end, added) = (PAGE_BYTES as u64 + name.logged * ENTRY_BYTES as u64, name.unlogged.len() as u64);
+        name.logged += added;
+        if name.logged > ENTRIES_MAX || STATE_START + state.len() > PAGE_BYTES {
+            return None;
+        }
+        self.file.write_all_at(&name.unlogged.drain(..).flat_map(encode).collect::<Vec<_>>(), log_end).ok()?;
+        let length = (state.len() as u16).to_le_bytes();
+        self.file
+            .write_all_at(&[&name.logged.to_le_bytes()[..], &encode(newest.clone()), &length, state].concat(), 0)
+            .ok()?;
+        if core::mem::take(&mut name.is_cut) {
+            // It only frees space.
+            drop(self.file.set_len(CONTENT_START + content_end));
+        }
+        name.unlogged.push(newest);
+        name.is_saved = true;
+        Some(self.name.insert(name).number)
+    }
+
+    /// Ends its saving.
+    pub(super) fn drop_name(&mut self) {
+        self.name = None;
+    }
+}
+
+impl Drop for Name {
+    fn drop(&mut self) {
+        if !self.is_saved {
+            self.folder.remove(self.number);
+        }
+    }
+}
+
+fn encode(entry: Range<u64>) -> [u8; ENTRY_BYTES] {
+    (u128::from(entry.end) << 64 | u128::from(entry.start)).to_le_bytes()
+}
+
+fn decode(entry: &[u8; ENTRY_BYTES]) -> Range<u64> {
+    let both = u128::from_le_bytes(*entry);
+    both as u64..(both >> 64) as u64
+}
