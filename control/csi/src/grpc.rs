@@ -69,12 +69,17 @@ impl Driver {
     }
 
     /// Leaves the mounts to the next driver, so that the process can end. It waits up to `timeout` for files that are being written.
-    pub async fn stop(&self, timeout: Duration) {
+    ///
+    /// It answers calls until then. These files may wait for the node's worker, whose pod can neither end nor start without the driver.
+    pub async fn stop(self: &Arc<Self>, timeout: Duration) {
+        if let Some(node) = &self.node {
+            tokio::select! {
+                () = self.run() => {}
+                () = node.mounts.retire(timeout) => {}
+            }
+        }
         // The kubelet then waits for the next driver, which replaces a socket that stays.
         drop(fs::remove_file(&self.socket));
-        if let Some(node) = &self.node {
-            node.mounts.retire(timeout).await;
-        }
     }
 
     async fn answer(self: Arc<Self>, request: Request) -> Response {

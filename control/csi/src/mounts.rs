@@ -144,11 +144,12 @@ impl Mounts {
     /// A mount that has stopped makes its programs wait for the next process. So all go on until none has a draft, or for `patience`: the
     /// node may be shutting down, and the next driver would send each draft to the cluster again.
     pub(crate) async fn retire(&self, patience: Duration) {
-        let servers: Vec<_> = self.servers.lock().take().iter().flatten().filter_map(Weak::upgrade).collect();
+        let has_drafts = || self.servers.lock().iter().flatten().filter_map(Weak::upgrade).any(|it| it.has_drafts());
         let began = std::time::Instant::now();
-        while servers.iter().any(|server| server.has_drafts()) && began.elapsed() < patience {
+        while has_drafts() && began.elapsed() < patience {
             sleep(IDLE_CHECK_INTERVAL).await;
         }
+        let servers: Vec<_> = self.servers.lock().take().iter().flatten().filter_map(Weak::upgrade).collect();
         let retire = |server: Arc<Server>| async move {
             if timeout(RETIRE_TIMEOUT, server.retire()).await.is_err()
                 && let Err(error) = server.sync_and_retire().await

@@ -12,7 +12,7 @@ from pathlib import Path
 import csi
 import pytest
 import servers
-from conftest import on_a_folder, raises, shell, stopped, wait_until
+from conftest import TIMEOUT, on_a_folder, raises, shell, stopped, wait_until
 
 POD = "setpriv --reuid=4321 --regid=4321 --clear-groups"
 
@@ -139,6 +139,21 @@ def test_open_files_go_on_after_an_upgrade_or_a_crash(driver, directory, stored,
         open(volume / "f", "a")
     driver.unpublish(volume)
     wait_until(lambda: not os.listdir(public / "citius-csi-citius"))
+
+
+@on_a_folder
+def test_a_driver_that_waits_for_an_open_file_lets_the_next_worker_start(driver, directory, stored, public):
+    """In an upgrade of all pods, it waited for a close, that for a worker, and the worker for the driver."""
+    (public / "worker").mkdir()
+    driver.command[driver.command.index("--stop-timeout=1s")] = "--stop-timeout=1h"
+    driver.restart()
+    volume, old = driver.publish(path=directory), driver.publish("w@citius", inline=True)
+    with open(volume / "log", "w"):
+        driver.process.terminate()
+        wait_until(lambda: "ShdPnd:\t0000000000000000" in Path(f"/proc/{driver.process.pid}/status").read_text())
+        driver.unpublish(old), driver.publish("w@citius", inline=True)
+        assert os.listdir(driver.publish(path=directory)) == []
+    assert driver.process.wait(TIMEOUT) == 0 and os.listdir(stored()) == ["log"]
 
 
 @pytest.mark.parametrize("store", ["s3"])
