@@ -77,7 +77,7 @@ class Driver(Service):
         super().__init__([*command, f"--node={node}", f"--spool-dir={folder}", *flags], folder / "socket")
 
     def __exit__(self, *_):
-        subprocess.run(["umount", "--lazy", "--no-canonicalize", *self.targets], capture_output=True, check=False)
+        subprocess.run(["umount", "--force", "--lazy", "--no-canonicalize", *self.targets], capture_output=True, check=False)
         self.stop()
 
     def call(self, method, fields):

@@ -68,11 +68,20 @@ impl AsyncClient {
     /// # Errors
     /// `Unavailable` or `TimedOut` if no master answers at the address; `Unauthenticated` if the token is not the
     /// cluster's.
-    pub async fn connect(mut endpoint: Endpoint, config: Config) -> Result<Self, Error> {
+    pub async fn connect(endpoint: Endpoint, config: Config) -> Result<Self, Error> {
+        Self::connect_as(None, endpoint, config).await
+    }
+
+    /// With the id of a dead client it may only repeat changes of that one, whose serials it does not know.
+    pub(crate) async fn connect_as(
+        dead: Option<ClientId>,
+        mut endpoint: Endpoint,
+        config: Config,
+    ) -> Result<Self, Error> {
         endpoint.renew(&config).await;
         let mut id = [0; 16];
         config.runtime.fill_random(&mut id).map_err(|error| Error::new(Status::Internal, error.to_string()))?;
-        let dialer = Arc::new(config.dialer(endpoint.token, ClientId(id)));
+        let dialer = Arc::new(config.dialer(endpoint.token, dead.unwrap_or(ClientId(id))));
         let shared = Arc::new(ClientInner {
             renewal: Mutex::new(endpoint.renewal),
             masters: Arc::new(Masters::new(Arc::clone(&dialer), KnownMasters::new(&endpoint.master))),

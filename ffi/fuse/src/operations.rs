@@ -176,13 +176,15 @@ impl Server {
     }
 
     async fn add_name(&self, vfs: &Vfs, request: &Request) -> Answer {
-        let mut arguments = request.arguments();
+        let (mut arguments, call) = (request.arguments(), request.call());
         let entry = match request.opcode {
-            Opcode::Symlink => vfs.symlink(self.new_node(request, [0; 2], arguments.name()?), arguments.text()?).await,
-            Opcode::Mkdir => vfs.mkdir(self.new_node(request, arguments.u32s()?, arguments.name()?)).await,
+            Opcode::Symlink => {
+                vfs.symlink(self.new_node(request, [0; 2], arguments.name()?), arguments.text()?, call).await
+            }
+            Opcode::Mkdir => vfs.mkdir(self.new_node(request, arguments.u32s()?, arguments.name()?), call).await,
             _ => {
                 let source = NodeId(arguments.u64s::<1>()?[0]);
-                let linked = vfs.link(source, (request.node, arguments.name()?)).await;
+                let linked = vfs.link(source, (request.node, arguments.name()?), call).await;
                 self.device.invalidate(source, false);
                 linked
             }

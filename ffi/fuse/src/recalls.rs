@@ -49,7 +49,8 @@ impl Server {
 
     /// Drops names and their attributes in the background. Those of one directory must be adjacent.
     pub(crate) fn drop_names(self: &Arc<Self>, names: Vec<LeasedName>) {
-        if names.is_empty() {
+        // Without leases the kernel has only names that expire by themselves, also in a directory whose listing it keeps.
+        if names.is_empty() || !self.wants_leases {
             return;
         }
         let server = Arc::clone(self);

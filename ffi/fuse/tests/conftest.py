@@ -96,7 +96,9 @@ def bucket(cluster, tmp_path_factory):
     with servers.seaweedfs(tmp_path_factory.mktemp("s3")) as direct, servers.delayed(direct, STORE_DELAY) as slow:
         cluster.mount("/s3", slow, sync_interval=None)
         keys = {"aws_access_key_id": direct.key, "aws_secret_access_key": direct.secret, "region_name": direct.region}
-        yield boto3.resource("s3", endpoint_url=direct.endpoint, **keys).Bucket(direct.name)
+        bucket = boto3.resource("s3", endpoint_url=direct.endpoint, **keys).Bucket(direct.name)
+        bucket.direct = direct
+        yield bucket
 
 
 @pytest.fixture(params=["folder", "s3"])

@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 
 import pytest
+import servers
 from conftest import TIMEOUT, children, on_a_folder, raises, shell, stopped, wait_until
 
 MIB = 1 << 20
@@ -117,6 +118,56 @@ def test_kills_fail_no_call_and_repeat_none(fuse, cluster, directory, stored, wr
     assert {name: content == data for name, content in files.items()} == dict.fromkeys(["input", *map(str, range(created))], True)
 
 
+@pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
+def test_two_hosts_append_to_a_log_that_is_rotated_under_kills(fuse, cluster, directory, stored, write_type):
+    """The next server renamed the new log over the old one, and appends failed when a rename had ended their write."""
+    here, there = [fuse(f"--write-type={write_type}") for _ in range(2)]
+
+    def open_log(mount):
+        try:
+            return open(mount / "log", "a")
+        except OSError as error:
+            # The kernel repeats an open only once, and this log is renamed all the time.
+            assert error.errno in (errno.ESTALE, errno.ENOENT)
+
+    def appender(mount, name):
+        def append(number):
+            with wait_until(lambda: open_log(mount)) as log:
+                log.write(f"{name}{number}\n")
+
+        return append
+
+    def rotate(number):
+        os.rename(here / "log", here / f"log.{number}") if (here / "log").exists() else time.sleep(0.005)
+
+    counts = kill_under(here, appender(here, "a"), appender(there, "b"), rotate)
+    cluster.run("persist", directory)
+    assert sorted(shell("cat log*", stored()).split()) == sorted(f"{name}{number}" for name, count in zip("ab", counts) for number in range(count))
+
+
+@pytest.mark.parametrize("store", ["s3"])
+@pytest.mark.parametrize(
+    ("call", "result"),
+    [("mv f g", "f:new g:old"), ("rm f", "f:new"), ("mkdir g", "f:new"), ("ln f g", "f:new g:old"), ("ln -s f g", "f:new g:new")],
+)
+def test_a_change_of_a_name_that_got_no_answer_is_not_repeated(fuse, bucket, cluster, directory, call, result):
+    """The bucket answers late, so the server is stopped after the change, and before its answer."""
+    with servers.delayed(bucket.direct, 0.1) as slow:
+        cluster.mount(f"{directory}/slow", slow, sync_interval=None)
+        top = f"slow/{directory.rsplit('/')[-1]}-{os.getpid()}"
+        here, there = fuse(), fuse()
+        shell(f"mkdir {top}; printf old >{top}/f", here.path)
+        server, caller = here.server(), subprocess.Popen(call.split(), cwd=here / top)
+        key = top.removeprefix("slow/")
+        wait_until(lambda: {it.key[len(key) :] for it in bucket.objects.filter(Prefix=f"{key}/")} - {"/"} != {"/f"})
+        os.kill(server, signal.SIGSTOP)
+        shell("printf new >f", there / top)
+        os.kill(server, signal.SIGKILL)
+        assert caller.wait(TIMEOUT) == 0
+        assert " ".join(f"{it.name}:{it.read_text()}" for it in sorted((fuse() / top).iterdir()) if it.is_file()) == result
+        cluster.run("mount", "rm", f"{directory}/slow")
+
+
 @on_a_folder
 def test_fsx_notices_no_kill(here, tmp_path):
     command = ["fsx", "-f", Path(__file__).with_name("fsx.toml"), "-N", "200", "-P", tmp_path, here / "f", "-S"]
@@ -133,6 +184,16 @@ def test_appended_bytes_go_after_those_that_another_host_has_added_meanwhile(her
         with open(there / "f", "a") as other:
             other.write("2")
     assert (stored() / "f").read_bytes() == (here / "f").read_bytes() == b"12" + data
+
+
+@on_a_folder
+def test_appended_bytes_that_cannot_be_moved_fail_their_close(fuse, there, stored, tmp_path):
+    """The failure of the spool was taken for that of a worker, and the second attempt published the file without them."""
+    (tmp_path / "spool").mkdir(), (there / "f").write_bytes(bytes(2 * MIB))
+    with raises(errno.EIO), open(fuse(f"--spool-dir={tmp_path}/spool") / "f", "ab", buffering=0) as log:
+        log.write(b"1")
+        shell(f"rm -r spool; printf 2 >>{there.path}/f", tmp_path)
+    assert (stored() / "f").read_bytes() == bytes(2 * MIB) + b"2"
 
 
 @on_a_folder

@@ -12,7 +12,7 @@ from pathlib import Path
 import csi
 import pytest
 import servers
-from conftest import TIMEOUT, on_a_folder, raises, shell, stopped, wait_until
+from conftest import TIMEOUT, children, on_a_folder, raises, shell, stopped, wait_until
 
 POD = "setpriv --reuid=4321 --regid=4321 --clear-groups"
 
@@ -196,6 +196,48 @@ def test_kills_disturb_no_reader_and_no_writer(driver, keeper, directory, stored
     assert [program.wait() for program in programs] == [0, 0]
     files = {path.name: path.read_bytes() == data for path in stored().glob("[0-9]*")}
     assert files == dict.fromkeys((public / "closed").read_text().split(), True)
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_driver_ends_although_a_call_has_locked_a_directory(driver, directory):
+    """It dropped the names of listed directories after a takeover. That waits for such a call, on Linux 6.18 even after SIGKILL."""
+    volume = driver.publish(path=directory)
+    (volume / "listed").mkdir()
+    # A directory gets a lease two seconds after its last change.
+    shell("for i in $(seq 12); do ls listed; sleep 0.25; done", volume)
+    (store,) = [pid for pid in children(os.getpid()) if Path(f"/proc/{pid}/comm").read_text() == "weed\n"]
+    with stopped(store):
+        caller = subprocess.Popen(["sh", "-c", f"echo; exec mkdir {volume}/new"], stdout=subprocess.PIPE)
+        caller.stdout.readline()
+        for _ in range(4):
+            driver.restart()
+            os.statvfs(volume)
+    assert caller.wait(TIMEOUT) == 0
+
+
+def test_kills_of_the_worker_fail_no_writer(bucket, tmp_path, public, monkeypatch):
+    """A publication that was repeated met its own file, or the master had forgotten its owner. The bucket answers late."""
+    monkeypatch.setenv("CITIUS_HOME", "")
+
+    def worker():
+        (public / "home/endpoint").unlink(missing_ok=True)
+        return servers.citius_worker(master, public, 256, "--shards=1", "--hugepage-pool=false")
+
+    with servers.delayed(bucket.direct, 0.1) as slow, servers.citius_master(tmp_path) as master, csi.Driver(master, public) as driver:
+        master.mount("/slow", slow), master.run("user", "add", "train@ml.svc"), master.run("mkdir", "/slow/worker")
+        volume = driver.publish(path="/slow/worker")
+        with worker():
+            descriptor = os.open(volume / "open", os.O_WRONLY | os.O_CREAT, 0o640)
+        with worker():
+            os.write(descriptor, b"1"), os.close(descriptor)
+        writers = []
+        for length, flags in enumerate(["conv=excl", "conv=notrunc oflag=append"], 1):
+            with worker():
+                assert [writer.wait(TIMEOUT) for writer in writers] == [0] * len(writers)
+                writers.append(subprocess.Popen(f"printf {length} | dd of={volume}/f status=none {flags}", shell=True))
+                wait_until(lambda: [it.size for it in bucket.objects.filter(Prefix="worker/f")] == [length])
+        with worker():
+            assert writers[-1].wait(TIMEOUT) == 0 and shell("cat open f", volume) == "112"
 
 
 @on_a_folder

@@ -64,7 +64,7 @@ pub(crate) struct SpoolFlags {
     /// Folder for the changes of open files [default: TMPDIR, else /var/tmp].
     #[arg(long, value_name = "DIR")]
     pub(crate) spool_dir: Option<PathBuf>,
-    /// Room for these changes, such as 20GiB. Files that are written in order need none [default: half of what is free].
+    /// Room for these changes, such as 20GiB. Files that are written in order need it only to outlast a crash [default: half of what is free].
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) spool_size: Option<u64>,
 }

@@ -259,6 +259,10 @@ impl Service {
                             group[i].lock_requests.as_ref().expect("a create was logged only if its path is valid");
                         self.outcome_of_create(&lock_requests[0].path, create, epoch)
                     }
+                    (Ok(reply), Command { change: Change::Complete { file, .. }, .. }) => {
+                        self.writes.completed.record(*file);
+                        self.outcome(reply)
+                    }
                     (Ok(reply), _) => self.outcome(reply),
                     (Err(failure), _) => Err(failure),
                 },

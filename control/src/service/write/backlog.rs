@@ -311,17 +311,18 @@ impl Service {
         std::iter::successors(next(&file), next).last()
     }
 
-    pub(crate) fn persisted_key(&self, written: FileKey) -> Result<Outcome, Failure> {
-        let file = self.latest_key(written).unwrap_or(written);
-        match self.state(|state| (state.file(file), state.write_outcome(file))) {
-            (_, Some(WriteOutcome::Persisted(file) | WriteOutcome::Recomputed(file))) => {
-                Ok(Outcome::Persisted { file })
+    pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+        // First, because it may be persisted at any moment.
+        let (found, outcome) = self.state(|state| (state.file(file), state.write_outcome(file)));
+        match (self.latest_key(file), found) {
+            (Some(file), _) => Ok(Outcome::Persisted { file }),
+            (None, Some(found)) if found.is_complete() => Ok(Outcome::Persisted { file }),
+            (None, Some(_)) => Err(Failure::new(Status::FileBusy, format!("file {file} is being written"))),
+            _ if matches!(outcome, Some(WriteOutcome::Aborted(_))) => {
+                Err(Failure::new(Status::Aborted, format!("the write of file {file} was aborted")))
             }
-            _ if file != written => Ok(Outcome::Persisted { file }),
-            (Some(found), _) if found.is_complete() => Ok(Outcome::Persisted { file }),
-            (Some(_), _) => Err(Failure::new(Status::FileBusy, format!("file {file} is being written"))),
-            (None, Some(_)) => Err(Failure::new(Status::Aborted, format!("the write of file {file} was aborted"))),
-            (None, None) => Err(Failure::new(Status::NotFound, format!("file {file} was not written recently"))),
+            _ if self.writes.completed.contains(file) => Ok(Outcome::Persisted { file }),
+            _ => Err(Failure::new(Status::NotFound, format!("file {file} was not written recently"))),
         }
     }
 }

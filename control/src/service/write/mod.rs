@@ -23,6 +23,7 @@ pub(super) mod writing;
 pub(crate) struct Writes {
     pub(crate) client_addresses: writers::ClientAddresses,
     dead_clients: writers::DeadClients,
+    pub(crate) completed: writers::CompletedWrites,
     pub(super) persisting: backlog::Persisting,
     pub(super) waiting_markers: markers::WaitingMarkers,
     pub(super) copying: copies::Copying,

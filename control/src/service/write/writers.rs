@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 
-use citius_wire::{ClientId, Failure, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo};
+use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -13,10 +13,28 @@ use crate::state::{AbortReason, Change, Command};
 
 const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
 const DEAD_CLIENTS_MAX: usize = 1024;
+const COMPLETED_WRITES_MAX: usize = 32_768;
 
 /// The clients that were last reported dead. Their creates may still be in a socket, or wait for an under-store.
 #[derive(Default)]
 pub(super) struct DeadClients(Mutex<VecDeque<ClientId>>);
+
+/// The last writes that were completed in memory. The log forgets one that is replaced or deleted before it is persisted, but the successor of
+/// its dead client must not repeat it.
+#[derive(Default)]
+pub(crate) struct CompletedWrites(Mutex<VecDeque<FileKey>>);
+
+impl CompletedWrites {
+    pub(crate) fn record(&self, file: FileKey) {
+        let mut files = self.0.lock();
+        files.truncate(COMPLETED_WRITES_MAX - 1);
+        files.push_front(file);
+    }
+
+    pub(super) fn contains(&self, file: FileKey) -> bool {
+        self.0.lock().contains(&file)
+    }
+}
 
 /// The addresses of the clients that have connected most recently. They are not logged.
 pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);

@@ -2,10 +2,12 @@
 
 use super::parse_path;
 use crate::client::AsyncClient;
+use crate::cluster::retry::Retry;
+use crate::config::Config;
 use crate::error::Error;
 use citius_wire::{
     ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange, LockedFile, NamespacePath,
-    Operation, Outcome, StableId, Status,
+    Operation, Outcome, Serial, StableId, Status,
 };
 
 impl AsyncClient {
@@ -103,11 +105,42 @@ impl AsyncClient {
         self.execute_expecting_done(Operation::AbortWrites(client), &NamespacePath::root()).await
     }
 
+    /// A new id for [`AsyncClient::change_once`].
+    pub fn new_change_id(&self) -> (ClientId, Serial) {
+        (self.id(), self.0.reserve_serials(1))
+    }
+
+    /// Makes a change under an id that the caller has stored. If that is of a dead client of the same user, this repeats its change: the master
+    /// executes it only once, and returns the first result.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn change_once(&self, (client, serial): (ClientId, Serial), change: Operation) -> Result<(), Error> {
+        let sender = if client == self.id() { self.clone() } else { Box::pin(self.stand_in_for(client)).await? };
+        match Box::pin(sender.0.execute_retrying(serial, change, self.0.deadline(), Status::is_retryable)).await? {
+            Outcome::Done => Ok(()),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    async fn stand_in_for(&self, dead: ClientId) -> Result<Self, Error> {
+        let config = Config { cached_names_max: 0, cached_listings: false, ..self.config().clone() };
+        let mut retry = Retry::new(self.0.deadline(), &self.0);
+        loop {
+            match Self::connect_as(Some(dead), self.endpoint(), config.clone()).await {
+                Err(error) if error.status().is_retryable() || error.status() == Status::TimedOut => {
+                    retry.wait(error).await?
+                }
+                connected => return connected,
+            }
+        }
+    }
+
     /// The version that a write has become, by the [key](crate::AsyncWriter::key) of its writer; `None` if it was aborted. Waits until it has ended.
     ///
     /// # Errors
     /// `FileBusy` if it goes on for [`Config::timeout`](crate::Config::timeout). `NotFound` if the master no longer knows: many files were written
-    /// since, or this one was replaced or deleted before it was persisted.
+    /// since, or this one was replaced before it was persisted, and the leader has changed.
     pub async fn outcome_of_write(&self, write: FileKey) -> Result<Option<FileKey>, Error> {
         match self.in_turn(|| self.0.execute(Operation::PersistedKey { file: write }, self.0.deadline())).await {
             Ok(Outcome::Persisted { file }) => Ok(Some(file)),

@@ -4,7 +4,7 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
-use citius_wire::{Attributes, Status, WriteTerms};
+use citius_wire::{Attributes, FileKey, Status, WriteTerms};
 
 /// Bytes of each read.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -16,6 +16,14 @@ pub(crate) struct CopyTarget<'a> {
     pub(crate) options: CreateOptions,
     pub(crate) terms: &'a WriteTerms,
     pub(crate) mode: Option<u32>,
+    /// Gets the key of each write, before that has any content.
+    on_create: &'a (dyn Fn(FileKey) + Sync),
+}
+
+impl<'a> CopyTarget<'a> {
+    pub(crate) fn new(path: &'a str, options: CreateOptions, terms: &'a WriteTerms) -> Self {
+        Self { path, options, terms, mode: None, on_create: &|_| {} }
+    }
 }
 
 impl AsyncClient {
@@ -48,7 +56,31 @@ impl AsyncClient {
         mode: Option<u32>,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let target = CopyTarget { path: to, options, terms: &WriteTerms::default(), mode };
+        self.copy_to(from, CopyTarget { mode, ..CopyTarget::new(to, options, &WriteTerms::default()) }, on_progress)
+            .await
+    }
+
+    /// As [`AsyncClient::copy`]. `on_create` gets the key of its write, for [`AsyncClient::outcome_of_write`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn copy_with_key(
+        &self,
+        from: &AsyncFile,
+        to: &str,
+        options: CreateOptions,
+        on_create: &(dyn Fn(FileKey) + Sync),
+    ) -> Result<Written, Error> {
+        self.copy_to(from, CopyTarget { on_create, ..CopyTarget::new(to, options, &WriteTerms::default()) }, |_| true)
+            .await
+    }
+
+    async fn copy_to(
+        &self,
+        from: &AsyncFile,
+        target: CopyTarget<'_>,
+        on_progress: impl Fn(u64) -> bool,
+    ) -> Result<Written, Error> {
         match self.copy_in_store_to(from, target, || on_progress(0)).await {
             Err(error) if error.status() == Status::Unsupported => {
                 write_copy(self.create_target(target).await?, from, on_progress).await
@@ -69,13 +101,15 @@ impl AsyncClient {
         mode: Option<u32>,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        let target = CopyTarget { path: to, options, terms: &WriteTerms::default(), mode };
+        let terms = WriteTerms::default();
+        let target = CopyTarget { mode, ..CopyTarget::new(to, options, &terms) };
         write_copy(self.create_target(target).await?, from, on_progress).await
     }
 
     pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {
-        let CopyTarget { path, options, terms, mode } = target;
+        let CopyTarget { path, options, terms, mode, on_create } = target;
         let writer = Box::pin(self.create_with(path, options, terms)).await?;
+        on_create(writer.key());
         if mode.is_some()
             && let Err(error) = Box::pin(self.set_attributes(path, Attributes { mode, ..Attributes::default() })).await
         {

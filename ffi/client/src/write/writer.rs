@@ -221,7 +221,7 @@ impl AsyncClient {
         terms: &WriteTerms,
         should_continue: impl Fn() -> bool,
     ) -> Result<Written, Error> {
-        self.copy_in_store_to(from, CopyTarget { path: to, options, terms, mode: None }, should_continue).await
+        self.copy_in_store_to(from, CopyTarget::new(to, options, terms), should_continue).await
     }
 
     pub(crate) async fn copy_in_store_to(
@@ -367,6 +367,11 @@ impl AsyncWriter {
         let written = self.complete().await;
         self.discard().await;
         written
+    }
+
+    /// The error with which the master has aborted this write, as it does when a worker restarts. Costs a log entry.
+    pub async fn abort_reason(&self) -> Option<Error> {
+        abort_reason(&self.client, self.created.file).await
     }
 
     /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the background.

@@ -41,6 +41,8 @@ pub(crate) const FILE_BYTES_MAX: u64 = 1 << 44;
 const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
 /// Bytes that are copied at once.
 const CHUNK_BYTES: u64 = 4 << 20;
+/// Writers that one call may lose, to restarts of workers and to renames by other clients.
+const LOST_WRITERS_MAX: usize = 4;
 const OWNER_WRITES: u32 = 0o200;
 
 /// The first content of a draft.
@@ -79,6 +81,8 @@ pub struct Draft {
     options: CreateOptions,
     /// `None` until a new file is published.
     base: Option<Base>,
+    /// Whether it has begun without a base, and has not been published. Another client may have created the file too.
+    is_new: bool,
     /// The bytes of the base that no truncation has cut off.
     kept: u64,
     length: u64,
@@ -148,6 +152,7 @@ impl Draft {
             is_moved: false,
             is_gone: false,
             options: CreateOptions { overwrite: true, ..options },
+            is_new: base.is_none(),
             base,
             kept: length,
             length,
@@ -214,13 +219,7 @@ impl Draft {
     pub(crate) async fn publish_with(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         self.begin()?;
         let has_appended = self.change == Change::Appended;
-        let mut result = if self.is_dirty() { Box::pin(self.write_out(&before_close)).await } else { Ok(()) };
-        if result.as_ref().is_err_and(|error| self.can_start_over(error)) {
-            self.abort_writer().await;
-            // In case the first attempt has succeeded after all, its bytes must not be appended again.
-            self.change = self.change.max(Change::Edited);
-            result = Box::pin(self.write_out(&before_close)).await;
-        }
+        let result = if self.is_dirty() { Box::pin(self.write_out_until_done(before_close)).await } else { Ok(()) };
         self.is_emptied = false;
         self.end(result)?;
         if has_appended {
@@ -252,7 +251,11 @@ impl Draft {
     /// Ends a change. Its failure is final.
     pub(crate) fn end(&mut self, result: Result<(), Error>) -> Result<(), Error> {
         self.is_interrupted = false;
-        result.map_err(|error| self.failure.insert(error.with_path(&self.path)).clone())
+        result.map_err(|error| self.fail(error))
+    }
+
+    fn fail(&mut self, error: Error) -> Error {
+        self.failure.insert(error.with_path(&self.path)).clone()
     }
 
     /// Drops all changes, and goes on with a version.
@@ -260,15 +263,28 @@ impl Draft {
         self.length = base.as_ref().map_or(0, |base| base.length);
         (self.base, self.kept, self.change, self.is_emptied) = (base, self.length, Change::None, false);
         (self.ordered_until, self.has_unspooled_bytes, self.options.overwrite) = (Some(0), false, true);
+        self.is_new = self.base.is_none();
         self.spool.clear();
     }
 
-    /// Whether an error has ended only the writer, as the restart of a worker does, and the spool has all that another needs.
-    fn can_start_over(&self, error: &Error) -> bool {
+    /// Whether an error has ended only the writer, as the restart of a worker does.
+    fn has_lost_writer(error: &Error) -> bool {
+        matches!(error.status(), Status::Aborted | Status::NotFound | Status::DataLost | Status::Unavailable)
+    }
+
+    /// Prepares for another writer if this one is lost, and the spool has all that it needs. Otherwise returns the error. `losses` has the
+    /// earlier ones of this call.
+    async fn start_over(&mut self, error: Error, losses: &mut Vec<Status>) -> Result<(), Error> {
         let is_spooled = !self.has_unspooled_bytes && (self.spool.bytes() > 0 || self.spool.has_room(1));
-        is_spooled
-            && self.is_dirty()
-            && matches!(error.status(), Status::Aborted | Status::NotFound | Status::DataLost | Status::Unavailable)
+        // Each of these may take a whole time limit.
+        let is_unavailable_again = error.status() == Status::Unavailable && losses.contains(&Status::Unavailable);
+        let may_try = self.failure.is_none() && losses.len() < LOST_WRITERS_MAX && !is_unavailable_again;
+        if !may_try || !is_spooled || !self.is_dirty() || !Self::has_lost_writer(&error) {
+            return Err(error);
+        }
+        losses.push(error.status());
+        self.abort_writer().await;
+        Ok(())
     }
 
     fn streamed(&self) -> u64 {
@@ -302,16 +318,13 @@ impl Draft {
         if !is_ordered {
             self.spool.write(start, bytes, Need::OnlyCopy)?;
         } else if is_long || self.spool.write(start, bytes, Need::OnlyCopy).is_err() {
-            // The end of the file moves if another client has appended.
-            self.writer().await?;
-            start = offset.unwrap_or(self.length);
-            match self.stream(start, bytes).await {
-                Err(error) if self.can_start_over(&error) => {
-                    self.abort_writer().await;
-                    self.note(Change::Edited);
-                    self.stream(start, bytes).await?;
-                }
-                streamed => streamed?,
+            let mut losses = Vec::new();
+            loop {
+                // The end of the file moves if another client has appended.
+                self.writer().await?;
+                start = offset.unwrap_or(self.length);
+                let Err(error) = self.stream(start, bytes).await else { break };
+                self.start_over(error, &mut losses).await?;
             }
             if !self.has_unspooled_bytes && self.spool.write(start, bytes, Need::SpareCopy).is_err() {
                 self.has_unspooled_bytes = true;
@@ -421,7 +434,14 @@ impl Draft {
         match (&self.base, open_if_there(&self.client, &self.path).await?) {
             (None, None) => {}
             (Some(base), Some(file)) if base.is(&file).await => self.base = Some(Base::of(file)),
-            (_, Some(file)) if self.change <= Change::Appended => self.rebase(file)?,
+            (_, Some(file)) if self.change <= Change::Appended => {
+                self.rebase(Some(file))?;
+                self.identify().await?;
+            }
+            // The file of another client, which it was about to join, has left again.
+            (_, None) if self.change <= Change::Appended && self.is_new && self.stable_id.is_none() => {
+                self.rebase(None)?
+            }
             // Several hosts have created it.
             (_, Some(file)) if self.kept == 0 && file.len() == 0 => {}
             _ => return Err(changed_by_another_client()),
@@ -429,15 +449,17 @@ impl Draft {
         Ok(())
     }
 
-    /// Moves appended bytes to the end of another version. The spool has them all, because no writer has kept the path.
-    fn rebase(&mut self, file: AsyncFile) -> Result<(), Error> {
-        let (appended, change, old) = (self.kept..self.length, self.change, self.spool.take());
-        self.reset(Some(Base::of(file)));
-        (self.change, self.is_rebased) = (change, true);
+    /// Moves appended bytes to the end of another version, or to a new file. The spool has them all, because no writer has kept the path.
+    fn rebase(&mut self, file: Option<AsyncFile>) -> Result<(), Error> {
+        let (appended, change, is_new, old) = (self.kept..self.length, self.change, self.is_new, self.spool.take());
+        self.reset(file.map(Base::of));
+        (self.change, self.is_new, self.is_rebased) = (change, is_new, true);
         for offset in appended.clone().step_by(CHUNK_BYTES as usize) {
             let mut chunk = vec![0; (appended.end - offset).min(CHUNK_BYTES) as usize];
-            old.overlay(offset, &mut chunk)?;
-            self.spool.write(self.length, &chunk, Need::OnlyCopy)?;
+            let moved =
+                old.overlay(offset, &mut chunk).and_then(|()| self.spool.write(self.length, &chunk, Need::OnlyCopy));
+            // Another attempt would publish the file without the rest.
+            moved.map_err(|error| self.fail(error))?;
             self.length += chunk.len() as u64;
             self.ordered_until = Some(self.length);
         }
@@ -479,6 +501,32 @@ impl Draft {
         Ok(())
     }
 
+    async fn write_out_until_done(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+        let mut losses = Vec::new();
+        while let Err(error) = Box::pin(self.write_out(&before_close)).await {
+            self.start_over(error, &mut losses).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the new version. A worker may have published the file just before it died, so the master has the last word.
+    async fn close_writer(&mut self, writer: AsyncWriter) -> Result<FileKey, Error> {
+        let write = writer.key();
+        let error = match writer.close().await {
+            Err(error) if Self::has_lost_writer(&error) => error,
+            closed => return closed.map(|written| written.version),
+        };
+        match self.client.outcome_of_write(write).await {
+            Ok(version) => version.ok_or(error),
+            Err(unknown) if unknown.status() == Status::NotFound => {
+                // In case it has succeeded after all, its bytes must not be appended again.
+                self.change = self.change.max(Change::Edited);
+                Err(error)
+            }
+            Err(_) => Err(self.fail(error)),
+        }
+    }
+
     async fn write_out(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
         if self.writer().await?.position() == 0 && self.is_dirty() {
             Box::pin(self.extend_base()).await?;
@@ -488,11 +536,14 @@ impl Draft {
         let others = Attributes { modified_ms: None, ..self.attributes.clone() };
         if self.is_dirty() {
             self.stream_until(self.length).await?;
-            self.store_attributes(others).await?;
+            if let Err(error) = self.store_attributes(others).await {
+                // The master forgets the owner of a new file with its write.
+                return Err(Box::pin(self.writer().await?.abort_reason()).await.unwrap_or(error));
+            }
             let writer = self.take_writer().await?;
             before_close(writer.key(), writer.position());
-            let written = writer.close().await?;
-            self.reset(Some(Base::new(written.version, written.length)));
+            let version = self.close_writer(*writer).await?;
+            self.reset(Some(Base::new(version, self.length)));
         } else {
             // Another client has created the file too, and this one has added nothing.
             self.abort_writer().await;

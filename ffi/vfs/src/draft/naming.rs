@@ -2,7 +2,9 @@
 
 use super::spool::Need;
 use super::{Base, CHUNK_BYTES, Change, Draft, open_if_there};
-use citius_client::{AsyncClient, AsyncFile, Attributes, CreateOptions, Error, NamespacePath, StableId, Status};
+use citius_client::{
+    AsyncClient, AsyncFile, Attributes, CreateOptions, Error, FileKey, NamespacePath, StableId, Status,
+};
 
 impl Draft {
     /// Creates a file that was missing just now. Another client may be doing the same.
@@ -110,7 +112,7 @@ impl Draft {
         if self.change == Change::None {
             self.attributes = Attributes::default();
         }
-        let result = self.rebase(file);
+        let result = self.rebase(Some(file));
         self.end(result)
     }
 
@@ -165,12 +167,16 @@ impl Draft {
         self.base = Some(Base::of(file));
     }
 
-    /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can.
-    pub(crate) async fn publish_copy(&mut self, source: &AsyncFile) -> Result<(), Error> {
+    /// Publishes a new, empty draft as a copy of a file. The under-store copies it if it can. `on_create` gets the key of the write.
+    pub(crate) async fn publish_copy(
+        &mut self,
+        source: &AsyncFile,
+        on_create: &(dyn Fn(FileKey) + Sync),
+    ) -> Result<(), Error> {
         self.begin()?;
         self.abort_writer().await;
         let copy = async {
-            let written = self.client.copy(source, &self.path, self.options, |_| true).await?;
+            let written = self.client.copy_with_key(source, &self.path, self.options, on_create).await?;
             self.reset(Some(Base::new(written.version, written.length)));
             let attributes = Attributes { modified_ms: None, ..core::mem::take(&mut self.attributes) };
             self.store_attributes(attributes).await

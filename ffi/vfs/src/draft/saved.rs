@@ -15,6 +15,7 @@ struct State {
     attributes: Attributes,
     can_overwrite: bool,
     holds_path: bool,
+    is_new: bool,
     is_emptied: bool,
     is_unlinked: bool,
     is_rebased: bool,
@@ -66,6 +67,7 @@ impl Draft {
             attributes: self.attributes.clone(),
             can_overwrite: self.options.overwrite,
             holds_path: self.holds_path(),
+            is_new: self.is_new,
             is_emptied: self.is_emptied,
             is_unlinked: self.is_unlinked,
             is_rebased: self.is_rebased,
@@ -80,6 +82,7 @@ impl Draft {
         let options = CreateOptions { overwrite: state.can_overwrite, ..self.options };
         Self {
             is_gone,
+            is_new: state.is_new,
             options,
             kept,
             length,
@@ -94,14 +97,13 @@ impl Draft {
         }
     }
 
-    /// Goes on after a publication that the earlier process has completed, but not reported.
+    /// Goes on after a publication that the earlier process has completed, but not reported. Some of its attributes may still be missing.
     pub(crate) async fn finish_publication(&mut self, published: Base) -> Result<(), Error> {
         let (has_appended, has_grown) = (self.has_only_appended(), published.length != self.length);
-        let time =
-            Attributes { modified_ms: core::mem::take(&mut self.attributes).modified_ms, ..Attributes::default() };
+        let attributes = core::mem::take(&mut self.attributes);
         self.reset(Some(published));
         self.is_rebased |= has_grown;
-        self.store_attributes(time).await?;
+        self.store_attributes(attributes).await?;
         if has_appended { self.identify().await } else { Ok(()) }
     }
 

@@ -169,7 +169,7 @@ impl Vfs {
         let id = self.insert_new(&new, metadata)?;
         let mut file = self.edit(id).await?;
         file.begin(self, draft);
-        let opened = file.add_handle(flags, call).await?;
+        let opened = file.add_handle(flags, call).await.inspect_err(|_| self.forget(id, 1))?;
         drop(file);
         Ok((self.nodes.lock().get(id)?.entry(), opened))
     }
@@ -208,7 +208,8 @@ impl Vfs {
         let draft = file.draft()?;
         let is_new = path.is_some() && draft.base().is_none() && draft.length() == 0;
         let source = source.filter(|it| is_new && (STORE_COPY_BYTES_MIN..=bytes_max).contains(&it.len()));
-        draft.publish_copy(&source.ok_or(Errno::OPNOTSUPP)?).await?;
+        let source = source.ok_or(Errno::OPNOTSUPP)?;
+        draft.publish_copy(&source, &|write| self.note_publication(to, write, source.len())).await?;
         Ok(draft.length())
     }
 
@@ -352,8 +353,8 @@ impl Editor<'_> {
             Box::pin(self.confirm_locks()).await?;
         }
         let Some(draft) = self.draft_if_open() else { return Ok(()) };
-        let note = |key, length| drop(vfs.nodes.lock().update(id, |node| node.record.publishing = Some((key, length))));
-        let published = draft.publish_with(note).await.map_err(Error::of_draft);
+        let published =
+            draft.publish_with(|write, length| vfs.note_publication(id, write, length)).await.map_err(Error::of_draft);
         if is_dirty {
             // The call may go on to give up locks. The next process must not find a failed draft then, and try it again.
             self.update_node();
@@ -476,6 +477,10 @@ impl Editor<'_> {
         let draft = self.draft()?;
         if flags.appends || flags.can_write && !flags.truncates {
             draft.identify().await?;
+            if draft.stable_id().is_none() && !draft.is_private() {
+                // Another host has just moved it, so the writes would have nowhere to go.
+                return Err(Errno::STALE.into());
+            }
         }
         if flags.truncates {
             draft.set_length(0).await?;

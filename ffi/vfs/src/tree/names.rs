@@ -3,9 +3,10 @@
 use super::files::{Editor, exists_if_busy};
 use super::metadata::now_ns;
 use super::path_locks::Access;
+use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Attributes, EntryKind, Status};
+use citius_client::{Attributes, EntryKind, Operation, Status};
 use citius_wire::is_at_or_below;
 use rustix::fs::FileType;
 use rustix::io::Errno;
@@ -15,22 +16,26 @@ type Name<'a> = (NodeId, &'a str);
 
 impl Vfs {
     /// Creates a directory.
-    pub async fn mkdir(&self, new: NewNode<'_>) -> Result<Entry> {
+    pub async fn mkdir(&self, new: NewNode<'_>, call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) = Box::pin(self.describe_new(&path, FileType::Directory, &new)).await?;
-        self.client().mkdir(&path, false).await.map_err(exists_if_busy)?;
+        let mkdir = Operation::Mkdir { path: path.clone(), parents: false };
+        self.name_change(new.parent, call).execute(0, mkdir, &path).await.map_err(exists_if_busy)?;
         self.finish_new((new.parent, new.name), &path, attributes).await
     }
 
     /// Creates a symbolic link: a file whose content is the target, and whose mode says so.
-    pub async fn symlink(&self, new: NewNode<'_>, target: &[u8]) -> Result<Entry> {
+    pub async fn symlink(&self, new: NewNode<'_>, target: &[u8], call: Call) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         let (_, attributes) =
             Box::pin(self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
-        let mut draft = self.create_exclusively(&path).await?;
-        draft.set_attributes(attributes).await?;
-        draft.write(target, None).await?;
-        draft.publish().await.map_err(exists_if_busy)?;
+        let change = self.name_change(new.parent, call);
+        if !change.is_written().await? {
+            let mut draft = self.create_exclusively(&path).await?;
+            draft.set_attributes(attributes).await?;
+            draft.write(target, None).await?;
+            draft.publish_with(|write, _| change.note_write(write)).await.map_err(exists_if_busy)?;
+        }
         self.finish_new((new.parent, new.name), &path, Attributes::default()).await
     }
 
@@ -54,12 +59,18 @@ impl Vfs {
     }
 
     /// Publishes a copy of a file under a name that is free, atomically across hosts. The two share no later change.
-    pub async fn link(&self, id: NodeId, (parent, name): Name<'_>) -> Result<Entry> {
+    pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         let mut file = self.edit(id).await?;
         file.publish_for_new_name().await?;
         let source = self.client().open(&from).await?;
-        Box::pin(self.client().copy(&source, &to, self.create_options(), |_| true)).await.map_err(exists_if_busy)?;
+        let change = self.name_change(parent, call);
+        if !change.is_written().await? {
+            let note = |write| change.note_write(write);
+            Box::pin(self.client().copy_with_key(&source, &to, self.create_options(), &note))
+                .await
+                .map_err(exists_if_busy)?;
+        }
         drop(file);
         self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
         let attributes = Box::pin(self.copy_permissions(source.info(), parent, &to)).await?;
@@ -69,16 +80,19 @@ impl Vfs {
     /// Deletes a file or an empty directory. An open file goes on in the spool if it fits there, and otherwise while it is cached.
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
-        let mut victim = self.prepare_removal((parent, name), &path, call).await?;
+        let change = self.name_change(parent, call);
+        let mut victim = self.prepare_removal((parent, name), &path, &change).await?;
         let is_new = victim.as_mut().and_then(Editor::draft_if_open).is_some_and(|draft| draft.base().is_none());
-        match self.client().delete(&path, false).await {
-            Err(missing) if missing.status() == Status::NotFound && (is_new || call.is_resent) => {}
+        let delete =
+            |recursive| change.execute(u8::from(recursive), Operation::Delete { path: path.clone(), recursive }, &path);
+        match delete(change.has_reached(1)).await {
+            Err(missing) if missing.status() == Status::NotFound && is_new => {}
             // The cluster has looked into the target of a link. A recursive delete removes only the link.
             Err(full)
                 if full.status() == Status::NotEmpty
                     && matches!(self.client().link_target(&path).await, Ok(Some(_))) =>
             {
-                self.client().delete(&path, true).await?
+                delete(true).await?
             }
             deleted => deleted?,
         }
@@ -95,19 +109,15 @@ impl Vfs {
             return if is_done { Ok(()) } else { Err(Errno::NOENT.into()) };
         };
         self.edit(source.node).await?.publish_for_new_name().await?;
-        let is_done =
-            call.is_resent && self.stat_if_there(&old).await?.is_none() && self.stat_if_there(&new).await?.is_some();
-        let mut moved = Vec::new();
+        let (change, mut moved) = (self.name_change(from.0, call), Vec::new());
         for (id, path) in self.open_at_or_below(&old) {
             let mut file = self.edit(id).await?;
             file.publish().await?;
-            let is_current = is_done || matches!(file.draft()?.newer_version().await, Ok(None));
+            let is_current = change.has_reached(0) || matches!(file.draft()?.newer_version().await, Ok(None));
             moved.push((id, format!("{new}{}", &path[old.len()..]), is_current));
         }
-        let victim = self.prepare_removal(to, &new, call).await?;
-        if !is_done {
-            Box::pin(self.rename_in_cluster(&old, &new, source.metadata.kind(), overwrite)).await?;
-        }
+        let victim = self.prepare_removal(to, &new, &change).await?;
+        Box::pin(self.rename_in_cluster(&change, [&old, &new], source.metadata.kind(), overwrite)).await?;
         self.finish_removal(to.0, victim).await?;
         for (id, path, was_current) in moved {
             self.edit(id).await?.draft()?.follow_rename(path, was_current).await;
@@ -121,17 +131,32 @@ impl Vfs {
         Ok(())
     }
 
-    async fn rename_in_cluster(&self, old: &str, new: &str, kind: FileType, overwrite: bool) -> Result<()> {
-        let refusal = match self.client().rename(old, new, overwrite).await {
-            Err(error) if error.status() == Status::AlreadyExists && overwrite && kind == FileType::Directory => error,
-            renamed => return Ok(renamed?),
+    async fn rename_in_cluster(
+        &self,
+        change: &NameChange<'_>,
+        [old, new]: [&str; 2],
+        kind: FileType,
+        overwrite: bool,
+    ) -> Result<()> {
+        let rename = |step, overwrite| {
+            change.execute(step, Operation::Rename { from: old.into(), to: new.into(), overwrite }, old)
         };
-        // POSIX lets a directory replace an empty one.
-        if self.client().stat(new).await?.kind != EntryKind::Directory {
-            return Err(refusal.into());
+        if !change.has_reached(1) {
+            let refusal = match rename(0, overwrite).await {
+                Err(error) if error.status() == Status::AlreadyExists && overwrite && kind == FileType::Directory => {
+                    error
+                }
+                renamed => return Ok(renamed?),
+            };
+            // POSIX lets a directory replace an empty one.
+            if self.client().stat(new).await?.kind != EntryKind::Directory {
+                return Err(refusal.into());
+            }
         }
-        self.client().delete(new, false).await?;
-        Ok(self.client().rename(old, new, false).await?)
+        if !change.has_reached(2) {
+            change.execute(1, Operation::Delete { path: new.into(), recursive: false }, new).await?;
+        }
+        Ok(rename(2, false).await?)
     }
 
     async fn finish_new(&self, (parent, name): Name<'_>, path: &str, attributes: Attributes) -> Result<Entry> {
@@ -148,7 +173,12 @@ impl Vfs {
         named.filter(|(_, path)| is_at_or_below(path, top)).collect()
     }
 
-    async fn prepare_removal(&self, (parent, name): Name<'_>, path: &str, call: Call) -> Result<Option<Editor<'_>>> {
+    async fn prepare_removal(
+        &self,
+        (parent, name): Name<'_>,
+        path: &str,
+        change: &NameChange<'_>,
+    ) -> Result<Option<Editor<'_>>> {
         let Some(entry) = self.nodes.lock().child(parent, name).map(|node| node.entry()) else { return Ok(None) };
         let is_draft = |(id, _): &(NodeId, _)| self.nodes.lock().get(*id).is_ok_and(|node| node.record.is_private);
         if entry.metadata.kind() == FileType::Directory && self.open_at_or_below(path).iter().any(is_draft) {
@@ -158,7 +188,7 @@ impl Vfs {
         if file.has_left().await? {
             // The previous process may have deleted it for this call.
             let is_gone = file.draft()?.path().is_none();
-            return Ok(Some(file).filter(|_| call.is_resent && is_gone));
+            return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
         }
         file.announce_permissions().await?;
         if file.record()?.backing.is_none()

@@ -9,7 +9,7 @@
 
 use super::callers::USERS_MAX;
 use super::{BackingId, Metadata, NodeId};
-use citius_wire::{ClientId, FileKey, StableId};
+use citius_wire::{ClientId, FileKey, Serial, StableId};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::fs::File;
 use std::io;
@@ -35,6 +35,21 @@ pub(super) struct Header {
 pub(super) struct UserClient {
     pub(super) uid: u32,
     pub(super) client: ClientId,
+}
+
+/// The last request that a call has sent to change a name in a directory. The kernel allows one such call at a time.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Naming {
+    pub(super) call: u64,
+    pub(super) request: Request,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Request {
+    /// A mkdir, delete or rename. Some calls take several steps.
+    Change { step: u8, id: (ClientId, Serial) },
+    /// The write of a link.
+    Write(FileKey),
 }
 
 /// The part of a node that outlives a process.
@@ -67,6 +82,7 @@ pub(super) struct Record {
     pub(super) saved_as: Option<u64>,
     /// Key and length of the write that is publishing its draft.
     pub(super) publishing: Option<(FileKey, u64)>,
+    pub(super) naming: Option<Naming>,
     /// Grows when a draft is lost. Older handles can write no more.
     pub(super) epoch: u32,
     /// Whether some of its content is only in this mount.

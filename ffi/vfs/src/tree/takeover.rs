@@ -6,7 +6,8 @@
 //! | call | the next process |
 //! |---|---|
 //! | a write, which may append | recognizes it by its id, which is saved together with its bytes |
-//! | a publication | finds the key of its write in the record, and asks the master how that has ended |
+//! | a publication, a link | finds the key of its write in a record, and asks the master how that has ended |
+//! | mkdir, delete, rename | finds the id of the change in the record of its directory, and repeats it: the master executes each id once |
 //! | a create | discards the draft, which no program has seen |
 //!
 //! The record says which saved draft is valid. A draft without one, or whose fate is unknown, fails like one whose write has failed.
@@ -14,11 +15,11 @@
 use super::files::Editor;
 use super::nodes::{Node, Nodes};
 use super::path_locks::Access;
-use super::saved::Record;
+use super::saved::{Naming, Record, Request};
 use super::{Call, Metadata, NewNode, NodeId, Vfs};
 use crate::draft::{Base, SavedDraft, SpoolSpace};
 use crate::error::Result;
-use citius_client::{Error, Status};
+use citius_client::{Error, FileKey, Operation, Status};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 /// Authors that are saved with a draft. If it has more, the close of any writer publishes it.
@@ -59,7 +60,57 @@ impl Nodes {
     }
 }
 
+/// A call that changes a name in a directory, with the request that the previous process has sent for it.
+pub(super) struct NameChange<'a> {
+    vfs: &'a Vfs,
+    directory: NodeId,
+    call: Call,
+    sent: Option<Request>,
+}
+
+impl NameChange<'_> {
+    /// Whether the previous process has got as far as this step.
+    pub(super) fn has_reached(&self, wanted: u8) -> bool {
+        matches!(self.sent, Some(Request::Change { step, .. }) if step >= wanted)
+    }
+
+    /// Executes a step, or returns the result that it had.
+    pub(super) async fn execute(&self, step: u8, change: Operation, path: &str) -> core::result::Result<(), Error> {
+        let id = match self.sent {
+            Some(Request::Change { step: sent, id }) if sent == step => id,
+            _ => self.vfs.client().new_change_id(),
+        };
+        self.note(Request::Change { step, id });
+        self.vfs.client().change_once(id, change).await.map_err(|error| error.with_path(path))
+    }
+
+    /// Whether the previous process has written its file.
+    pub(super) async fn is_written(&self) -> Result<bool> {
+        let Some(Request::Write(write)) = self.sent else { return Ok(false) };
+        let unknown = |error| Error::new(Status::Aborted, format!("the link may or may not have been made: {error}"));
+        Ok(self.vfs.client().outcome_of_write(write).await.map_err(unknown)?.is_some())
+    }
+
+    pub(super) fn note_write(&self, write: FileKey) {
+        self.note(Request::Write(write));
+    }
+
+    fn note(&self, request: Request) {
+        let naming = Some(Naming { call: self.call.id, request });
+        drop(self.vfs.nodes.lock().update(self.directory, |node| node.record.naming = naming));
+    }
+}
+
 impl Vfs {
+    pub(super) fn name_change(&self, directory: NodeId, call: Call) -> NameChange<'_> {
+        let naming = self.nodes.lock().get(directory).ok().and_then(|node| node.record.naming);
+        NameChange { vfs: self, directory, call, sent: naming.filter(|it| it.call == call.id).map(|it| it.request) }
+    }
+
+    pub(super) fn note_publication(&self, id: NodeId, write: FileKey, length: u64) {
+        drop(self.nodes.lock().update(id, |node| node.record.publishing = Some((write, length))));
+    }
+
     /// Goes on with the drafts of the previous process. The first call for each would do so too, but new files should get their paths back soon.
     pub async fn resume_drafts(&self) {
         let saved: Vec<_> = self.nodes.lock().saved_drafts().collect();
