@@ -21,6 +21,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &CsiArgs) -> Result<(), CliError> {
         ));
     }
     super::raise_open_files_limit()?;
+    // With them, the allocator keeps twice the memory for volumes that are idle again. Files that are passed through still have theirs.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let config = client_config(global, Config { host_name: args.node.clone(), ..Config::default() });
     let cluster = Cluster::new(crate::endpoint(global)?, config);
     let worker = args.worker_account.clone().zip(args.worker_dir.clone());
