@@ -7,6 +7,7 @@ mod logged;
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
@@ -88,6 +89,20 @@ async fn password_login() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keyboard_interactive_login() {
     check_password_login(LoginMethod::KeyboardInteractive, "keyboard-interactive").await;
+}
+
+/// The new content would run with the rights of the user that the mount logs in as.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_file_keeps_its_mode_without_setuid() {
+    let server = Sftp::start().await.unwrap();
+    let file = server.folder().join("program");
+    fs::write(&file, "old").unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o6710)).unwrap();
+    let spec = mount_without_credentials(&server).option("sftp_key_file", server.key_file().display().to_string());
+    check_mount("program", &spec).await;
+    assert!(has_file(&server, "program"));
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o7777, 0o710);
+    server.stop().unwrap();
 }
 
 /// `~` is the home folder on the server, whatever `HOME` is in this process.

@@ -640,7 +640,8 @@ fn stat_temp(inner: &Inner, name: &str, path: &str) -> Result<Option<fs::Stat>> 
     }
 }
 
-/// Gives the new file the owner, group, permission bits and ACL of the file that it replaces.
+/// Gives the new file the owner, group, permission bits and ACL of the file that it replaces. Setuid and setgid end, as with any
+/// write by a user: the new content would run with the rights of that owner.
 ///
 /// # Errors
 /// `ACCESS` if this process may neither keep the owner nor write to the file: then no program like it could replace the
@@ -656,7 +657,7 @@ fn keep_rights(inner: &Inner, temp: &str, target: NameIn<'_>, stat: &fs::Stat) -
         // The group at least can be kept by its members.
         let _ = fs::fchown(&fd, None, Some(group));
     }
-    fs::fchmod(&fd, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
+    fs::fchmod(&fd, Mode::from_raw_mode(stat.st_mode) - Mode::SUID - Mode::SGID)?;
     let mut acl = [0; ACL_BYTES_MAX];
     let replaced = fs::openat(target.0, target.1, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty());
     if let Ok(length @ 1..) = replaced.and_then(|file| fs::fgetxattr(&file, ACL, &mut acl[..])) {

@@ -331,7 +331,7 @@ async fn folder_at_the_mounted_path_is_used_after_it_was_replaced() {
 }
 
 /// A directory with setgid passes its group on, as to files that a program creates there directly. The file that is replaced
-/// keeps its owner. Needs root, as do other tests.
+/// keeps its owner, and loses setuid and setgid. Needs root, as do other tests.
 #[tokio::test]
 async fn written_files_have_the_rights_of_files_written_in_place() {
     let (outer, store) = folder();
@@ -341,15 +341,15 @@ async fn written_files_have_the_rights_of_files_written_in_place() {
     fs::set_permissions(root.join("team"), Permissions::from_mode(0o2775)).unwrap();
     fs::write(root.join("theirs"), "old").unwrap();
     std::os::unix::fs::chown(root.join("theirs"), Some(1000), Some(1000)).unwrap();
-    fs::set_permissions(root.join("theirs"), Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(root.join("theirs"), Permissions::from_mode(0o6710)).unwrap();
     for (number, name) in ["team/new", "theirs"].into_iter().enumerate() {
         let mut staged = store.stage(&path(name), FileId([number as u8; 16]), None).await.unwrap();
         staged.write("new".into()).await.unwrap();
         staged.publish(&Condition::Any).await.unwrap();
     }
-    let rights = |name: &str| fs::metadata(root.join(name)).map(|it| (it.uid(), it.gid(), it.mode() & 0o777)).unwrap();
+    let rights = |name: &str| fs::metadata(root.join(name)).map(|it| (it.uid(), it.gid(), it.mode() & 0o7777)).unwrap();
     assert_eq!(rights("team/new").1, 100);
-    assert_eq!(rights("theirs"), (1000, 1000, 0o600));
+    assert_eq!(rights("theirs"), (1000, 1000, 0o710));
     assert_eq!(fs::read_dir(root.join("team")).unwrap().count(), 1, "a temporary file is left");
 }
 

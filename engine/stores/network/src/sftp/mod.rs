@@ -46,7 +46,8 @@ use citius_understore::{ConditionalWrite, Error, Result};
 
 const SECOND_NS: i64 = 1_000_000_000;
 const PRIVATE_MODE: u32 = 0o700;
-const MODE_BITS: u32 = 0o7777;
+/// Without setuid and setgid, which a file must not pass on to the content that replaces it.
+const MODE_BITS: u32 = 0o1777;
 
 /// A shared connection, if there is one.
 type SharedSession = Arc<Mutex<Option<Arc<Session>>>>;
