@@ -232,7 +232,7 @@ can do; [mount-options.md](mount-options.md) has the options, and
   (`ci/testbed/src/conformance`). Points that a system cannot keep are named below; where one is, Citius knows
   it, and says so.
 - **day**: mount, cold read, second read (without a request; a folder of this machine is looked at again, and not read), change
-  underneath, write, rename, delete, `kill -9`, unmount, by the command line (`control/cli/tests/citius/systems.rs`). Where nothing can be written, that every change is refused.
+  underneath, write, rename, delete, `kill -9`, unmount, by the command line (`ci/system/systems.rs`). Where nothing can be written, that every change is refused.
 
 Every system that Citius reaches over a network has the options of traffic, and those over HTTPS that of certificates; what this
 machine has mounted takes none.

@@ -14,8 +14,8 @@
 use crate::cluster::Cluster;
 use crate::volume::{Options, parse_path};
 use citius_client::AsyncClient;
-use citius_fuse::{Callers, MountOptions, Server, ServerConfig, Session, SpoolSpace, is_mounted, unmount};
 use citius_keeper::{DescriptorId, Format, Link};
+use citius_mount::{Callers, MountOptions, Server, ServerConfig, Session, SpoolSpace, is_mounted, unmount};
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -167,7 +167,7 @@ impl Mounts {
     async fn mount(&self, number: u64, record: &Record) -> Result<Session, Status> {
         let Options { is_read_only, is_noexec, uid, gid, .. } = Options::parse(&record.options)?;
         let (source, callers) = (format!("citius://{}", record.path), Callers::Anybody { uid, gid });
-        let session = citius_fuse::mount(
+        let session = citius_mount::mount(
             &record.target,
             &MountOptions { source, is_read_only, is_noexec, allows_others: true, callers },
         );
@@ -272,7 +272,7 @@ impl Mounts {
             spool,
             attribute_timeout,
             wants_passthrough: true,
-            wants_leases: citius_fuse::can_die_in_recall(),
+            wants_leases: citius_mount::can_die_in_recall(),
             callers,
         })
     }

@@ -6,7 +6,7 @@ use crate::messages::{NodeInfo, Pairs, PublishVolume, UnpublishVolume};
 use crate::mounts::{MOUNTS_MAX, Mounts, Record};
 use crate::volume::{OPTION_PREFIX, Options, Settings, invalid, parse_path, require};
 use citius_client::{AsyncClient, EntryKind, MountOptions};
-use citius_fuse::SpoolSpace;
+use citius_mount::SpoolSpace;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashSet;
@@ -44,7 +44,7 @@ struct Target<'a>(PathBuf, &'a Node);
 
 impl Node {
     pub(crate) fn start(config: NodeConfig, cluster: &Arc<Cluster>) -> io::Result<Self> {
-        citius_fuse::check_access()?;
+        citius_mount::check_access()?;
         let mounts =
             Mounts::take_over(&config.state_dir, Arc::clone(cluster), config.spool.clone(), &config.drafts_dir)?;
         Ok(Self { config, cluster: Arc::clone(cluster), mounts, busy: Mutex::default() })
@@ -91,7 +91,7 @@ impl Node {
         self.mounts.remove(&target.0).await?;
         let removed = match rustix::fs::rmdir(&target.0) {
             // The folder of a worker.
-            Err(Errno::BUSY) => citius_fuse::unmount(&target.0).and_then(|()| fs::remove_dir(&target.0)),
+            Err(Errno::BUSY) => citius_mount::unmount(&target.0).and_then(|()| fs::remove_dir(&target.0)),
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
         };

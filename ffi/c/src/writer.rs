@@ -3,8 +3,7 @@
 use crate::arguments::{SizedStruct, array, check, free, give, object, read_options, take, text};
 use crate::client::CitiusClient;
 use crate::error::{Failure, call};
-use citius_client::{CreateOptions, WriteType};
-use citius_vfs::{BlockingDraft, OpenMode, SpoolSpace};
+use citius_client::{BlockingDraft, CreateOptions, OpenMode, SpoolSpace, WriteType};
 use core::ffi::{c_char, c_int, c_void};
 use std::sync::{Mutex, PoisonError};
 

@@ -28,6 +28,7 @@
 //! | `prefetch` | has workers fetch what a reader will want: the next bytes of its file, and other files of its directory |
 //! | `mapped/` | reads through memory that is shared with a local worker; the only unsafe code |
 //! | `write/` | files being written |
+//! | `draft/` | [`Draft`]: an open file that can be changed anywhere, and is published as a whole |
 //! | `transfer/` | copies; loads, persists, reads and writes of many files |
 //! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
 //! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
@@ -38,6 +39,7 @@ mod blocking;
 mod client;
 mod cluster;
 mod config;
+mod draft;
 mod endpoint;
 mod error;
 mod mapped;
@@ -50,18 +52,19 @@ mod write;
 
 pub use admin::meter::TrafficMeter;
 pub use blocking::{
-    Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer, interruptible,
-    is_interrupted, wait,
+    BlockingDraft, Client, File, Listing, QueuedRead, ReadQueue, Views, Walk, WalkEntry, WalkError, Writer,
+    interruptible, is_interrupted, wait,
 };
 pub use citius_rpc::TlsMode;
 pub use client::AsyncClient;
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
+pub use draft::{Base, Draft, FILE_BYTES_MAX, OpenMode, SavedDraft, SpoolSpace, open_if_there};
 pub use endpoint::{Endpoint, Location};
 pub use error::Error;
 pub use mapped::file_map::FileMap;
-pub use mapped::view::View;
+pub use mapped::view::{ReadBytes, View};
 pub use namespace::MountOptions;
 pub use namespace::listing::AsyncListing;
 pub use namespace::watch::Lease;

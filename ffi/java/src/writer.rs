@@ -3,8 +3,7 @@
 use crate::client::optional_text;
 use crate::error::{Exception, Failure, call, placing};
 use crate::handles;
-use citius_client::{Client, CreateOptions, Error, WriteType};
-use citius_vfs::{BlockingDraft, OpenMode, SpoolSpace};
+use citius_client::{BlockingDraft, Client, CreateOptions, Error, OpenMode, SpoolSpace, WriteType};
 use jni::objects::{JByteArray, JClass, JString};
 use jni::{EnvUnowned, jni_mangle};
 use parking_lot::Mutex;

@@ -9,10 +9,9 @@ use crate::path::{PathText, strings};
 use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
-    Attributes, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId, LineageSpec,
-    Location, Status, Token, WaitObserver, Walk, WalkError, WriteType,
+    Attributes, BlockingDraft, Config, CreateOptions, EntryKind, Error, JobInfo, JobKind, JobSpec, JobState, LineageId,
+    LineageSpec, Location, OpenMode, SpoolSpace, Status, Token, WaitObserver, Walk, WalkError, WriteType,
 };
-use citius_vfs::{BlockingDraft, OpenMode, SpoolSpace};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;

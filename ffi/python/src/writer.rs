@@ -3,8 +3,7 @@
 use crate::buffer::Buffer;
 use crate::call::{call, os_error};
 use crate::process::ProcessOwned;
-use citius_client::{Error, is_interrupted};
-use citius_vfs::BlockingDraft;
+use citius_client::{BlockingDraft, Error, is_interrupted};
 use parking_lot::ReentrantMutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;

@@ -1,7 +1,7 @@
 //! The S3 endpoint. A bucket is a directory below the root, and a key is a path in it. `docs/s3.md` is the guide.
 //!
 //! ```text
-//!  server ──▶ cors ──▶ decoder ──▶ s3s: parses, checks signatures ──▶ access ──▶ calls/ ──▶ vfs, client
+//!  server ──▶ cors ──▶ decoder ──▶ s3s: parses, checks signatures ──▶ access ──▶ calls/ ──▶ objects/, client
 //! ```
 //!
 //! | folder or file | contents |
@@ -12,6 +12,7 @@
 //! | `access` | keys and their rights; refuses the options that Citius would have to ignore |
 //! | `cors` | requests of browsers |
 //! | `calls/` | the calls of S3 |
+//! | `objects/` | a directory as a bucket: listings in the order of keys, and ranges of files |
 //! | `names`, `properties` | keys as paths and versions as ETags; metadata and tags |
 //! | `payload` | the bodies of uploads, and their checksums |
 //! | `limits`, `error` | the bounds of memory and time; S3's errors for those of Citius |
@@ -25,6 +26,7 @@ mod decoder;
 mod error;
 mod limits;
 mod names;
+mod objects;
 mod payload;
 mod properties;
 mod server;

@@ -75,8 +75,8 @@ impl SpoolFlags {
         self.spool_dir.clone().or(std::env::var_os("TMPDIR").map(Into::into)).unwrap_or_else(|| "/var/tmp".into())
     }
 
-    pub(crate) fn space(&self) -> citius_fuse::SpoolSpace {
-        citius_fuse::SpoolSpace::new(self.dir(), self.spool_size)
+    pub(crate) fn space(&self) -> citius_mount::SpoolSpace {
+        citius_mount::SpoolSpace::new(self.dir(), self.spool_size)
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {

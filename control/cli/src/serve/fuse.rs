@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::output::eprint_line;
 use crate::signals::StopSignals;
 use citius_client::{AsyncClient, Config, EntryKind, NamespacePath, UserRole, WaitObserver, WriteType};
-use citius_fuse::{Callers, MountOptions, ServerConfig, Supervisor, is_mounted};
+use citius_mount::{Callers, MountOptions, ServerConfig, Supervisor, is_mounted};
 use clap::Parser;
 use std::ffi::OsString;
 use std::fs::File;
@@ -66,7 +66,7 @@ pub(crate) fn run_server(global: &GlobalArgs, args: &FuseServerArgs) -> Result<(
                 client => break client?,
             }
         };
-        Ok(citius_fuse::serve_supervised(client, config).await?)
+        Ok(citius_mount::serve_supervised(client, config).await?)
     })
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn start_local(
     let (master, token_file) = (Some(master.to_owned()), Some(home.join("token")));
     let (global, dir) = (GlobalArgs { master, token_file, ..global.clone() }, resolve(dir)?);
     if is_mounted(&dir) {
-        citius_fuse::unmount(&dir)?;
+        citius_mount::unmount(&dir)?;
     }
     start(&global, &FuseArgs::parse_from([Path::new("fuse"), &dir])).await
 }
@@ -153,7 +153,7 @@ async fn prepare(global: &GlobalArgs, args: &FuseArgs) -> Result<PathBuf, CliErr
         if rustix::fs::statvfs(&dir).err() != Some(rustix::io::Errno::NOTCONN) {
             return Err(refusal(&dir, "Citius is mounted there already; unmount it with `fusermount3 -u`"));
         }
-        citius_fuse::unmount(&dir)?;
+        citius_mount::unmount(&dir)?;
     }
     // A mount that contains its own storage would wait for itself.
     let mounts = client.mounts().await?;

@@ -1,6 +1,7 @@
 //! The blocking interface: each call runs the future of the async one on the calling thread, which reads its own socket.
 
 mod client;
+mod draft;
 mod file;
 mod interrupt;
 pub(crate) mod raw;
@@ -9,6 +10,7 @@ mod walk;
 mod writer;
 
 pub use client::{Client, Listing};
+pub use draft::BlockingDraft;
 pub use file::{File, Views};
 pub use interrupt::{interruptible, is_interrupted};
 pub use read_queue::{QueuedRead, ReadQueue};

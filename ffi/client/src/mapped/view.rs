@@ -58,6 +58,23 @@ impl AsRef<[u8]> for View {
     }
 }
 
+/// The result of a read.
+pub enum ReadBytes {
+    /// The memory of a worker.
+    Mapped(View),
+    /// A copy.
+    Copied(Vec<u8>),
+}
+
+impl AsRef<[u8]> for ReadBytes {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Mapped(view) => view,
+            Self::Copied(bytes) => bytes,
+        }
+    }
+}
+
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "View({} bytes)", self.range.len())

@@ -7,10 +7,10 @@ use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECE_BYTES;
 use crate::names::{Key, directory_etag, etag, etag_of, expected, now_ms, timestamp};
+use crate::objects::RangeReader;
 use crate::payload::Payload;
 use crate::properties::{MARKER, PARTS, TAGS, properties_of, replacing};
 use citius_client::{AsyncFile, AsyncWriter, CreateOptions, FileKey, Persistence, Status};
-use citius_vfs::RangeReader;
 use citius_wire::{Expected, Properties, WriteTerms};
 use http::{HeaderMap, header};
 use s3s::dto::{

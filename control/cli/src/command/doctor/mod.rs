@@ -17,8 +17,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &DoctorArgs) -> Result<(), CliError
     let home = crate::home_dir(global).ok();
     let machine = probe::machine(home.as_deref());
     let mut findings = machine::diagnose(&machine);
-    findings.push(machine::fuse(&machine, citius_fuse::check_access(), citius_fuse::can_pass_through()));
-    findings.extend(citius_fuse::passthrough_of_mounts().iter().map(|(dir, is_on)| machine::fuse_mount(dir, *is_on)));
+    findings.push(machine::fuse(&machine, citius_mount::check_access(), citius_mount::can_pass_through()));
+    findings.extend(citius_mount::passthrough_of_mounts().iter().map(|(dir, is_on)| machine::fuse_mount(dir, *is_on)));
     findings.extend(cluster::diagnose(&probe::cluster(global, home.as_deref())));
 
     let mut out = io::stdout().lock();

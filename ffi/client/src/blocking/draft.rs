@@ -1,0 +1,57 @@
+//! A draft for blocking code.
+
+use super::{Client, Writer, wait};
+use crate::{CreateOptions, Draft, Error, OpenMode, SpoolSpace};
+
+/// A [`Draft`] whose calls block, and can be interrupted as those of a [`Client`]. They have the same errors.
+pub struct BlockingDraft(Draft);
+
+impl BlockingDraft {
+    /// As [`Draft::open`].
+    pub fn open(
+        client: &Client,
+        path: &str,
+        mode: OpenMode,
+        options: CreateOptions,
+        space: SpoolSpace,
+    ) -> Result<Self, Error> {
+        wait(Draft::open(client.as_async(), path, mode, options, space))?.map(Self)
+    }
+
+    /// As [`Draft::length`].
+    pub fn length(&self) -> u64 {
+        self.0.length()
+    }
+
+    /// As [`Draft::read_at`].
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
+        wait(self.0.read_at(buffer, offset))?
+    }
+
+    /// As [`Draft::write`].
+    pub fn write(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<(), Error> {
+        self.change(async |draft| draft.write(bytes, offset).await)
+    }
+
+    /// As [`Draft::set_length`].
+    pub fn set_length(&mut self, length: u64) -> Result<(), Error> {
+        self.change(async |draft| draft.set_length(length).await)
+    }
+
+    /// As [`Draft::publish`].
+    pub fn publish(&mut self) -> Result<(), Error> {
+        self.change(Draft::publish)
+    }
+
+    fn change(&mut self, change: impl AsyncFnOnce(&mut Draft) -> Result<(), Error>) -> Result<(), Error> {
+        // The call may be interrupted before it has begun, and the file would lack this change.
+        wait(change(&mut self.0)).inspect_err(|_| self.0.is_interrupted = true)?
+    }
+}
+
+impl Drop for BlockingDraft {
+    /// Waits until the path is free, as a [`Writer`] does.
+    fn drop(&mut self) {
+        drop(self.0.writer.take().map(|writer| Writer::from(*writer)));
+    }
+}

@@ -1,0 +1,316 @@
+//! The bytes of a draft that differ from its published version: a sparse file, in memory while it is short and not saved.
+
+use super::spool_file::{DraftFolder, Loaded, SpoolFile};
+use crate::{Error, Status};
+use core::ops::Range;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use rangemap::RangeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A spool moves to disk with its first byte beyond this offset.
+const IN_MEMORY_BYTES_MAX: u64 = 1 << 20;
+/// Memory of all spools of a space.
+const MEMORY_BYTES_MAX: u64 = 128 << 20;
+
+/// The room that the spools of some drafts share. Cloning is cheap.
+#[derive(Clone)]
+pub struct SpoolSpace {
+    shared: Arc<Space>,
+    saved: Option<Arc<DraftFolder>>,
+}
+
+struct Space {
+    folder: PathBuf,
+    bytes_max: u64,
+    bytes: AtomicU64,
+    memory_bytes: AtomicU64,
+}
+
+/// Why bytes are spooled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// They are nowhere else.
+    OnlyCopy,
+    /// They are on their way to the cluster too. Such bytes leave a quarter of the space to the others.
+    SpareCopy,
+}
+
+impl SpoolSpace {
+    /// Space for files without names in `folder`. The default limit is half of what is free there now.
+    pub fn new(folder: PathBuf, bytes_max: Option<u64>) -> Self {
+        let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |it| it.f_bavail * it.f_frsize / 2);
+        let bytes_max = bytes_max.unwrap_or_else(half_of_free);
+        Self { shared: Arc::new(Space { folder, bytes_max, bytes: 0.into(), memory_bytes: 0.into() }), saved: None }
+    }
+
+    /// Space in the folder that `TMPDIR` names.
+    pub fn temporary() -> Self {
+        Self::new(std::env::temp_dir(), None)
+    }
+
+    /// No space, for drafts that are written in order and not read.
+    pub fn none() -> Self {
+        Self::new(PathBuf::new(), Some(0))
+    }
+
+    /// The same room for one mount, which saves its drafts in a folder of its own. Its next process goes on with them.
+    ///
+    /// # Errors
+    /// If the folder is missing and cannot be created, or belongs to another user.
+    pub fn saving_in(&self, folder: &Path) -> io::Result<Self> {
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
+        Ok(Self { shared: Arc::clone(&self.shared), saved: Some(Arc::new(DraftFolder::open(folder).map_err(named)?)) })
+    }
+
+    /// The numbers of the saved drafts.
+    pub fn saved(&self) -> Vec<u64> {
+        self.saved.iter().flat_map(|folder| folder.numbers()).flatten().collect()
+    }
+
+    /// Removes the file of a saved draft.
+    pub fn remove_saved(&self, number: u64) {
+        self.saved.iter().for_each(|folder| folder.remove(number));
+    }
+}
+
+pub(super) struct Spool {
+    space: SpoolSpace,
+    ranges: RangeSet<u64>,
+    /// The length of `ranges`, which is taken from the space.
+    bytes: u64,
+    /// Empty once there is a file.
+    memory: Vec<u8>,
+    file: Option<SpoolFile>,
+}
+
+impl Spool {
+    pub(super) fn new(space: SpoolSpace) -> Self {
+        Self { space, ranges: RangeSet::new(), bytes: 0, memory: Vec::new(), file: None }
+    }
+
+    /// One that an earlier process has saved, with the state of its draft. It gets its room even if that passes the limit.
+    pub(super) fn load(space: &SpoolSpace, number: u64) -> Option<(Self, Vec<u8>)> {
+        let Loaded { file, ranges, state } = SpoolFile::load(space.saved.as_ref()?, number).ok()?;
+        let bytes = total(&ranges);
+        space.shared.bytes.fetch_add(bytes, Relaxed);
+        Some((Self { space: space.clone(), ranges, bytes, memory: Vec::new(), file: Some(file) }, state))
+    }
+
+    /// Stores the state of its draft, and returns the number of its file. Once that fails, or without a state, this file is never saved again.
+    pub(super) fn save(&mut self, state: Option<&[u8]>) -> Option<u64> {
+        let Some(state) = state else {
+            self.file.iter_mut().for_each(SpoolFile::drop_name);
+            return None;
+        };
+        if self.file.is_none() {
+            self.move_to(SpoolFile::named(self.space.saved.as_ref()?).ok()?).ok()?;
+        }
+        self.file.as_mut()?.save(state, self.ranges.last().map_or(0, |range| range.end))
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn has_room(&self, bytes: u64) -> bool {
+        self.space.shared.bytes.load(Relaxed) + bytes <= self.space.shared.bytes_max
+    }
+
+    /// The parts of a range that it lacks.
+    pub(super) fn gaps(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        if range.is_empty() { Vec::new() } else { self.ranges.gaps(&range).collect() }
+    }
+
+    /// After a failure, the range of `bytes` has unspecified content.
+    pub(super) fn write(&mut self, offset: u64, bytes: &[u8], need: Need) -> Result<(), Error> {
+        let range = offset..offset + bytes.len() as u64;
+        if range.is_empty() {
+            return Ok(());
+        }
+        let (added, space) = (self.ranges.gaps(&range).map(|gap| gap.end - gap.start).sum(), &self.space.shared);
+        if !take(&space.bytes, added, if need == Need::OnlyCopy { space.bytes_max } else { space.bytes_max / 4 * 3 }) {
+            return Err(self.full());
+        }
+        if let Err(error) = self.store(range.clone(), bytes) {
+            self.space.shared.bytes.fetch_sub(added, Relaxed);
+            return Err(self.failed(&error));
+        }
+        if let Some(file) = self.file.as_mut().filter(|_| added > 0) {
+            file.add_range(range.clone());
+        }
+        self.bytes += added;
+        self.ranges.insert(range);
+        Ok(())
+    }
+
+    /// Copies what it has of a range over `buffer`.
+    pub(super) fn overlay(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
+        let wanted = offset..offset + buffer.len() as u64;
+        for range in self.ranges.overlapping(&wanted) {
+            let (start, end) = (range.start.max(wanted.start), range.end.min(wanted.end));
+            let part = &mut buffer[(start - offset) as usize..(end - offset) as usize];
+            match &self.file {
+                Some(file) => file.read(part, start).map_err(|error| self.failed(&error))?,
+                None => part.copy_from_slice(&self.memory[start as usize..end as usize]),
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the bytes from `length` on.
+    pub(super) fn truncate(&mut self, length: u64) -> Result<(), Error> {
+        if !self.ranges.overlaps(&(length..u64::MAX)) {
+            return Ok(());
+        }
+        self.ranges.remove(length..u64::MAX);
+        let left = total(&self.ranges);
+        self.space.shared.bytes.fetch_sub(core::mem::replace(&mut self.bytes, left) - left, Relaxed);
+        self.file.as_mut().map_or(Ok(()), |file| file.truncate(length)).map_err(|error| self.failed(&error))
+    }
+
+    pub(super) fn clear(&mut self) {
+        drop(self.take());
+    }
+
+    /// Becomes empty. The result can still be read, but no longer counts against the limit.
+    pub(super) fn take(&mut self) -> Self {
+        self.space.shared.bytes.fetch_sub(core::mem::take(&mut self.bytes), Relaxed);
+        core::mem::replace(self, Self::new(self.space.clone()))
+    }
+
+    /// The error for a call that needs more room.
+    pub(super) fn full(&self) -> Error {
+        let Space { folder, bytes_max, .. } = &*self.space.shared;
+        let text = format!(
+            "the file does not fit into the spool of {bytes_max} bytes in {folder:?}, so it can only be written in order: \
+             give the spool more room, by --spool-size and --spool-dir for a mount and by TMPDIR otherwise"
+        );
+        Error::new(Status::NoSpace, text)
+    }
+
+    fn store(&mut self, range: Range<u64>, bytes: &[u8]) -> io::Result<()> {
+        if let Some(file) = &self.file {
+            return file.write(bytes, range.start);
+        }
+        let (space, growth) = (&self.space.shared, range.end.saturating_sub(self.memory.len() as u64));
+        if range.end <= IN_MEMORY_BYTES_MAX && take(&space.memory_bytes, growth, MEMORY_BYTES_MAX) {
+            self.memory.extend_from_slice(&vec![0; growth as usize]);
+            self.memory[range.start as usize..range.end as usize].copy_from_slice(bytes);
+            return Ok(());
+        }
+        let named = self.space.saved.as_ref().and_then(|folder| SpoolFile::named(folder).ok());
+        let file = named.map_or_else(|| SpoolFile::unnamed(&space.folder), Ok)?;
+        self.move_to(file)?.write(bytes, range.start)
+    }
+
+    fn move_to(&mut self, mut file: SpoolFile) -> io::Result<&SpoolFile> {
+        file.write(&self.memory, 0)?;
+        self.ranges.iter().for_each(|range| file.add_range(range.clone()));
+        self.space.shared.memory_bytes.fetch_sub(core::mem::take(&mut self.memory).len() as u64, Relaxed);
+        Ok(self.file.insert(file))
+    }
+
+    fn failed(&self, error: &io::Error) -> Error {
+        let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let text = format!("cannot use the spool in {:?}: {error}", self.space.shared.folder);
+        Error::new(if is_full { Status::NoSpace } else { Status::DataLost }, text)
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        self.space.shared.bytes.fetch_sub(self.bytes, Relaxed);
+        self.space.shared.memory_bytes.fetch_sub(self.memory.len() as u64, Relaxed);
+    }
+}
+
+fn total(ranges: &RangeSet<u64>) -> u64 {
+    ranges.iter().map(|range| range.end - range.start).sum()
+}
+
+/// Adds to a counter, unless that would pass a limit.
+fn take(used: &AtomicU64, bytes: u64, limit: u64) -> bool {
+    used.fetch_update(Relaxed, Relaxed, |used| Some(used + bytes).filter(|sum| *sum <= limit)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn bytes_move_to_disk_and_truncated_ones_do_not_come_back() {
+        let mut spool = Spool::new(SpoolSpace::temporary());
+        spool.write(1, b"abc", Need::OnlyCopy).unwrap();
+        spool.truncate(3).unwrap();
+        spool.write(IN_MEMORY_BYTES_MAX, b"z", Need::OnlyCopy).unwrap();
+        let mut read = *b".....";
+        spool.overlay(0, &mut read).unwrap();
+        assert_eq!((&read, spool.gaps(0..5), spool.file.is_some()), (b".ab..", vec![0..1, 3..5], true));
+    }
+
+    /// Every sequence of three writes and truncations within four bytes, against an array. After each step the process ends, or not.
+    #[test]
+    fn the_next_process_finds_what_was_saved_last() {
+        let folder = tempfile::tempdir().unwrap();
+        let space = SpoolSpace::temporary().saving_in(&folder.path().join("drafts")).unwrap();
+        let changes: Vec<_> = (0..4).flat_map(|start| (start..=4).map(move |end| start..end)).collect();
+        for sequence in 0..changes.len().pow(3) {
+            let (mut spool, mut model, mut number) = (Spool::new(space.clone()), [0; 4], 0);
+            for step in 0..3 {
+                let (Range { start, end }, byte) =
+                    (changes[sequence / changes.len().pow(step) % changes.len()].clone(), step as u8 + 1);
+                if start == end {
+                    spool.truncate(start as u64).unwrap();
+                    model[start..].fill(0);
+                } else {
+                    model[start..end].fill(byte);
+                    spool.write(start as u64, &model[start..end], Need::OnlyCopy).unwrap();
+                }
+                number = spool.save(Some(&[byte])).unwrap();
+                let ((next, state), mut read) = (Spool::load(&space, number).unwrap(), [0; 4]);
+                next.overlay(0, &mut read).unwrap();
+                assert_eq!((read, &next.ranges, state), (model, &spool.ranges, vec![byte]));
+                spool = if sequence % 3 == step as usize { spool } else { next };
+            }
+            space.remove_saved(number);
+        }
+        assert_eq!((space.saved(), space.shared.bytes.load(Relaxed)), (vec![], 0));
+    }
+
+    #[test]
+    fn a_saved_file_outlasts_its_spool_and_others_leave_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let space = SpoolSpace::temporary().saving_in(folder.path()).unwrap();
+        let mut spool = Spool::new(space.clone());
+        let number = spool.save(Some(b"state")).unwrap();
+        spool.write(0, b"kept", Need::OnlyCopy).unwrap();
+        spool.save(Some(b"state")).unwrap();
+        spool.truncate(0).unwrap();
+        let mut read = [0; 4];
+        Spool::load(&space, number).unwrap().0.overlay(0, &mut read).unwrap();
+        assert_eq!(&read, b"kept");
+        assert_eq!([spool.save(Some(&[0; 4096])), spool.save(Some(b"state"))], [None; 2]);
+        spool.clear();
+        spool.write(IN_MEMORY_BYTES_MAX, b"z", Need::OnlyCopy).unwrap();
+        assert_eq!([spool.save(None), spool.save(Some(b"state"))], [None; 2]);
+        assert_eq!(space.saved(), [number]);
+        std::fs::write(folder.path().join(number.to_string()), [0xff; 4096]).unwrap();
+        assert!(Spool::load(&space, number).is_none());
+    }
+
+    #[test]
+    fn spools_share_their_limit_and_spare_copies_leave_room() {
+        let space = SpoolSpace::new(std::env::temp_dir(), Some(8));
+        let (mut one, mut other) = (Spool::new(space.clone()), Spool::new(space));
+        one.write(0, &[1; 6], Need::SpareCopy).unwrap();
+        assert!(one.write(6, &[1], Need::SpareCopy).is_err());
+        other.write(0, &[1; 2], Need::OnlyCopy).unwrap();
+        other.write(1, &[2], Need::OnlyCopy).unwrap();
+        assert_eq!(other.write(2, &[1], Need::OnlyCopy).unwrap_err().status(), Status::NoSpace);
+        drop(one);
+        other.write(2, &[1; 6], Need::OnlyCopy).unwrap();
+    }
+}

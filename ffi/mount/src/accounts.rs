@@ -1,0 +1,75 @@
+//! The users and groups of this host. An id without a name is written as its number.
+
+use crate::tree::Accounts;
+use nix::unistd::{Group, User, getegid, geteuid};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+
+/// Names that are remembered. Each lookup may ask a directory server.
+const NAMES_MAX: usize = 4096;
+
+pub(crate) struct HostAccounts {
+    own: u32,
+    find_id: fn(&str) -> Option<u32>,
+    find_name: fn(u32) -> Option<String>,
+    ids: Mutex<HashMap<String, Option<u32>>>,
+}
+
+impl HostAccounts {
+    pub(crate) fn users() -> Self {
+        Self {
+            own: geteuid().into(),
+            find_id: |name| Some(User::from_name(name).ok()??.uid.into()),
+            find_name: |id| Some(User::from_uid(id.into()).ok()??.name),
+            ids: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn groups() -> Self {
+        Self {
+            own: getegid().into(),
+            find_id: |name| Some(Group::from_name(name).ok()??.gid.into()),
+            find_name: |id| Some(Group::from_gid(id.into()).ok()??.name),
+            ids: Mutex::default(),
+        }
+    }
+}
+
+impl Accounts for HostAccounts {
+    fn default_id(&self) -> u32 {
+        self.own
+    }
+
+    fn id(&self, name: &str) -> Option<u32> {
+        let mut ids = self.ids.lock();
+        if ids.len() == NAMES_MAX {
+            ids.clear();
+        }
+        *ids.entry(name.to_owned()).or_insert_with(|| (self.find_id)(name).or_else(|| name.parse().ok()))
+    }
+
+    fn name(&self, id: u32) -> String {
+        (self.find_name)(id).unwrap_or_else(|| id.to_string())
+    }
+}
+
+/// One id for all users, or for all groups, of the cluster.
+pub(crate) struct CommonAccount {
+    pub(crate) id: u32,
+    /// The user that the mount acts for.
+    pub(crate) name: Option<String>,
+}
+
+impl Accounts for CommonAccount {
+    fn default_id(&self) -> u32 {
+        self.id
+    }
+
+    fn id(&self, name: &str) -> Option<u32> {
+        (self.name.as_deref() == Some(name)).then_some(self.id)
+    }
+
+    fn name(&self, id: u32) -> String {
+        self.name.clone().filter(|_| id == self.id).unwrap_or_else(|| id.to_string())
+    }
+}

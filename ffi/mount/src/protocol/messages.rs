@@ -1,0 +1,275 @@
+//! The bytes of FUSE, version 7.45, as `include/uapi/linux/fuse.h` of Linux defines them. Numbers have the host's byte order.
+//!
+//! ```text
+//!  request: | length u32 | opcode u32 | unique u64 | node u64 | uid u32 | gid u32 | thread u32 | 4 bytes | arguments |
+//!  reply:   | length u32 | -errno, or the code of a notification i32 | unique u64, 0 for a notification | result |
+//! ```
+
+use crate::tree::{Call, DirEntry, Entry, NodeId};
+use citius_client::View;
+use core::time::Duration;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use std::fs::File;
+use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use tokio::io::{Interest, unix::AsyncFd};
+
+pub(crate) const VERSION: [u32; 2] = [7, 45];
+/// Bytes of one read or write.
+pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + 4096;
+/// `st_blksize`, which programs take for the size of their buffers.
+const BLOCK_BYTES: u32 = 128 << 10;
+const REQUEST_HEADER_BYTES: usize = 40;
+const REPLY_HEADER_BYTES: usize = 16;
+const ENTRY_BYTES: usize = 128;
+const DIRENT_BYTES: usize = 24;
+pub(crate) const NS_PER_SECOND: u64 = 1_000_000_000;
+/// Marks the `unique` of a request that an earlier server has read too.
+const RESENT: u64 = 1 << 63;
+const NOTIFY_INVALIDATE_INODE: i32 = 2;
+const NOTIFY_INVALIDATE_ENTRY: i32 = 3;
+const NOTIFY_RESEND: i32 = 7;
+/// The name is looked up again at its next use. Otherwise it would count as deleted, also for a working directory or a mount on it.
+const EXPIRE_ONLY: u32 = 1;
+
+macro_rules! opcodes {
+    ($($name:ident = $number:literal),*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Opcode { $($name,)* Unsupported }
+
+        impl From<u32> for Opcode {
+            fn from(number: u32) -> Self {
+                match number { $($number => Self::$name,)* _ => Self::Unsupported }
+            }
+        }
+    };
+}
+
+opcodes! {
+    Lookup = 1, Forget = 2, GetAttr = 3, SetAttr = 4, ReadLink = 5, Symlink = 6, Mknod = 8, Mkdir = 9, Unlink = 10,
+    Rmdir = 11, Rename = 12, Link = 13, Open = 14, Read = 15, Write = 16, StatFs = 17, Release = 18, Fsync = 20,
+    SetXattr = 21, GetXattr = 22, ListXattr = 23, RemoveXattr = 24, Flush = 25, Init = 26, OpenDir = 27, ReleaseDir = 29,
+    GetLock = 31, SetLock = 32, WaitForLock = 33, Create = 35, Interrupt = 36, BatchForget = 42, Fallocate = 43,
+    ReadDirPlus = 44, Rename2 = 45, CopyRange = 47, CopyRange64 = 53
+}
+
+impl Opcode {
+    pub(crate) fn may_publish(self) -> bool {
+        use Opcode::{Flush, Fsync, Link, Rename, Rename2, SetAttr, SetLock, SetXattr, WaitForLock};
+        matches!(self, Flush | Fsync | Link | Rename | Rename2 | SetAttr | SetLock | SetXattr | WaitForLock)
+    }
+}
+
+pub(crate) struct Request {
+    pub(crate) opcode: Opcode,
+    pub(crate) unique: u64,
+    pub(crate) node: NodeId,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) thread: u32,
+    body: Vec<u8>,
+}
+
+impl Request {
+    pub(crate) fn arguments(&self) -> Fields<'_> {
+        Fields(&self.body)
+    }
+
+    pub(crate) fn call(&self) -> Call {
+        Call { id: self.unique & !RESENT, is_resent: self.unique & RESENT != 0 }
+    }
+}
+
+/// Bytes that are taken from the front.
+pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Fields<'a> {
+    pub(crate) fn u32s<const N: usize>(&mut self) -> Result<[u32; N], Errno> {
+        let words = self.0.split_off(..4 * N).ok_or(Errno::INVAL)?.as_chunks().0;
+        Ok(core::array::from_fn(|i| u32::from_ne_bytes(words[i])))
+    }
+
+    pub(crate) fn u64s<const N: usize>(&mut self) -> Result<[u64; N], Errno> {
+        let words = self.0.split_off(..8 * N).ok_or(Errno::INVAL)?.as_chunks().0;
+        Ok(core::array::from_fn(|i| u64::from_ne_bytes(words[i])))
+    }
+
+    /// Bytes up to a NUL.
+    pub(crate) fn text(&mut self) -> Result<&'a [u8], Errno> {
+        let text = core::ffi::CStr::from_bytes_until_nul(self.0).map_err(|_| Errno::INVAL)?.to_bytes();
+        self.0 = &self.0[text.len() + 1..];
+        Ok(text)
+    }
+
+    pub(crate) fn name(&mut self) -> Result<&'a str, Errno> {
+        str::from_utf8(self.text()?).map_err(|_| Errno::ILSEQ)
+    }
+}
+
+/// How long the kernel may cache without a lease.
+#[derive(Clone, Copy)]
+pub(crate) struct Timeouts {
+    pub(crate) names: Duration,
+    pub(crate) attributes: Duration,
+}
+
+impl Timeouts {
+    fn of_attributes(self, entry: &Entry) -> Duration {
+        if entry.is_draft { Duration::ZERO } else { self.attributes.max(entry.leased_for) }
+    }
+}
+
+/// The result of a request: its own bytes, and then those in the memory of a worker.
+pub(crate) struct Reply(Vec<u8>, Option<View>);
+
+impl Default for Reply {
+    /// Has room for the usual replies, so that none is moved while it grows.
+    fn default() -> Self {
+        Vec::with_capacity(ENTRY_BYTES).into()
+    }
+}
+
+impl From<Vec<u8>> for Reply {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(bytes, None)
+    }
+}
+
+impl From<View> for Reply {
+    fn from(view: View) -> Self {
+        Self(Vec::new(), Some(view))
+    }
+}
+
+impl Reply {
+    pub(crate) fn u16s(mut self, words: &[u16]) -> Self {
+        words.iter().for_each(|word| self.0.extend_from_slice(&word.to_ne_bytes()));
+        self
+    }
+
+    pub(crate) fn u32s(mut self, words: &[u32]) -> Self {
+        words.iter().for_each(|word| self.0.extend_from_slice(&word.to_ne_bytes()));
+        self
+    }
+
+    pub(crate) fn u64s(mut self, words: &[u64]) -> Self {
+        words.iter().for_each(|word| self.0.extend_from_slice(&word.to_ne_bytes()));
+        self
+    }
+
+    /// `fuse_entry_out`, which the kernel may cache for `valid`, or for its lease.
+    pub(crate) fn entry(self, entry: &Entry, valid: Timeouts) -> Self {
+        let both = [valid.names.max(entry.leased_for), valid.of_attributes(entry)];
+        let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
+        reply.u32s(&both.map(|time| time.subsec_nanos())).stat(entry)
+    }
+
+    /// `fuse_attr_out`.
+    pub(crate) fn attributes(self, entry: &Entry, valid: Timeouts) -> Self {
+        let valid = valid.of_attributes(entry);
+        self.u64s(&[valid.as_secs()]).u32s(&[valid.subsec_nanos(), 0]).stat(entry)
+    }
+
+    /// `fuse_direntplus`.
+    pub(crate) fn listed(self, entry: &DirEntry, valid: Timeouts) -> Self {
+        let end = self.0.len() + Self::listed_bytes(&entry.name);
+        let head = match &entry.found {
+            Some(found) => self.entry(found, valid),
+            None => self.u64s(&[0; ENTRY_BYTES / 8]),
+        };
+        let mut reply = head.u64s(&[entry.node.0, entry.offset]).u32s(&[entry.name.len() as u32, entry.mode >> 12]);
+        reply.0.extend_from_slice(entry.name.as_bytes());
+        reply.0.resize(end, 0);
+        reply
+    }
+
+    pub(crate) fn listed_bytes(name: &str) -> usize {
+        (ENTRY_BYTES + DIRENT_BYTES + name.len()).next_multiple_of(8)
+    }
+
+    /// `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
+    fn stat(self, Entry { node, metadata, has_name, .. }: &Entry) -> Self {
+        let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
+        self.u64s(&[node.0, metadata.length, metadata.length.div_ceil(512)])
+            .u64s(&times.map(|time_ns| time_ns / NS_PER_SECOND))
+            .u32s(&times.map(|time_ns| (time_ns % NS_PER_SECOND) as u32))
+            .u32s(&[metadata.mode, (*has_name).into(), metadata.uid, metadata.gid, 0, BLOCK_BYTES, 0])
+    }
+}
+
+/// An open /dev/fuse.
+pub(crate) struct Device(File);
+
+impl Device {
+    pub(crate) fn new(device: OwnedFd) -> io::Result<Self> {
+        rustix::fs::fcntl_setfl(&device, rustix::fs::fcntl_getfl(&device)? | rustix::fs::OFlags::NONBLOCK)?;
+        Ok(Self(device.into()))
+    }
+
+    /// The next request, if one is waiting. Fails with `ENODEV` after the unmount.
+    pub(crate) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<Request>> {
+        let length = loop {
+            match (&self.0).read(buffer) {
+                Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INTR | Errno::NOENT)) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+                read => break read?,
+            }
+        };
+        let mut header = Fields(&buffer[..length]);
+        let ([_, opcode], [unique, node], [uid, gid, thread, _]) = (header.u32s()?, header.u64s()?, header.u32s()?);
+        let body = buffer[REQUEST_HEADER_BYTES..length].to_vec();
+        Ok(Some(Request { opcode: opcode.into(), unique, node: NodeId(node), uid, gid, thread, body }))
+    }
+
+    /// Whether [`Device::receive`] has something to return within this time.
+    pub(crate) fn is_ready(&self, timeout: Timespec) -> bool {
+        poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)) != Ok(0)
+    }
+
+    /// Waits for a request or the unmount. The runtime watches the device only meanwhile, or each request would wake it too.
+    #[allow(unsafe_code)]
+    pub(crate) async fn until_ready(&self) -> io::Result<()> {
+        let interest = Interest::READABLE | Interest::ERROR;
+        // SAFETY: a borrowed descriptor stays open and the same.
+        let device = unsafe { AsyncFd::register_with_interest(self.0.as_fd(), interest) }?;
+        device.ready(interest).await.map(drop)
+    }
+
+    pub(crate) fn reply(&self, unique: u64, result: Result<Reply, Errno>) -> io::Result<()> {
+        match result {
+            Ok(reply) => self.send(0, unique, &reply),
+            Err(errno) => self.send(-errno.raw_os_error(), unique, &Reply::default()),
+        }
+    }
+
+    /// Asks for the requests that an earlier server has read, but not answered.
+    pub(crate) fn resend(&self) -> io::Result<()> {
+        self.send(NOTIFY_RESEND, 0, &Reply::default())
+    }
+
+    /// Drops the cached attributes of a node. With `pages` also its content, which waits for its reads and writes.
+    pub(crate) fn invalidate(&self, node: NodeId, pages: bool) {
+        let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
+        // It fails if the kernel has forgotten the node.
+        drop(self.send(NOTIFY_INVALIDATE_INODE, 0, &range));
+    }
+
+    /// Ends the lifetime of a cached name. Waits for the calls in its directory.
+    pub(crate) fn expire_name(&self, parent: NodeId, name: &str) {
+        let mut entry = Reply::default().u64s(&[parent.0]).u32s(&[name.len() as u32, EXPIRE_ONLY]);
+        entry.0.extend(name.bytes().chain([0]));
+        // It fails if the kernel has forgotten the name.
+        drop(self.send(NOTIFY_INVALIDATE_ENTRY, 0, &entry));
+    }
+
+    fn send(&self, code: i32, unique: u64, Reply(body, view): &Reply) -> io::Result<()> {
+        let mapped = view.as_deref().unwrap_or_default();
+        let mut header = [0; REPLY_HEADER_BYTES];
+        header[..4].copy_from_slice(&((REPLY_HEADER_BYTES + body.len() + mapped.len()) as u32).to_ne_bytes());
+        header[4..8].copy_from_slice(&code.to_ne_bytes());
+        header[8..].copy_from_slice(&unique.to_ne_bytes());
+        (&self.0).write_vectored(&[IoSlice::new(&header), IoSlice::new(body), IoSlice::new(mapped)]).map(drop)
+    }
+}

@@ -1,0 +1,24 @@
+//! The kernel's FUSE protocol over the [tree](crate::Vfs).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `server` | reads requests, runs each as a task, and replies |
+//! | `operations` | each request as a call of the `Vfs` |
+//! | `messages` | the bytes of requests and replies |
+//! | `passthrough` | the kernel's table of backing files |
+//! | `recalls` | empties the kernel's caches when their leases end |
+//! | `interrupts` | which signals end a call |
+//!
+//! The protocol is our own code because no library can take over a live mount and also pass files through: fuser
+//! insists on `INIT`, and fuse-backend-rs lacks passthrough.
+
+mod interrupts;
+mod messages;
+mod operations;
+mod passthrough;
+mod recalls;
+mod server;
+
+pub use passthrough::{can_pass_through, passthrough_of_mounts};
+pub use recalls::can_die_in_recall;
+pub use server::{Server, ServerConfig};

@@ -1,0 +1,444 @@
+//! Each request of the kernel as a call of the `Vfs`.
+
+use super::messages::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
+use super::server::Server;
+use crate::error::Error;
+use crate::tree::{Entry, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, Vfs, Write};
+use citius_client::ReadBytes;
+use citius_rpc::{Backoff, System};
+use citius_wire::Lock;
+use core::time::Duration;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use rustix::fs::{FileType, OFlags, RenameFlags, XattrFlags};
+use rustix::io::Errno;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::Notify;
+
+type Answer = Result<Reply, Error>;
+
+/// `ASYNC_READ`, `POSIX_LOCKS`, `ATOMIC_O_TRUNC`, `BIG_WRITES`, `DONT_MASK`, `FLOCK_LOCKS`, `DO_READDIRPLUS`, `PARALLEL_DIROPS`,
+/// `MAX_PAGES`.
+const FEATURES: u32 = 1 | 1 << 1 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 13 | 1 << 18 | 1 << 22;
+/// With it the kernel checks modes, whatever the options of the mount say.
+const FEATURE_POSIX_ACL: u32 = 1 << 20;
+/// `INIT_EXT`: a second word of features follows.
+const MORE_FEATURES: u32 = 1 << 30;
+/// In the second word.
+const FEATURE_EXPIRE_ONLY: u32 = 1 << 3;
+const FEATURE_PASSTHROUGH: u32 = 1 << 5;
+/// Backing files are in no stacked file system, so an overlay can still lie on the mount.
+const STACK_DEPTH: u32 = 1;
+/// Reads ahead and releases in flight.
+const BACKGROUND_REQUESTS_MAX: u16 = 256;
+const OPEN_DIRECT_IO: u32 = 1;
+const OPEN_KEEP_CACHE: u32 = 2;
+const OPEN_CACHE_DIRECTORY: u32 = 1 << 3;
+const OPEN_NO_FLUSH: u32 = 1 << 5;
+const OPEN_PASSTHROUGH: u32 = 1 << 7;
+const SETATTR_HAS_HANDLE: u32 = 1 << 6;
+const WRITE_OF_PAGE_CACHE: u32 = 1;
+const WRITE_HAS_OWNER: u32 = 2;
+const RELEASE_FLOCK: u32 = 2;
+const LOCK_IS_FLOCK: u32 = 1;
+const WRITE_LOCK: u32 = 1;
+const UNLOCKED: u32 = 2;
+/// Under-stores have no size, and programs refuse to write to a disk without room: 1 PiB, in blocks of 4 KiB.
+const FREE_BLOCKS: u64 = 1 << 38;
+/// The pauses while another owner has a lock.
+const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
+/// An open that follows an `ESTALE` to its thread within this time is the kernel's retry.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Server {
+    /// `signalled` tells that the caller has got a signal.
+    pub(crate) async fn execute(self: &Arc<Self>, request: &Request, signalled: &Notify) -> Answer {
+        let vfs = match self.user_of(request)? {
+            // A file must be closed even if the cluster no longer knows its user.
+            Some(uid) if request.opcode == Opcode::Release => {
+                self.vfs.for_user(uid).await.unwrap_or_else(|_| self.vfs.clone())
+            }
+            Some(uid) => self.vfs.for_user(uid).await?,
+            None => return self.answer_at_once(request),
+        };
+        self.dispatch(&vfs, request, signalled).await
+    }
+
+    /// The user whose rights a request needs, if any. The kernel writes pages and releases handles in the name of root.
+    fn user_of(&self, request: &Request) -> Result<Option<u32>, Errno> {
+        use Opcode::*;
+        let mut arguments = request.arguments();
+        let handle = match request.opcode {
+            Init | StatFs | ReleaseDir => return Ok(None),
+            Read | Write | Fallocate | Flush | Fsync | Release | GetLock | SetLock | WaitForLock => {
+                arguments.u64s::<1>()?[0]
+            }
+            CopyRange | CopyRange64 => arguments.u64s::<4>()?[3],
+            SetAttr if arguments.u32s::<2>()?[0] & SETATTR_HAS_HANDLE != 0 => arguments.u64s::<1>()?[0],
+            GetAttr => return Ok(self.vfs.user_of_open(request.node).or(Some(request.uid))),
+            // It precedes each write, also through an inherited descriptor, and is never there.
+            GetXattr if arguments.0.get(8..) == Some(b"security.capability\0") => return Err(Errno::OPNOTSUPP),
+            _ => return Ok(Some(request.uid)),
+        };
+        Ok(Some(Handle(handle).uid()))
+    }
+
+    fn dispatch<'a>(
+        self: &'a Arc<Self>,
+        vfs: &'a Vfs,
+        request: &'a Request,
+        signalled: &'a Notify,
+    ) -> BoxFuture<'a, Answer> {
+        let (node, arguments) = (request.node, request.arguments());
+        match request.opcode {
+            Opcode::Lookup => self.lookup(vfs, node, arguments).boxed(),
+            Opcode::GetAttr => vfs.metadata(node).map(|entry| Ok(self.attributes(&entry?))).boxed(),
+            Opcode::SetAttr => self.set_attributes(vfs, node, arguments).boxed(),
+            Opcode::ReadLink => vfs.read_link(node).map(|target| target.map(Reply::from)).boxed(),
+            Opcode::Symlink | Opcode::Mkdir | Opcode::Link => self.add_name(vfs, request).boxed(),
+            Opcode::Create | Opcode::Mknod => self.create(vfs, request).boxed(),
+            Opcode::Unlink | Opcode::Rmdir => self.remove(vfs, request).boxed(),
+            Opcode::Rename | Opcode::Rename2 => self.rename(vfs, request).boxed(),
+            Opcode::Open => self.open(vfs, request).boxed(),
+            Opcode::Read => self.read(vfs, node, arguments).boxed(),
+            Opcode::Write => self.write(vfs, request).boxed(),
+            Opcode::Fallocate => self.allocate(vfs, node, arguments).boxed(),
+            Opcode::CopyRange | Opcode::CopyRange64 => self.copy(vfs, request).boxed(),
+            Opcode::Flush | Opcode::Fsync => self.flush(vfs, request).boxed(),
+            Opcode::Release => self.release(vfs, request).boxed(),
+            Opcode::GetXattr | Opcode::ListXattr => self.get_extended(vfs, request).boxed(),
+            Opcode::SetXattr | Opcode::RemoveXattr => self.set_extended(vfs, request).boxed(),
+            Opcode::GetLock | Opcode::SetLock | Opcode::WaitForLock => self.lock(vfs, request, signalled).boxed(),
+            Opcode::OpenDir => self.open_directory(vfs, node).boxed(),
+            Opcode::ReadDirPlus => self.read_directory(vfs, node, arguments).boxed(),
+            _ => ready(Err(Errno::NOSYS.into())).boxed(),
+        }
+    }
+
+    fn answer_at_once(&self, request: &Request) -> Answer {
+        let (mut arguments, reply) = (request.arguments(), Reply::default());
+        match request.opcode {
+            Opcode::Init => {
+                let [_, _, _, offered] = arguments.u32s()?;
+                let [more] = if offered & MORE_FEATURES == 0 { [0] } else { arguments.u32s()? };
+                if more & FEATURE_EXPIRE_ONLY != 0 {
+                    self.enable_leases();
+                }
+                let passthrough = if self.wants_passthrough { more & FEATURE_PASSTHROUGH } else { 0 };
+                let acls = if self.callers.common_ids().is_none() { FEATURE_POSIX_ACL } else { 0 };
+                let reply = reply.u32s(&VERSION).u32s(&[u32::MAX, offered & (FEATURES | acls | MORE_FEATURES)]);
+                let reply = reply.u16s(&[BACKGROUND_REQUESTS_MAX; 2]).u32s(&[TRANSFER_BYTES_MAX, 1]);
+                Ok(reply.u16s(&[(TRANSFER_BYTES_MAX / 4096) as u16, 0]).u32s(&[passthrough, STACK_DEPTH]).u32s(&[0; 6]))
+            }
+            Opcode::StatFs => Ok(reply.u64s(&[FREE_BLOCKS; 5]).u32s(&[4096, 255, 4096]).u32s(&[0; 7])),
+            Opcode::ReleaseDir => {
+                self.vfs.release_directory(arguments.u64s::<1>()?[0]);
+                Ok(reply)
+            }
+            // The kernel then does without. Names are durable when their call returns, so that suits the fsync of a directory.
+            _ => Err(Errno::NOSYS.into()),
+        }
+    }
+
+    fn entry(&self, entry: &Entry) -> Reply {
+        Reply::default().entry(entry, self.timeouts)
+    }
+
+    fn attributes(&self, entry: &Entry) -> Reply {
+        Reply::default().attributes(entry, self.timeouts)
+    }
+
+    async fn lookup(&self, vfs: &Vfs, parent: NodeId, mut arguments: Fields<'_>) -> Answer {
+        Ok(self.entry(&vfs.lookup(parent, arguments.name().map_err(|_| Errno::NOENT)?).await?))
+    }
+
+    async fn set_attributes(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([valid, _], [handle, length, owner, accessed, modified, _]) = (arguments.u32s()?, arguments.u64s()?);
+        let [accessed_ns, modified_ns, _, mode, _, uid, gid] = arguments.u32s()?;
+        let [has_mode, has_uid, has_gid, has_length, has_accessed, has_modified, has_handle, _, _, has_owner] =
+            core::array::from_fn(|bit| valid >> bit & 1 == 1);
+        // Times before 1970 and after 2554 are clamped, as by other file systems.
+        let time = |seconds: u64, ns: u32| {
+            seconds.cast_signed().max(0).cast_unsigned().saturating_mul(NS_PER_SECOND).saturating_add(ns.into())
+        };
+        let has_owners = self.callers.common_ids().is_none();
+        let change = MetadataChange {
+            mode: has_mode.then_some(mode),
+            uid: (has_uid && has_owners).then_some(uid),
+            gid: (has_gid && has_owners).then_some(gid),
+            length: has_length.then_some(length),
+            accessed_ns: has_accessed.then(|| time(accessed, accessed_ns)),
+            modified_ns: (has_modified && !has_length).then(|| time(modified, modified_ns)),
+        };
+        let (handle, author) = (has_handle.then_some(Handle(handle)), has_owner.then_some(owner));
+        Ok(self.attributes(&vfs.set_metadata(node, handle, author, change).await?))
+    }
+
+    async fn add_name(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let (mut arguments, call) = (request.arguments(), request.call());
+        let entry = match request.opcode {
+            Opcode::Symlink => {
+                vfs.symlink(self.new_node(request, [0; 2], arguments.name()?), arguments.text()?, call).await
+            }
+            Opcode::Mkdir => vfs.mkdir(self.new_node(request, arguments.u32s()?, arguments.name()?), call).await,
+            _ => {
+                let source = NodeId(arguments.u64s::<1>()?[0]);
+                let linked = vfs.link(source, (request.node, arguments.name()?), call).await;
+                self.device.invalidate(source, false);
+                linked
+            }
+        };
+        Ok(self.entry(&entry?))
+    }
+
+    async fn create(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let (flags, mode) = match arguments.u32s()? {
+            [flags, mode, umask, _] if request.opcode == Opcode::Create => {
+                (OFlags::from_bits_retain(flags), [mode, umask])
+            }
+            [mode, _, umask, _] if FileType::from_raw_mode(mode) == FileType::RegularFile => {
+                (OFlags::EXCL, [mode, umask])
+            }
+            _ => return Err(Errno::PERM.into()),
+        };
+        let (entry, file) =
+            vfs.create(self.new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
+        if request.opcode == Opcode::Create {
+            return Ok(opened(self.entry(&entry), file, flags));
+        }
+        vfs.release(entry.node, file.handle, None, request.call()).await.map(|()| self.entry(&entry))
+    }
+
+    async fn remove(&self, vfs: &Vfs, request: &Request) -> Answer {
+        vfs.remove((request.node, request.arguments().name()?), request.call()).await.map(|()| Reply::default())
+    }
+
+    async fn rename(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let [directory] = arguments.u64s()?;
+        let [flags, _] = if request.opcode == Opcode::Rename2 { arguments.u32s()? } else { [0; 2] };
+        if flags & !RenameFlags::NOREPLACE.bits() != 0 {
+            return Err(Errno::INVAL.into());
+        }
+        let (from, to) = ((request.node, arguments.name()?), (NodeId(directory), arguments.name()?));
+        vfs.rename(from, to, flags == 0, request.call()).await?;
+        self.drop_names(vfs.moved_lease(to.0, to.1).into_iter().collect());
+        Ok(Reply::default())
+    }
+
+    async fn open(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
+        let flags = OFlags::from_bits_retain(request.arguments().u32s::<1>()?[0]);
+        let is_retry = {
+            let mut refused = self.stale_opens.lock();
+            refused.retain(|_, at| at.elapsed() < RETRY_TIMEOUT);
+            refused.remove(&request.thread).is_some()
+        };
+        let file = vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
+        if !is_retry && file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
+            self.stale_opens.lock().insert(request.thread, Instant::now());
+        }
+        // The kernel drops the pages of a file that it truncates, and holds their writes back until then.
+        if file.is_ok() && !flags.contains(OFlags::TRUNC) {
+            self.drop_stale_pages(request.node).await;
+        }
+        Ok(opened(Reply::default(), file?, flags))
+    }
+
+    async fn read(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
+        let bytes = vfs.read(node, offset, length as usize).await?;
+        self.meter.count_read(bytes.as_ref().len());
+        Ok(match bytes {
+            ReadBytes::Mapped(view) => view.into(),
+            ReadBytes::Copied(bytes) => bytes.into(),
+        })
+    }
+
+    async fn write(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let ([handle, offset], [length, kind], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        let [flags, _] = arguments.u32s()?;
+        let call = (kind & WRITE_OF_PAGE_CACHE == 0).then(|| request.call());
+        let appends = flags & OFlags::APPEND.bits() != 0 && call.is_some();
+        let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
+        vfs.write(request.node, Handle(handle), Write { bytes: arguments.0, offset, author, call }).await?;
+        self.meter.count_written(arguments.0.len());
+        Ok(Reply::default().u32s(&[length, 0]))
+    }
+
+    /// Only extends the file. Without this, the C library would write one byte into each block.
+    async fn allocate(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([handle, offset, length], [0]) = (arguments.u64s()?, arguments.u32s()?) else {
+            return Err(Errno::OPNOTSUPP.into());
+        };
+        let length = offset.saturating_add(length).max(vfs.metadata(node).await?.metadata.length);
+        let change = MetadataChange { length: Some(length), ..MetadataChange::default() };
+        vfs.set_metadata(node, Some(Handle(handle)), None, change).await.map(|_| Reply::default())
+    }
+
+    async fn copy(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let [_, 0, to, handle, 0, length] = request.arguments().u64s()? else { return Err(Errno::OPNOTSUPP.into()) };
+        let is_wide = request.opcode == Opcode::CopyRange64;
+        let bytes_max = if is_wide { length } else { length.min(u32::MAX.into()) };
+        let copied = vfs.copy(request.node, NodeId(to), Handle(handle), bytes_max).await?;
+        Ok(if is_wide { Reply::default().u64s(&[copied]) } else { Reply::default().u32s(&[copied as u32, 0]) })
+    }
+
+    async fn flush(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
+        let (node, mut arguments) = (request.node, request.arguments());
+        let handle = Handle(arguments.u64s::<2>()?[0]);
+        let result = match request.opcode {
+            Opcode::Flush => vfs.flush(node, handle, arguments.u64s::<1>()?[0]).await,
+            _ => vfs.sync(node, handle).await,
+        };
+        if handle.can_write() {
+            self.drop_stale_pages(node).await;
+        }
+        result.map(|()| Reply::default())
+    }
+
+    async fn release(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let (node, mut arguments) = (request.node, request.arguments());
+        let ([handle], [_, flags], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
+        Ok(Reply::default())
+    }
+
+    async fn get_extended(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let mut arguments = request.arguments();
+        let [room, _] = arguments.u32s()?;
+        let bytes = if request.opcode == Opcode::GetXattr {
+            vfs.extended_attribute(request.node, arguments.name()?).await?
+        } else {
+            let all = vfs.extended_names(request.node).await?;
+            all.iter().flat_map(|name| name.bytes().chain([0])).collect()
+        };
+        match room as usize {
+            0 => Ok(Reply::default().u32s(&[bytes.len() as u32, 0])),
+            room if room < bytes.len() => Err(Errno::RANGE.into()),
+            _ => Ok(bytes.into()),
+        }
+    }
+
+    async fn set_extended(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let (mut arguments, is_set) = (request.arguments(), request.opcode == Opcode::SetXattr);
+        let [_, flags] = if is_set { arguments.u32s()? } else { [0; 2] };
+        let (name, value) = (arguments.name()?, is_set.then_some(arguments.0));
+        vfs.set_extended_attribute(request.node, name, value, XattrFlags::from_bits_retain(flags)).await?;
+        Ok(Reply::default())
+    }
+
+    async fn lock(self: &Arc<Self>, vfs: &Vfs, request: &Request, signalled: &Notify) -> Answer {
+        let (node, mut arguments) = (request.node, request.arguments());
+        let ([handle, owner, first, last], [kind, pid, flags]) = (arguments.u64s()?, arguments.u32s()?);
+        let lock =
+            Lock { owner, first, last, pid, is_exclusive: kind == WRITE_LOCK, is_flock: flags & LOCK_IS_FLOCK != 0 };
+        match request.opcode {
+            Opcode::GetLock => {
+                let other = vfs.conflicting_lock(node, lock).await?;
+                let (kind, lock) = other.map_or((UNLOCKED, lock), |other| (other.is_exclusive.into(), other));
+                return Ok(Reply::default().u64s(&[lock.first, lock.last]).u32s(&[kind, lock.pid]));
+            }
+            _ if kind == UNLOCKED => {
+                if Handle(handle).can_write() {
+                    self.drop_pages(node).await;
+                }
+                vfs.unlock(node, lock).await?
+            }
+            Opcode::SetLock => vfs.try_lock(node, Handle(handle), lock).await?,
+            _ => self.wait_for_lock(vfs, node, Handle(handle), lock, signalled).await?,
+        }
+        self.drop_stale_pages(node).await;
+        Ok(Reply::default())
+    }
+
+    /// Any signal ends the wait, because programs limit it by an alarm.
+    async fn wait_for_lock(
+        &self,
+        vfs: &Vfs,
+        node: NodeId,
+        handle: Handle,
+        lock: Lock,
+        signalled: &Notify,
+    ) -> Result<(), Error> {
+        let mut backoff = LOCK_BACKOFF;
+        loop {
+            match vfs.try_lock(node, handle, lock).await {
+                Err(Error::Refused(Errno::AGAIN)) => {}
+                result => return result,
+            }
+            if lock.is_flock {
+                // As on a local disk. Two readers that both want to write would wait for each other.
+                vfs.unlock(node, lock).await?;
+            }
+            // Asking costs no log entry.
+            loop {
+                if tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_ok() {
+                    return Err(Errno::INTR.into());
+                }
+                if vfs.conflicting_lock(node, lock).await?.is_none() {
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn open_directory(&self, vfs: &Vfs, node: NodeId) -> Answer {
+        let (handle, cache) = vfs.open_directory(node).await?;
+        let mode = match cache {
+            ListingCache::Bypass => 0,
+            ListingCache::Refill => OPEN_CACHE_DIRECTORY,
+            ListingCache::Keep => OPEN_CACHE_DIRECTORY | OPEN_KEEP_CACHE,
+        };
+        Ok(Reply::default().u64s(&[handle]).u32s(&[mode, 0]))
+    }
+
+    async fn read_directory(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
+        let ([handle, offset], [room]) = (arguments.u64s()?, arguments.u32s()?);
+        let mut used = 0;
+        let fits = |name: &str| {
+            used += Reply::listed_bytes(name);
+            used <= room as usize
+        };
+        let entries = vfs.read_directory(node, handle, offset, fits).await?;
+        Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.timeouts)))
+    }
+
+    async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
+        self.vfs.if_pages_are_stale(node, self.drop_pages(node)).await;
+    }
+
+    /// The kernel first writes those that were changed through a mapping.
+    pub(crate) async fn drop_pages(self: &Arc<Self>, node: NodeId) {
+        let server = Arc::clone(self);
+        drop(tokio::task::spawn_blocking(move || server.device.invalidate(node, true)).await);
+    }
+
+    fn new_node<'a>(&self, request: &Request, [mode, umask]: [u32; 2], name: &'a str) -> NewNode<'a> {
+        let (uid, gid) = self.callers.common_ids().unwrap_or((request.uid, request.gid));
+        NewNode { parent: request.node, name, mode, umask, uid, gid }
+    }
+}
+
+fn open_flags(flags: OFlags) -> OpenFlags {
+    let (truncates, is_exclusive) = (flags.contains(OFlags::TRUNC), flags.contains(OFlags::EXCL));
+    OpenFlags {
+        can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),
+        appends: flags.contains(OFlags::APPEND),
+        truncates,
+        is_exclusive,
+        is_retry: false,
+    }
+}
+
+/// `fuse_open_out`. Bytes that a handle cannot read back need no copy in the page cache.
+fn opened(reply: Reply, file: Opened, flags: OFlags) -> Reply {
+    let (mode, backing) = match file.backing {
+        Some(backing) => (OPEN_PASSTHROUGH, backing.0),
+        None if flags.contains(OFlags::WRONLY) => (OPEN_KEEP_CACHE | OPEN_DIRECT_IO, 0),
+        None => (OPEN_KEEP_CACHE, 0),
+    };
+    reply.u64s(&[file.handle.0]).u32s(&[mode | if file.needs_flush { 0 } else { OPEN_NO_FLUSH }, backing])
+}

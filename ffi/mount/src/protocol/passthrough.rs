@@ -1,0 +1,79 @@
+//! Registers backing files with the kernel, and finds out whether that is possible.
+#![allow(unsafe_code)]
+
+use crate::mount::mounted_directories;
+use crate::tree::{BackingFiles, BackingId};
+use core::time::Duration;
+use nix::errno::Errno;
+use rustix::ioctl::opcode;
+use rustix::thread::{CapabilitySet, capabilities};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::path::PathBuf;
+
+const IOCTL_GROUP: u8 = 229;
+const BACKING_OPEN: u8 = 1;
+const BACKING_CLOSE: u8 = 2;
+const KERNEL_MIN: [u32; 2] = [6, 9];
+/// How long a mount has to say whether it passes files through.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The backing files of an open /dev/fuse.
+pub(crate) struct KernelBackingFiles(pub(crate) OwnedFd);
+
+impl KernelBackingFiles {
+    fn control<const N: usize>(&self, number: u8, argument: [u32; N]) -> Result<i32, Errno> {
+        let request = opcode::write::<[u32; N]>(IOCTL_GROUP, number);
+        // SAFETY: the descriptor is open, and the kernel only reads the argument, whose size is part of the request.
+        Errno::result(unsafe { nix::libc::ioctl(self.0.as_raw_fd(), request as _, argument.as_ptr()) })
+    }
+}
+
+impl BackingFiles for KernelBackingFiles {
+    /// Only the first server has seen `INIT`. But the kernel checks its result, and the privilege, before it rejects the id 0.
+    fn is_available(&self) -> bool {
+        self.control(BACKING_CLOSE, [0]) == Err(Errno::EINVAL)
+    }
+
+    fn open(&self, file: BorrowedFd<'_>) -> Option<BackingId> {
+        let opened = self.control(BACKING_OPEN, [file.as_raw_fd().cast_unsigned(), 0, 0, 0]);
+        let id =
+            opened.inspect_err(|error| tracing::warn!(%error, "the kernel refuses to pass a file through")).ok()?;
+        Some(BackingId(id.cast_unsigned()))
+    }
+
+    fn close(&self, id: BackingId) {
+        // It fails if the previous server has closed it just before its end.
+        let _ = self.control(BACKING_CLOSE, [id.0]);
+    }
+}
+
+/// Whether a mount of this process would have the kernel and the privilege for passthrough.
+pub fn can_pass_through() -> bool {
+    let users = std::fs::read_to_string("/proc/self/uid_map");
+    let is_in_user_namespace = users.is_ok_and(|users| users.split_whitespace().ne(["0", "0", "4294967295"]));
+    let is_privileged = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN));
+    is_kernel_at_least(KERNEL_MIN) && is_privileged && !is_in_user_namespace
+}
+
+pub(crate) fn is_kernel_at_least(version: [u32; 2]) -> bool {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge(version)
+}
+
+/// The mounts of this host that answer this user, and whether each passes files through.
+pub fn passthrough_of_mounts() -> Vec<(PathBuf, bool)> {
+    let (sender, answers) = std::sync::mpsc::channel();
+    for dir in mounted_directories() {
+        let (sender, mut value) = (sender.clone(), [0]);
+        // A mount whose cluster is away makes its callers wait.
+        drop(std::thread::Builder::new().spawn(move || {
+            if rustix::fs::getxattr(&dir, "user.citius.passthrough", &mut value).is_ok() {
+                drop(sender.send((dir, value == *b"1")));
+            }
+        }));
+    }
+    drop(sender);
+    let mut mounts: Vec<_> = core::iter::from_fn(|| answers.recv_timeout(ANSWER_TIMEOUT).ok()).collect();
+    mounts.sort();
+    mounts
+}

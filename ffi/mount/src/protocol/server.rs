@@ -1,0 +1,358 @@
+//! Serves a mount until it is unmounted, or until it is asked to make way for the next server.
+//!
+//! One thread reads the requests and begins each, so they queue for the locks of the `Vfs` in the kernel's order: a release, for
+//! which no program waits, precedes the calls that follow it. A request that has to wait, or copies much, becomes a task.
+
+use super::interrupts::until_stop_is_wanted;
+use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
+use super::passthrough::KernelBackingFiles;
+use super::recalls::DIRECTORIES_MAX;
+use crate::accounts::{CommonAccount, HostAccounts};
+use crate::mount::{Callers, Session};
+use crate::tree::{Accounts, NodeId, Vfs};
+use citius_client::{AsyncClient, NamespacePath, SpoolSpace, TrafficMeter, WriteType};
+use citius_rpc::Spin;
+use citius_wire::Interface;
+use core::panic::AssertUnwindSafe;
+use core::time::Duration;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use rustix::event::Timespec;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::{Notify, Semaphore, oneshot};
+
+/// Longer reads and writes are copied by other threads.
+const INLINE_BYTES_MAX: u32 = 128 << 10;
+/// A mount without a request for this long gives up its thread, and with it its buffer and what the allocator keeps for it.
+const THREAD_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+/// The pause while the process has no thread or memory left for a mount.
+const SHORTAGE_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a server that is to end looks whether it can.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The settings of a [`Server`].
+pub struct ServerConfig {
+    /// The directory of the namespace that the mount shows.
+    pub root: NamespacePath,
+    /// Where a file is when it has been closed.
+    pub write_type: WriteType,
+    /// Room for the changes of open files.
+    pub spool: SpoolSpace,
+    /// How long the kernel answers `stat` by itself without a lease.
+    pub attribute_timeout: Duration,
+    /// Whether the kernel reads large cached files from the worker's memory by itself, where that is permitted.
+    pub wants_passthrough: bool,
+    /// Whether the kernel caches names until their lease is recalled. See [`can_die_in_recall`](crate::can_die_in_recall).
+    pub wants_leases: bool,
+    /// Whose rights its programs have.
+    pub callers: Callers,
+}
+
+/// The server of one mount. It needs tokio, and a process can have many.
+pub struct Server {
+    client: AsyncClient,
+    pub(crate) callers: Callers,
+    pub(crate) vfs: Vfs,
+    pub(crate) device: Device,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) wants_passthrough: bool,
+    pub(crate) wants_leases: bool,
+    /// The threads whose last open has got `ESTALE`, and when.
+    pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
+    pub(crate) recall_turns: Semaphore,
+    pub(crate) meter: TrafficMeter,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Default)]
+struct Calls {
+    /// By their `unique`. The kernel bounds them: each has a thread, or is one of few in the background.
+    running: HashMap<u64, (Opcode, Arc<Notify>)>,
+    /// Notifications that may wait for a request. The process could not end while that is unanswered.
+    notifications: usize,
+    /// Further requests are left to the next server.
+    is_closed: bool,
+    /// So are those that nothing waits for, and further notifications.
+    is_draining: bool,
+}
+
+impl Calls {
+    fn admits(&self, opcode: Opcode) -> bool {
+        use Opcode::{Read, WaitForLock, Write};
+        // A call that drops the pages of a file waits for their reads and writes.
+        let may_drop_pages = || self.running.values().any(|it| !matches!(it.0, Read | Write | WaitForLock));
+        !self.is_closed
+            && (!self.is_draining || self.notifications > 0 || matches!(opcode, Read | Write) && may_drop_pages())
+    }
+}
+
+impl Server {
+    /// Prepares to serve a new mount, or takes one over. The client must serve no other: it holds the mount's locks and leases.
+    /// `drafts_dir` is a folder for the changes of open files, the same for each server of the mount. It is created if it is missing.
+    ///
+    /// # Errors
+    /// If the mount cannot be taken over.
+    pub async fn new(
+        client: AsyncClient,
+        config: ServerConfig,
+        session: Session,
+        drafts_dir: &Path,
+    ) -> io::Result<Arc<Self>> {
+        let ServerConfig { root, write_type, spool, attribute_timeout, wants_passthrough, wants_leases, callers } =
+            config;
+        let (Session { device, nodes }, acts_for_callers) = (session, callers == Callers::ClusterUsers);
+        let [users, groups]: [Box<dyn Accounts>; 2] = match callers.common_ids() {
+            Some((uid, gid)) => {
+                [uid, gid].map(|id| Box::new(CommonAccount { id, name: client.config().acts_for.clone() }) as _)
+            }
+            None => [Box::new(HostAccounts::users()), Box::new(HostAccounts::groups())],
+        };
+        let spool = spool.saving_in(drafts_dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "files that are open for writing will not outlast a crash: check --spool-dir");
+            spool
+        });
+        let backing_files = Box::new(KernelBackingFiles(device.try_clone()?));
+        let vfs = Vfs::new(
+            client.clone(),
+            crate::tree::Config {
+                root,
+                write_type,
+                spool,
+                users,
+                groups,
+                backing_files,
+                acts_for_callers,
+                attribute_timeout,
+                kernel_checks_modes: callers.common_ids().is_none(),
+            },
+            nodes.into(),
+        )?;
+        let (device, stale_opens, calls) = (Device::new(device)?, Mutex::default(), Mutex::default());
+        let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
+        // The kernel has one cache for all users.
+        let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
+        let timeouts = Timeouts { names: attribute_timeout, attributes };
+        let server = Arc::new(Self {
+            client,
+            callers,
+            vfs,
+            device,
+            timeouts,
+            wants_passthrough,
+            wants_leases,
+            stale_opens,
+            recall_turns,
+            meter,
+            calls,
+        });
+        if server.vfs.is_taken_over() {
+            if let Err(error) = server.vfs.abort_previous_writers().await {
+                tracing::warn!(%error, "the files that the previous server was writing stay busy for a minute");
+            }
+            let too_old =
+                |error| io::Error::other(format!("cannot take the mount over, which needs Linux 6.9: {error}"));
+            server.device.resend().map_err(too_old)?;
+            // That kernel can also expire names.
+            server.enable_leases();
+        }
+        Ok(server)
+    }
+
+    /// Serves until the unmount.
+    ///
+    /// # Errors
+    /// If /dev/fuse cannot be read.
+    pub async fn run(self: &Arc<Self>) -> io::Result<()> {
+        tokio::select! {
+            unmounted = self.read_until_unmounted() => unmounted?,
+            _ = futures::future::join(self.vfs.resume_drafts(), self.vfs.renew_locks()) => {}
+            () = self.meter.keep_reporting(&self.client) => {}
+            () = self.follow_recalls() => {}
+        }
+        self.close_when(|| true).await;
+        self.vfs.finish().await.map_err(io::Error::other)
+    }
+
+    /// Whether the end of the mount would lose content.
+    pub fn has_drafts(&self) -> bool {
+        self.vfs.has_drafts()
+    }
+
+    /// Leaves all requests to the next process, from the first moment at which all drafts are saved. Can be cancelled.
+    pub async fn retire(&self) {
+        self.close_when(|| !self.vfs.has_unsaved_drafts()).await;
+    }
+
+    /// As [`Server::retire`], for a process that cannot wait. It publishes the drafts that are not saved, so that their writers can go on with the next one.
+    ///
+    /// # Errors
+    /// If one is lost. Its writer gets `EIO`.
+    pub async fn sync_and_retire(&self) -> io::Result<()> {
+        self.calls.lock().is_draining = true;
+        self.close_when(|| true).await;
+        self.vfs.sync_unsaved().await.map_err(io::Error::other)
+    }
+
+    async fn read_until_unmounted(self: &Arc<Self>) -> io::Result<()> {
+        let mut has_warned = false;
+        loop {
+            let Err(error) = self.read_until_idle().await else {
+                has_warned = false;
+                continue;
+            };
+            match Errno::from_io_error(&error) {
+                Some(Errno::NODEV) => return Ok(()),
+                Some(Errno::AGAIN | Errno::NOMEM | Errno::NOSPC) => {
+                    if !core::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "a mount waits for a thread or for memory: raise the limits of this process");
+                    }
+                    tokio::time::sleep(SHORTAGE_INTERVAL).await;
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Waits for a request, and starts a thread for [`Server::read_requests`].
+    async fn read_until_idle(self: &Arc<Self>) -> io::Result<()> {
+        self.device.until_ready().await?;
+        let (reader, runtime, (end, ended)) = (Arc::clone(self), tokio::runtime::Handle::current(), oneshot::channel());
+        // Many mounts would use up the blocking threads of the runtime.
+        std::thread::Builder::new().name("citius-fuse".to_owned()).spawn(move || {
+            let _entered = runtime.enter();
+            drop(end.send(reader.read_requests()));
+        })?;
+        ended.await.map_err(io::Error::other)?
+    }
+
+    /// Returns when the mount is idle. Budget: a read for each request, and a poll before each sleep.
+    fn read_requests(self: &Arc<Self>) -> io::Result<()> {
+        // Only the pages that are used take memory.
+        let (mut buffer, mut spin) = (memmap2::MmapMut::map_anon(REQUEST_BYTES_MAX)?, Spin::default());
+        loop {
+            match self.device.receive(&mut buffer)? {
+                Some(request) if request.call().is_resent => self.accept_resent(request, &mut buffer)?,
+                Some(request) => self.accept(request)?,
+                None => {}
+            }
+            if !spin.until(|| self.device.is_ready(Timespec::default())) && !self.device.is_ready(THREAD_TIMEOUT) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The kernel resends requests before all others, but in the order of its hash table. A close that overtook a half-done rename would publish
+    /// the file that this has replaced.
+    fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8]) -> io::Result<()> {
+        let may_precede_more =
+            |it: &Request| it.call().is_resent || matches!(it.opcode, Opcode::Forget | Opcode::BatchForget);
+        let mut requests = vec![first];
+        while requests.last().is_some_and(may_precede_more)
+            && let Some(request) = self.device.receive(buffer)?
+        {
+            requests.push(request);
+        }
+        requests.sort_by_key(|request| request.call().id);
+        requests.into_iter().try_for_each(|request| self.accept(request))
+    }
+
+    fn accept(self: &Arc<Self>, request: Request) -> io::Result<()> {
+        let mut arguments = request.arguments();
+        match request.opcode {
+            Opcode::Forget => self.vfs.forget(request.node, arguments.u64s::<1>()?[0]),
+            Opcode::BatchForget => {
+                for _ in 0..arguments.u32s::<2>()?[0] {
+                    arguments.u64s().map(|[node, count]| self.vfs.forget(NodeId(node), count))?;
+                }
+            }
+            Opcode::Interrupt => {
+                if let Some((_, signalled)) = self.calls.lock().running.get(&arguments.u64s::<1>()?[0]) {
+                    signalled.notify_one();
+                }
+            }
+            Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
+            // Python sends an ioctl for each file that it opens.
+            Opcode::Unsupported => drop(self.device.reply(request.unique, Err(Errno::NOSYS))),
+            _ => self.begin(request, true),
+        }
+        Ok(())
+    }
+
+    fn begin(self: &Arc<Self>, request: Request, is_inline: bool) {
+        let (signalled, mut calls) = (Arc::new(Notify::new()), self.calls.lock());
+        if !calls.admits(request.opcode) {
+            return;
+        }
+        calls.running.insert(request.unique, (request.opcode, Arc::clone(&signalled)));
+        drop(calls);
+        let mut call = Box::pin(Arc::clone(self).answer(request, signalled));
+        if !is_inline || call.as_mut().now_or_never().is_none() {
+            tokio::spawn(call);
+        }
+    }
+
+    async fn answer(self: Arc<Self>, request: Request, signalled: Arc<Notify>) {
+        let passed_on = Notify::new();
+        let stopped = async {
+            signalled.notified().await;
+            passed_on.notify_one();
+            until_stop_is_wanted(request.thread).await;
+        };
+        let executed = core::pin::pin!(self.execute(&request, &passed_on));
+        let mut call = AssertUnwindSafe(executed).catch_unwind().map(|result| {
+            let result = result.unwrap_or_else(|panic| Err(citius_client::Error::from_panic(&*panic).into()));
+            let failure = result.as_ref().err().filter(|error| !error.is_routine());
+            self.meter.count_request(failure.is_some());
+            if let Some(error) = failure {
+                tracing::warn!(call = ?request.opcode, thread = request.thread, "{error}");
+            }
+            result.map_err(|error| error.errno())
+        });
+        let (result, is_interrupted) = tokio::select! {
+            biased;
+            result = &mut call => (result, false),
+            // Programs take a close that has failed with EINTR for a success.
+            () = stopped => (Err(if request.opcode == Opcode::Flush { Errno::IO } else { Errno::INTR }), true),
+        };
+        if let Err(error) = self.device.reply(request.unique, result) {
+            tracing::debug!(call = ?request.opcode, %error, "the kernel has refused a reply");
+        }
+        // The draft may have the bytes of other processes, which a cancelled publication would lose.
+        if is_interrupted && request.opcode.may_publish() {
+            drop(call.await);
+        }
+        self.calls.lock().running.remove(&request.unique);
+    }
+
+    /// Sends a notification that may wait for requests, unless these are left to the next server.
+    pub(crate) fn unless_closed(&self, notify: impl FnOnce()) {
+        let mut calls = self.calls.lock();
+        if !calls.is_closed && !calls.is_draining {
+            calls.notifications += 1;
+            parking_lot::MutexGuard::unlocked(&mut calls, notify);
+            calls.notifications -= 1;
+        }
+    }
+
+    /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
+    pub(crate) async fn close_when(&self, can_end: impl Fn() -> bool) {
+        use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock};
+        let try_to_close = || {
+            let mut calls = self.calls.lock();
+            let is_idle = calls
+                .running
+                .values()
+                .all(|it| [GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock].contains(&it.0));
+            calls.is_closed |= is_idle && calls.notifications == 0 && can_end();
+            calls.is_closed
+        };
+        while !try_to_close() {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Keeps a mount alive while its server is replaced. As long as some process holds /dev/fuse, callers wait instead of failing.
+//!
+//! A server gets the device as its standard input, the saved nodes as its standard output, and the folder of its drafts in a variable.
+
+use crate::drafts_dir::DraftsDir;
+use crate::mount::{MountOptions, Session, device_number, mount, unmount};
+use crate::protocol::{Server, ServerConfig};
+use citius_client::AsyncClient;
+use core::time::Duration;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, Signal, kill_process};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use tokio::signal::unix::{SignalKind, signal};
+
+const DRAFTS_VARIABLE: &str = "CITIUS_DRAFTS_DIR";
+/// Keeps a server that crashes at its start from taking a whole core.
+const RESTART_INTERVAL: Duration = Duration::from_millis(20);
+/// How often it looks whether the server is stuck, which no signal tells.
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A mount with its server. Dropping it unmounts and kills the server, whose drafts are then lost.
+pub struct Supervisor {
+    dir: PathBuf,
+    /// Tells this mount from a later one at the same directory.
+    number: Option<String>,
+    device: OwnedFd,
+    command: Command,
+    server: Child,
+    /// Earlier servers, until they are reaped.
+    replaced: Vec<Child>,
+    drafts: DraftsDir,
+}
+
+impl Supervisor {
+    /// Mounts at a canonical path, and starts `command`, which must call [`serve_supervised`]. Calls wait until it does. Drafts are saved
+    /// in a new folder in `spool_dir`.
+    ///
+    /// # Errors
+    /// If either fails.
+    pub fn start(dir: &Path, options: &MountOptions, spool_dir: &Path, mut command: Command) -> io::Result<Self> {
+        let drafts = DraftsDir::create(spool_dir)?;
+        let Session { device, nodes } = mount(dir, options)?;
+        // In a group of its own, so that Ctrl-C reaches only the supervisor.
+        command.stdout(nodes).env(DRAFTS_VARIABLE, drafts.path()).process_group(0);
+        let server =
+            device.try_clone().and_then(|input| command.stdin(input).spawn()).inspect_err(|_| drop(unmount(dir)))?;
+        Ok(Self {
+            dir: dir.to_owned(),
+            number: device_number(dir),
+            device,
+            command,
+            server,
+            replaced: Vec::new(),
+            drafts,
+        })
+    }
+
+    /// Replaces each server that ends, and returns after an unmount. Needs tokio, and can be cancelled.
+    ///
+    /// # Errors
+    /// If a server cannot be started, or reports that it cannot serve.
+    pub async fn run(&mut self) -> io::Result<()> {
+        loop {
+            let status = self.end_of_server().await?;
+            if status.code().is_some_and(|code| code != 0) {
+                return Err(io::Error::other(format!("the server of the mount has failed with {status}")));
+            }
+            if self.is_unmounted()? {
+                return Ok(());
+            }
+            if !status.success() {
+                tracing::warn!(%status, "the server of the mount has died; the next one goes on");
+                tokio::time::sleep(RESTART_INTERVAL).await;
+            }
+            self.replaced.push(core::mem::replace(&mut self.server, self.command.spawn()?));
+        }
+    }
+
+    /// Has the server end once that loses nothing. [`Supervisor::run`] then starts the program anew, which may have been upgraded.
+    pub fn retire_server(&mut self) {
+        self.signal_server(Signal::HUP);
+    }
+
+    /// Unmounts, and waits until the files that are being written are closed.
+    ///
+    /// # Errors
+    /// As [`unmount`].
+    pub async fn stop(mut self) -> io::Result<()> {
+        self.unmount()?;
+        self.signal_server(Signal::TERM);
+        self.end_of_server().await?;
+        // It may have crashed, or have just been replaced. The next one serves until the last file is closed.
+        if self.drafts.is_empty() { Ok(()) } else { self.run().await }
+    }
+
+    fn signal_server(&mut self, signal: Signal) {
+        if matches!(self.server.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&self.server), signal);
+        }
+    }
+
+    fn unmount(&mut self) -> io::Result<()> {
+        let is_ours = !self.is_unmounted()? && self.number.is_some() && self.number == device_number(&self.dir);
+        if is_ours { unmount(&self.dir) } else { Ok(()) }
+    }
+
+    async fn end_of_server(&mut self) -> io::Result<ExitStatus> {
+        let mut ended = signal(SignalKind::child())?;
+        loop {
+            self.replaced.retain_mut(|server| matches!(server.try_wait(), Ok(None)));
+            if let Some(status) = self.server.try_wait()? {
+                return Ok(status);
+            }
+            if tokio::time::timeout(STUCK_CHECK_INTERVAL, ended.recv()).await.is_err() && is_stuck(&self.server) {
+                return Ok(ExitStatus::from_raw(Signal::KILL.as_raw()));
+            }
+        }
+    }
+
+    fn is_unmounted(&self) -> io::Result<bool> {
+        let mut device = [PollFd::new(&self.device, PollFlags::OUT)];
+        poll(&mut device, Some(&Timespec::default()))?;
+        Ok(device[0].revents().contains(PollFlags::ERR))
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        drop(self.unmount());
+        drop(self.server.kill());
+        self.drafts.remove();
+        // A stuck server would keep the device open, and its callers waiting.
+        if let Some(minor) = self.number.as_ref().and_then(|number| number.strip_prefix("0:"))
+            && matches!(self.is_unmounted(), Ok(false))
+        {
+            drop(std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1"));
+        }
+    }
+}
+
+/// Runs in the process that a [`Supervisor`] has started, on tokio. SIGTERM ends it at the next moment without a draft, and SIGHUP
+/// as soon as the next server can go on with them all. The runtime must not wait for its blocking threads then.
+///
+/// # Errors
+/// As [`Server::new`] and [`Server::run`].
+pub async fn serve_supervised(client: AsyncClient, config: ServerConfig) -> io::Result<()> {
+    let (mut terminate, mut upgrade) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let (device, nodes) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
+    rustix::fs::fcntl_get_seals(&nodes).map_err(|_| io::Error::other("only `citius fuse` starts this process"))?;
+    let drafts_dir = PathBuf::from(std::env::var_os(DRAFTS_VARIABLE).unwrap_or_default());
+    let server = Server::new(client, config, Session { device, nodes }, &drafts_dir).await?;
+    let _in_use = DraftsDir::open(drafts_dir);
+    let retired = async {
+        upgrade.recv().await;
+        server.retire().await;
+    };
+    let stopped = async {
+        terminate.recv().await;
+        if server.has_drafts() {
+            tracing::warn!(
+                "the server of the mount ends once all changed or deleted files are closed; `fuser -m` shows who has any"
+            );
+        }
+        server.close_when(|| !server.has_drafts()).await;
+    };
+    tokio::select! {
+        unmounted = server.run() => unmounted,
+        () = retired => Ok(()),
+        () = stopped => Ok(()),
+    }
+}
+
+/// Whether a server has died, but cannot end: a thread of it waits in a notification for a call that only the next server can answer.
+/// Linux 7.3 ends that wait at a fatal signal; older kernels may not.
+fn is_stuck(server: &Child) -> bool {
+    let state = |task: &Path| std::fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next();
+    let process = PathBuf::from(format!("/proc/{}", server.id()));
+    if state(&process) != Some('Z') {
+        return false;
+    }
+    let threads = process.join("task").read_dir().into_iter().flatten().flatten();
+    let left: Vec<_> = threads.filter_map(|thread| state(&thread.path())).filter(|state| *state != 'Z').collect();
+    !left.is_empty() && left.iter().all(|state| *state == 'D')
+}

@@ -1,0 +1,277 @@
+//! Lookups, metadata and extended attributes.
+
+use super::acls::AclKind;
+use super::metadata::now_ns;
+use super::nodes::{Node, Nodes, Stamp};
+use super::path_locks::Access;
+use super::{Entry, Handle, Metadata, MetadataChange, NodeId, Vfs};
+use crate::error::Result;
+use citius_client::{Attributes, EntryKind, FILE_BYTES_MAX, FileInfo, Persistence, Status};
+use citius_wire::{SYMLINK_MODE, is_at_or_below};
+use rustix::fs::{FileType, XattrFlags};
+use rustix::io::Errno;
+
+/// Only such names, and ACLs, are kept. The kernel and `ls` ask for others all the time, which costs no request.
+const USER_PREFIX: &str = "user.";
+/// These show and control the cache. They are not listed, so that copies do not take them along.
+const OWN_PREFIX: &str = "user.citius.";
+const OWNER_READS_AND_WRITES: u32 = 0o600;
+
+impl Vfs {
+    /// Finds a name in a directory.
+    pub async fn lookup(&self, parent: NodeId, name: &str) -> Result<Entry> {
+        let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Use).await?;
+        self.look_up_locked(parent, name, &path).await
+    }
+
+    pub(super) async fn look_up_locked(&self, parent: NodeId, name: &str, path: &str) -> Result<Entry> {
+        let (known, asked_at) = {
+            let mut nodes = self.nodes.lock();
+            match nodes.child(parent, name).map(|node| &node.record) {
+                Some(&super::saved::Record { id, is_private: true, draft_uid, .. }) if draft_uid == self.caller.uid => {
+                    return count_lookup(&mut nodes, id);
+                }
+                known => (known.map(|record| record.id), nodes.stamp),
+            }
+        };
+        self.wait_for_closed_files(known).await;
+        let info = self.stat_if_there(path).await?;
+        let is_read_in_another_version = |node: &&Node| {
+            let is_other = node.record.version.zip(info.as_ref()).is_some_and(|((key, _), info)| key != info.version);
+            node.record.handles > 0 && node.record.writers == 0 && !node.record.follows_versions() && is_other
+        };
+        let outdated = self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|it| it.record.id);
+        if let Some(node) = outdated {
+            match self.edit(node).await?.revalidate().await {
+                // Its readers have no right to the new version.
+                Err(error) if error.errno() == Errno::ACCESS => self.nodes.lock().relocate(node, None),
+                revalidated => revalidated.map(drop)?,
+            }
+        }
+        let entry = self.enter(parent, name, info.as_ref(), asked_at)?;
+        let leased = |info| Some(self.with_lease(entry, &info, &self.client().lease_of(path, &info)?, asked_at));
+        Ok(info.filter(|_| self.uses_leases()).and_then(leased).unwrap_or(entry))
+    }
+
+    /// Counts a lookup of a name, of which the cluster has said `info`.
+    pub(super) fn enter(&self, parent: NodeId, name: &str, info: Option<&FileInfo>, asked_at: Stamp) -> Result<Entry> {
+        let found = info.map(|info| (info, Metadata::of(info, &self.config)));
+        let mut nodes = self.nodes.lock();
+        if let Some(node) = nodes.child(parent, name) {
+            let (id, kind) = (node.record.id, node.record.metadata.kind());
+            let is_newer_here = node.record.is_private || node.changed_at > asked_at && kind != FileType::Directory;
+            match found.filter(|(_, metadata)| metadata.kind() == kind) {
+                _ if is_newer_here => return count_lookup(&mut nodes, id),
+                Some((info, metadata)) => {
+                    nodes.update(id, |node| self.observe(node, info, metadata, asked_at))?;
+                    return count_lookup(&mut nodes, id);
+                }
+                None => nodes.relocate(id, None),
+            }
+        }
+        let (info, metadata) = found.ok_or(Errno::NOENT)?;
+        let id = nodes.insert(parent, name, metadata);
+        nodes.update(id, |node| self.observe(node, info, metadata, asked_at))?;
+        nodes.get(id).map(Node::entry)
+    }
+
+    /// The user that an open file acts for. Its descriptors may have passed to any other, and `fstat` names no handle.
+    pub fn user_of_open(&self, id: NodeId) -> Option<u32> {
+        self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.draft_uid)
+    }
+
+    /// The metadata of a node. An open file has those of its own version, and asks the cluster only after a publication.
+    pub async fn metadata(&self, id: NodeId) -> Result<Entry> {
+        let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        if self.nodes.lock().get(id)?.is_closing {
+            drop(self.edit(id).await?);
+        }
+        let (path, asked_at) = {
+            let nodes = self.nodes.lock();
+            let node = nodes.get(id)?;
+            if let Some(entry) = self.leased_entry(node) {
+                return Ok(entry);
+            }
+            let is_known = node.record.is_private || node.record.handles > 0 && node.source_of_times.is_some();
+            let Some(path) = path.filter(|_| !is_known && !self.is_viewer(node)) else { return Ok(node.entry()) };
+            (path, nodes.stamp)
+        };
+        self.wait_for_closed_files(Some(id)).await;
+        let found = match self.stat_if_there(&path).await {
+            Err(error) if error.errno() == Errno::ACCESS && self.user_of_open(id).is_some() => None,
+            found => found?.map(|info| (Metadata::of(&info, &self.config), info)),
+        };
+        self.nodes.lock().update(id, |node| {
+            let kind = node.record.metadata.kind();
+            match found.filter(|(metadata, _)| metadata.kind() == kind) {
+                _ if node.changed_at > asked_at && kind != FileType::Directory => {}
+                Some((metadata, info)) => self.observe(node, &info, metadata, asked_at),
+                // The kernel then looks the path up again.
+                None if node.record.handles == 0 => return Err(Errno::STALE.into()),
+                None => {}
+            }
+            Ok(node.entry())
+        })?
+    }
+
+    /// Changes metadata. A new length is published at once if it comes without a handle, and otherwise when `author`
+    /// closes it; see [`Write::author`](super::Write::author).
+    pub async fn set_metadata(
+        &self,
+        id: NodeId,
+        handle: Option<Handle>,
+        author: Option<u64>,
+        mut change: MetadataChange,
+    ) -> Result<Entry> {
+        if change.length.is_some_and(|length| length > FILE_BYTES_MAX) {
+            return Err(Errno::FBIG.into());
+        }
+        let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let locks_out =
+            change.mode.is_some_and(|mode| !mode & OWNER_READS_AND_WRITES != 0) && file.record()?.is_private;
+        let (is_foreign, mut must_publish) = (file.is_of_another_user()?, false);
+        if (change.uid.is_some() || change.gid.is_some() || locks_out) && self.restricted_user().await?.is_some() {
+            // `cp -a` and tar give a file the ids that it shows. They may stand for names that this host does not know.
+            let shown = file.record()?.metadata;
+            (change.uid, change.gid) =
+                (change.uid.filter(|id| *id != shown.uid), change.gid.filter(|id| *id != shown.gid));
+            // Afterwards the master might refuse the publication, and the content would be lost.
+            must_publish = change.uid.or(change.gid).is_some() || locks_out && file.record()?.version.is_some();
+        }
+        let attributes = change.to_attributes(&self.config)?;
+        if let Some(length) = change.length {
+            file.truncate(handle, length).await?;
+            change.modified_ns.get_or_insert_with(now_ns);
+        }
+        if must_publish || is_foreign && !attributes.is_empty() {
+            Box::pin(file.publish()).await?;
+        }
+        match (file.draft_if_open().filter(|_| !is_foreign), path) {
+            (Some(draft), _) => draft.set_attributes(attributes).await?,
+            (None, Some(path)) if !attributes.is_empty() => self.client().set_attributes(&path, attributes).await?,
+            (None, _) => {}
+        }
+        self.nodes.lock().change(id, |node| {
+            change.apply(&mut node.record.metadata);
+            // `touch` writes nothing, and its file must exist when it ends.
+            node.authors.extend(change.modified_ns.map(|_| author));
+        })?;
+        drop(file);
+        self.nodes.lock().get(id).map(Node::entry)
+    }
+
+    /// The names of the extended attributes that users have set, and of the ACLs.
+    pub async fn extended_names(&self, id: NodeId) -> Result<Vec<String>> {
+        let mut names: Vec<_> = match self.extended_attributes(id).await {
+            // `ls -l` asks also for files that its user may not read.
+            Err(error) if error.errno() == Errno::ACCESS => Vec::new(),
+            all => all?.into_iter().map(|(name, _)| name).collect(),
+        };
+        for (name, kind) in AclKind::NAMES {
+            names.extend(self.acl_value(id, kind).await?.map(|_| name.to_owned()));
+        }
+        Ok(names)
+    }
+
+    async fn extended_attributes(&self, id: NodeId) -> Result<Vec<(String, Vec<u8>)>> {
+        let ([Some(path)], _guard) = self.lock_paths([(id, None)], Access::Use).await else { return Ok(Vec::new()) };
+        Ok(self.client().extended_attributes(&path).await?)
+    }
+
+    /// The value of one of them, or `user.citius.cached_bytes`, `.persisted`, `.pinned` or `.passthrough` as a decimal number.
+    pub async fn extended_attribute(&self, id: NodeId, name: &str) -> Result<Vec<u8>> {
+        if let Some(kind) = AclKind::named(name) {
+            return Ok(self.acl_value(id, kind).await?.ok_or(Errno::NODATA)?);
+        }
+        if !name.starts_with(USER_PREFIX) {
+            return Err(Errno::OPNOTSUPP.into());
+        }
+        let Some(own) = name.strip_prefix(OWN_PREFIX) else {
+            let found = self.extended_attributes(id).await?.into_iter().find(|(other, _)| other == name);
+            return Ok(found.ok_or(Errno::NODATA)?.1);
+        };
+        let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
+        let record = self.nodes.lock().get(id)?.record.clone();
+        let number = match own {
+            "pinned" => {
+                let rules = self.client().cache_rules().await?;
+                rules.iter().any(|it| it.is_pinned && is_at_or_below(&path, it.path.trim_end_matches('/'))).into()
+            }
+            "passthrough" if id == NodeId::ROOT => self.config.backing_files.is_available().into(),
+            "passthrough" => record.backing.is_some().into(),
+            _ if record.metadata.kind() != FileType::RegularFile => return Err(Errno::NODATA.into()),
+            "cached_bytes" | "persisted" if record.is_private => 0,
+            "cached_bytes" => Box::pin(self.client().cached([path].into_iter())).await?.bytes,
+            "persisted" => (self.client().stat(&path).await?.persistence == Persistence::Persisted).into(),
+            _ => return Err(Errno::NODATA.into()),
+        };
+        Ok(number.to_string().into_bytes())
+    }
+
+    /// Sets an extended attribute, or removes it if `value` is `None`. A new file is published first.
+    pub async fn set_extended_attribute(
+        &self,
+        id: NodeId,
+        name: &str,
+        value: Option<&[u8]>,
+        flags: XattrFlags,
+    ) -> Result<()> {
+        if let Some(kind) = AclKind::named(name) {
+            return Box::pin(self.set_acl(id, kind, value)).await;
+        }
+        if !name.starts_with(USER_PREFIX) {
+            return Err(Errno::OPNOTSUPP.into());
+        }
+        let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
+        let mut file = self.edit(id).await?;
+        if file.draft_if_open().is_some_and(|draft| draft.base().is_none()) {
+            file.publish().await?;
+        }
+        match (name.strip_prefix(OWN_PREFIX), value) {
+            (Some("pinned"), Some(b"1")) => return Ok(Box::pin(self.client().pin(&path)).await?),
+            (Some("pinned"), Some(b"0") | None) => return Ok(Box::pin(self.client().unpin(&path)).await?),
+            (Some("pinned"), _) => return Err(Errno::INVAL.into()),
+            (Some(_), _) => return Err(Errno::PERM.into()),
+            (None, _) => {}
+        }
+        match self.client().extended_attributes(&path).await?.iter().any(|(other, _)| other == name) {
+            true if flags.contains(XattrFlags::CREATE) => return Err(Errno::EXIST.into()),
+            false if flags.contains(XattrFlags::REPLACE) || value.is_none() => return Err(Errno::NODATA.into()),
+            _ => self.client().set_extended_attribute(&path, name, value).await?,
+        }
+        self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())
+    }
+
+    pub(super) async fn stat_if_there(&self, path: &str) -> Result<Option<FileInfo>> {
+        match Box::pin(self.client().stat(path)).await {
+            Err(error) if error.status() == Status::NotFound => Ok(None),
+            info => self.without_following(path, info?).await.map(Some),
+        }
+    }
+
+    /// The cluster shows a folder's link to a directory as that directory, which `rm -r` would empty. Makes it a link again.
+    pub(super) async fn without_following(&self, path: &str, info: FileInfo) -> Result<FileInfo> {
+        let is_top = info.is_mount || path == self.config.root.as_str();
+        if info.kind == EntryKind::File || is_top || self.mounts_without_links.lock().contains(&info.mount) {
+            return Ok(info);
+        }
+        let target = match Box::pin(self.client().link_target(path)).await {
+            Err(error) if error.status() == Status::Unsupported => {
+                self.mounts_without_links.lock().insert(info.mount);
+                None
+            }
+            target => target?,
+        };
+        let Some(target) = target else { return Ok(info) };
+        let attributes = Some(Box::new(Attributes { mode: Some(SYMLINK_MODE), ..Attributes::default() }));
+        Ok(FileInfo { length: target.len() as u64, attributes, ..info })
+    }
+}
+
+fn count_lookup(nodes: &mut Nodes, id: NodeId) -> Result<Entry> {
+    nodes.update(id, |node| {
+        node.record.lookups += 1;
+        node.entry()
+    })
+}

@@ -1,0 +1,277 @@
+//! A directory of the namespace as a POSIX file system: close-to-open between hosts, and like a local disk within one.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `nodes`, `saved` | the files and directories that the kernel knows; their copy for the next process |
+//! | `path_locks` | orders renames and deletes with the calls that use their paths |
+//! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
+//! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
+//! | `files` | handles, and the one draft that those of a file share |
+//! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
+//! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
+//! | `names`, `directories` | mkdir, links, delete, rename; listings |
+//! | `leases` | the names and attributes that the kernel caches until they are recalled |
+//! | `locks` | `flock` and `fcntl` |
+//!
+//! A call locks its paths, then a draft, then advisory locks. The table of nodes is never locked while it waits. The kernel checks
+//! permissions before a call, and the master during it.
+
+mod acls;
+mod attributes;
+mod callers;
+mod directories;
+mod files;
+mod leases;
+mod locks;
+mod metadata;
+mod names;
+mod nodes;
+mod passthrough;
+mod path_locks;
+mod reads;
+mod saved;
+mod takeover;
+
+pub use directories::{DirEntry, ListingCache};
+pub use files::{Handle, OpenFlags, Opened, Write};
+pub use leases::LeasedName;
+pub use metadata::{Accounts, Metadata, MetadataChange};
+pub use nodes::NodeId;
+pub use passthrough::{BackingFiles, BackingId};
+
+use crate::error::Result;
+use callers::{Caller, Callers, ROOT_UID};
+use citius_client::{AsyncClient, Base, CreateOptions, Draft, NamespacePath, SpoolSpace, WriteType};
+use citius_wire::{ClientId, MountId};
+use core::time::Duration;
+use nodes::Nodes;
+use parking_lot::Mutex;
+use path_locks::{Access, PathGuard, PathLocks};
+use rustix::io::Errno;
+use saved::{SavedNodes, UserClient};
+use std::collections::{HashMap, HashSet};
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+const NAME_BYTES_MAX: usize = 255;
+
+/// The settings of a [`Vfs`].
+pub struct Config {
+    /// The directory that it shows.
+    pub root: NamespacePath,
+    /// Where a file is when it has been published.
+    pub write_type: WriteType,
+    /// The room of all drafts. They outlive this process if it [saves them](SpoolSpace::saving_in).
+    pub spool: SpoolSpace,
+    /// The users of this host.
+    pub users: Box<dyn Accounts>,
+    /// The groups of this host.
+    pub groups: Box<dyn Accounts>,
+    /// The means to pass files through.
+    pub backing_files: Box<dyn BackingFiles>,
+    /// Whether each user has the rights of the cluster's user of that name; see [`Vfs::for_user`]. The kernel must then cache no metadata.
+    pub acts_for_callers: bool,
+    /// How long such a mount caches metadata for each user.
+    pub attribute_timeout: Duration,
+    /// Whether the kernel checks modes before a call. Otherwise only the master does.
+    pub kernel_checks_modes: bool,
+}
+
+/// A node with its metadata.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry {
+    /// The node.
+    pub node: NodeId,
+    /// Its metadata.
+    pub metadata: Metadata,
+    /// False once it is deleted or replaced.
+    pub has_name: bool,
+    /// Whether it has unpublished content. Its metadata must not be cached then: the publication changes its time.
+    pub is_draft: bool,
+    /// How long its name and metadata may be cached unless they are recalled; zero without a lease.
+    pub leased_for: Duration,
+}
+
+/// A call that must take effect only once, also if a process dies before it has answered.
+#[derive(Clone, Copy, Debug)]
+pub struct Call {
+    /// Its number in the mount, which is not 0.
+    pub id: u64,
+    /// Whether the previous process has got it too.
+    pub is_resent: bool,
+}
+
+/// A file or directory to create.
+#[derive(Clone, Copy, Debug)]
+pub struct NewNode<'a> {
+    /// Its directory.
+    pub parent: NodeId,
+    /// Its name.
+    pub name: &'a str,
+    /// Its permission bits.
+    pub mode: u32,
+    /// The bits that it does not get, unless its directory has a default ACL.
+    pub umask: u32,
+    /// The user who creates it.
+    pub uid: u32,
+    /// That user's group.
+    pub gid: u32,
+}
+
+/// One mount, with the rights of one user. Any number of calls can be in flight, and each can be cancelled; a cancelled change of a file loses its
+/// draft. Calls that find or create a name count a lookup, which [`Vfs::forget`] takes back.
+#[derive(Clone)]
+pub struct Vfs {
+    caller: Arc<Caller>,
+    shared: Arc<Shared>,
+}
+
+impl core::ops::Deref for Vfs {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+/// The state that the users of a mount share.
+pub struct Shared {
+    root: Arc<Caller>,
+    callers: Mutex<Callers>,
+    config: Config,
+    holder: ClientId,
+    /// The clients of the process that has served the mount before.
+    predecessors: Vec<UserClient>,
+    nodes: Mutex<Nodes>,
+    paths: PathLocks,
+    listings: directories::Listings,
+    leases: leases::Leases,
+    mounts_without_links: Mutex<HashSet<MountId>>,
+    /// In milliseconds, with the time of the answer.
+    sync_intervals: Mutex<HashMap<MountId, (i64, Instant)>>,
+}
+
+/// A node, or a name in it.
+type Target<'a> = (NodeId, Option<&'a str>);
+
+impl Vfs {
+    /// Starts a mount, or takes one over. `saved` is a file in memory that is empty at first, and passed to each process in turn.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is of a release with another format.
+    pub fn new(client: AsyncClient, config: Config, saved: File) -> io::Result<Self> {
+        let (saved, left) = SavedNodes::open(saved, client.id())?;
+        let backed: Vec<_> = left.records.iter().filter_map(|(_, record)| record.backing.map(|_| record.id)).collect();
+        let own = left.header.map(|header| UserClient { uid: ROOT_UID, client: header.client });
+        let shared = Shared {
+            holder: left.header.map_or(client.id(), |header| header.holder),
+            predecessors: own.into_iter().chain(left.users).collect(),
+            nodes: Mutex::new(Nodes::new(saved, left.records, &config.spool)),
+            paths: PathLocks::default(),
+            listings: directories::Listings::new(),
+            leases: leases::Leases::default(),
+            mounts_without_links: Mutex::default(),
+            sync_intervals: Mutex::default(),
+            callers: Mutex::default(),
+            root: Caller::new(ROOT_UID, client),
+            config,
+        };
+        let vfs = Self { caller: Arc::clone(&shared.root), shared: Arc::new(shared) };
+        backed.into_iter().for_each(|id| vfs.close_unused_backing(&mut vfs.nodes.lock(), id));
+        Ok(vfs)
+    }
+
+    /// Whether another process has served the mount before.
+    pub fn is_taken_over(&self) -> bool {
+        !self.predecessors.is_empty()
+    }
+
+    /// Frees the paths that the previous process was writing. It must be the first call after a takeover.
+    pub async fn abort_previous_writers(&self) -> Result<()> {
+        let abort = |UserClient { uid, client }| async move {
+            let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
+            Ok(successor.abort_writes_of(client).await?)
+        };
+        let aborted = futures::future::join_all(self.predecessors.iter().copied().map(abort)).await;
+        // A process that dies before this leaves the task to the next one.
+        self.nodes.lock().saved.save_header(self.holder, self.root.client.id());
+        aborted.into_iter().collect()
+    }
+
+    /// Whether the end of this mount would lose content.
+    pub fn has_drafts(&self) -> bool {
+        self.nodes.lock().open().any(|node| node.record.is_private)
+    }
+
+    /// Whether the end of this process would lose content, because the spool has no room for it.
+    pub fn has_unsaved_drafts(&self) -> bool {
+        self.nodes.lock().open().any(|node| node.record.is_unsaved())
+    }
+
+    /// Takes back lookups of a node.
+    pub fn forget(&self, node: NodeId, count: u64) {
+        self.nodes.lock().forget(node, count);
+    }
+
+    fn client(&self) -> &AsyncClient {
+        &self.caller.client
+    }
+
+    fn create_options(&self) -> CreateOptions {
+        CreateOptions { write_type: self.config.write_type, ..CreateOptions::default() }
+    }
+
+    fn new_draft(&self, path: &str, base: Option<Base>) -> Draft {
+        Draft::new(self.client(), path, base, self.create_options(), self.config.spool.clone())
+    }
+
+    /// The path in the namespace; `None` if the node has no name.
+    fn path(&self, (node, name): Target<'_>) -> Option<String> {
+        let (root, below) = (self.config.root.as_str().trim_end_matches('/'), self.nodes.lock().path(node)?);
+        let is_root = root.is_empty() && below.is_empty();
+        Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
+    }
+
+    /// The path of a node, or the one that it has lost to a newer version.
+    fn last_path(&self, id: NodeId) -> Option<String> {
+        self.path((id, None)).or_else(|| self.nodes.lock().get(id).ok()?.last_path.clone())
+    }
+
+    /// A deleted file gets a path that no other mount can reach.
+    fn path_or_placeholder(&self, id: NodeId) -> String {
+        self.last_path(id).unwrap_or_else(|| format!("/{}/{}", self.holder, id.0))
+    }
+
+    async fn lock_paths<const N: usize>(
+        &self,
+        targets: [Target<'_>; N],
+        access: Access,
+    ) -> ([Option<String>; N], PathGuard<'_>) {
+        loop {
+            let moves = self.nodes.lock().moves;
+            let paths = targets.map(|target| self.path(target));
+            let guard = self.paths.lock(paths.iter().flatten().cloned().collect(), access).await;
+            if moves == self.nodes.lock().moves || paths == targets.map(|target| self.path(target)) {
+                return (paths, guard);
+            }
+        }
+    }
+
+    /// As [`Vfs::lock_paths`], for targets that must have valid paths.
+    async fn lock_names<const N: usize>(
+        &self,
+        targets: [Target<'_>; N],
+        access: Access,
+    ) -> Result<([String; N], PathGuard<'_>)> {
+        if targets.iter().any(|(_, name)| name.is_some_and(|name| name.len() > NAME_BYTES_MAX)) {
+            return Err(Errno::NAMETOOLONG.into());
+        }
+        let (paths, guard) = self.lock_paths(targets, access).await;
+        if paths.contains(&None) {
+            return Err(Errno::NOENT.into());
+        }
+        Ok((paths.map(Option::unwrap_or_default), guard))
+    }
+}

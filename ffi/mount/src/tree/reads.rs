@@ -1,0 +1,93 @@
+//! Reads, and the read-ahead for them.
+//!
+//! The kernel has 256 KiB in flight for a mount without root, which is 12 MB/s from a store that is 20 ms away. So each read is
+//! announced to the client, which has the workers fetch ahead.
+//!
+//! Within its sync interval the master may open a version that another program has replaced. Other clients switch to the new one at
+//! their first read. A program on a mount has seen the length by then, and would cut the new content at it. So the open makes that read.
+
+use super::files::Editor;
+use super::path_locks::Access;
+use super::{NodeId, Vfs};
+use crate::error::Result;
+use citius_client::{Draft, Persistence, ReadBytes, Status};
+use citius_wire::{FileKey, MountId};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// An open reads a file up to this length as a whole, as the kernel would next, so its under-store gets no further request.
+const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
+/// Up to this length it keeps the content for the first read, so the worker gets none either.
+const KEPT_BYTES_MAX: u64 = 128 << 10;
+/// How long the sync interval of a mount is remembered.
+const SYNC_INTERVAL_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The whole content of a small file, from its open until its first read.
+pub(super) struct Preread {
+    version: FileKey,
+    bytes: Vec<u8>,
+}
+
+impl Vfs {
+    /// Reads an open file. Returns fewer than `length` bytes only at its end.
+    pub async fn read(&self, id: NodeId, offset: u64, length: usize) -> Result<ReadBytes> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
+        if let Some(draft) = &*content.draft.read().await {
+            let preread = content.preread.lock().take().filter(|_| offset == 0 && !draft.is_private());
+            if let Some(Preread { version, mut bytes }) = preread
+                && draft.base().is_some_and(|base| base.version == version)
+            {
+                bytes.truncate(length);
+                return Ok(ReadBytes::Copied(bytes));
+            }
+            return read_draft(draft, offset, length).await;
+        }
+        read_draft(self.edit(id).await?.draft()?, offset, length).await
+    }
+
+    /// Whether the master answers for a mount without asking its under-store.
+    async fn has_sync_interval(&self, mount: MountId) -> Result<bool> {
+        let known = self.sync_intervals.lock().get(&mount).copied();
+        if let Some((interval_ms, _)) = known.filter(|(_, asked)| asked.elapsed() < SYNC_INTERVAL_AGE_MAX) {
+            return Ok(interval_ms != 0);
+        }
+        let mounts = Box::pin(self.client().mounts()).await?;
+        *self.sync_intervals.lock() =
+            mounts.iter().map(|it| (it.mount, (it.sync_interval_ms, Instant::now()))).collect();
+        Ok(mounts.iter().any(|it| it.mount == mount && it.sync_interval_ms != 0))
+    }
+}
+
+impl Editor<'_> {
+    /// Whether a first read finds that the version just opened has left its under-store. The client then opens the new one next.
+    pub(super) async fn is_replaced_in_store(&mut self) -> Result<bool> {
+        let Some(file) = self.draft()?.published().await? else { return Ok(false) };
+        let info = file.info();
+        if info.persistence != Persistence::Persisted || !self.vfs.has_sync_interval(info.mount).await? {
+            return Ok(false);
+        }
+        let mut bytes = vec![0; if info.length <= WHOLE_FILE_BYTES_MAX { info.length as usize } else { 1 }];
+        let read = file.read_exact_at(&mut bytes, 0).await;
+        if read.is_ok() && info.length <= KEPT_BYTES_MAX {
+            *self.content.preread.lock() = Some(Preread { version: info.version, bytes });
+        }
+        // Other failures are left to the reads of the program, which may make none.
+        Ok(read.is_err_and(|error| matches!(error.status(), Status::VersionChanged | Status::NotFound)))
+    }
+}
+
+async fn read_draft(draft: &Draft, offset: u64, length: usize) -> Result<ReadBytes> {
+    if offset < draft.length()
+        && let Some(file) = draft.published().await?
+    {
+        file.announce_read(offset..offset + length as u64);
+        if let Some(view) = file.view_mapped(offset, length) {
+            return Ok(ReadBytes::Mapped(view));
+        }
+    }
+    let mut bytes = vec![0; length];
+    let count = draft.read_at(&mut bytes, offset).await?;
+    bytes.truncate(count);
+    Ok(ReadBytes::Copied(bytes))
+}

@@ -1,0 +1,201 @@
+//! Open files outlive the process of their mount, with the changes that were not published yet.
+//!
+//! Each call saves the draft, then the record of its node, and only then answers. The kernel sends a call without an answer to the next process
+//! again, which may find it undone or done. Most can simply be repeated. These cannot:
+//!
+//! | call | the next process |
+//! |---|---|
+//! | a write, which may append | recognizes it by its id, which is saved together with its bytes |
+//! | a publication, a link | finds the key of its write in a record, and asks the master how that has ended |
+//! | mkdir, delete, rename | finds the id of the change in the record of its directory, and repeats it: the master executes each id once |
+//! | a create | discards the draft, which no program has seen |
+//!
+//! The record says which saved draft is valid. A draft without one, or whose fate is unknown, fails like one whose write has failed.
+
+use super::files::Editor;
+use super::nodes::{Node, Nodes};
+use super::path_locks::Access;
+use super::saved::{Naming, Record, Request};
+use super::{Call, Metadata, NewNode, NodeId, Vfs};
+use crate::error::Result;
+use citius_client::{Base, Error, FileKey, Operation, SavedDraft, SpoolSpace, Status};
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+
+/// Authors that are saved with a draft. If it has more, the close of any writer publishes it.
+const AUTHORS_MAX: usize = 64;
+
+/// The part of a node that changes with each write. It is saved with the draft, and not in the record.
+#[derive(Archive, Serialize, Deserialize)]
+struct Note {
+    metadata: Metadata,
+    written_by: u64,
+    authors: Vec<Option<u64>>,
+}
+
+impl Node {
+    /// Takes the draft that its record names, if that can be read.
+    pub(super) fn inherit_draft(&mut self, space: &SpoolSpace) -> Option<()> {
+        let saved = SavedDraft::load(space, self.record.saved_as?)?;
+        let note = rkyv::from_bytes::<Note, rancor::Failure>(saved.note()).ok()?;
+        self.record.metadata = Metadata { length: saved.length(), ..note.metadata };
+        (self.written_by, self.authors) = (note.written_by, note.authors.into_iter().collect());
+        self.inherited = Some(Box::new(saved));
+        Some(())
+    }
+
+    /// `None` if it is no longer open.
+    fn note(&self) -> Option<Vec<u8>> {
+        let authors =
+            if self.authors.len() > AUTHORS_MAX { vec![None] } else { self.authors.iter().copied().collect() };
+        let note = Note { metadata: self.record.metadata, written_by: self.written_by, authors };
+        rkyv::api::high::to_bytes_in::<_, rancor::Failure>(&note, Vec::new()).ok().filter(|_| self.record.handles > 0)
+    }
+}
+
+impl Nodes {
+    /// The nodes with a saved draft, and the numbers of these.
+    pub(super) fn saved_drafts(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.all().filter_map(|node| Some((node.record.id, node.record.saved_as?)))
+    }
+}
+
+/// A call that changes a name in a directory, with the request that the previous process has sent for it.
+pub(super) struct NameChange<'a> {
+    vfs: &'a Vfs,
+    directory: NodeId,
+    call: Call,
+    sent: Option<Request>,
+}
+
+impl NameChange<'_> {
+    /// Whether the previous process has got as far as this step.
+    pub(super) fn has_reached(&self, wanted: u8) -> bool {
+        matches!(self.sent, Some(Request::Change { step, .. }) if step >= wanted)
+    }
+
+    /// Executes a step, or returns the result that it had.
+    pub(super) async fn execute(&self, step: u8, change: Operation, path: &str) -> core::result::Result<(), Error> {
+        let id = match self.sent {
+            Some(Request::Change { step: sent, id }) if sent == step => id,
+            _ => self.vfs.client().new_change_id(),
+        };
+        self.note(Request::Change { step, id });
+        self.vfs.client().change_once(id, change).await.map_err(|error| error.with_path(path))
+    }
+
+    /// Whether the previous process has written its file.
+    pub(super) async fn is_written(&self) -> Result<bool> {
+        let Some(Request::Write(write)) = self.sent else { return Ok(false) };
+        let unknown = |error| Error::new(Status::Aborted, format!("the link may or may not have been made: {error}"));
+        Ok(self.vfs.client().outcome_of_write(write).await.map_err(unknown)?.is_some())
+    }
+
+    pub(super) fn note_write(&self, write: FileKey) {
+        self.note(Request::Write(write));
+    }
+
+    fn note(&self, request: Request) {
+        let naming = Some(Naming { call: self.call.id, request });
+        drop(self.vfs.nodes.lock().update(self.directory, |node| node.record.naming = naming));
+    }
+}
+
+impl Vfs {
+    pub(super) fn name_change(&self, directory: NodeId, call: Call) -> NameChange<'_> {
+        let naming = self.nodes.lock().get(directory).ok().and_then(|node| node.record.naming);
+        NameChange { vfs: self, directory, call, sent: naming.filter(|it| it.call == call.id).map(|it| it.request) }
+    }
+
+    pub(super) fn note_publication(&self, id: NodeId, write: FileKey, length: u64) {
+        drop(self.nodes.lock().update(id, |node| node.record.publishing = Some((write, length))));
+    }
+
+    /// Goes on with the drafts of the previous process. The first call for each would do so too, but new files should get their paths back soon.
+    pub async fn resume_drafts(&self) {
+        let saved: Vec<_> = self.nodes.lock().saved_drafts().collect();
+        let resume = |(id, _)| async move {
+            let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+            drop(self.edit(id).await);
+        };
+        futures::future::join_all(saved.into_iter().map(resume)).await;
+    }
+
+    /// Removes the file that the previous process has created for a call without answering it.
+    pub(super) async fn undo_create(&self, new: &NewNode<'_>, call: Call) -> Result<()> {
+        let is_result = |node: &&Node| node.record.opened_by == call.id;
+        let found = self.nodes.lock().child(new.parent, new.name).filter(is_result).map(|node| node.record.id);
+        let Some(id) = found else { return Ok(()) };
+        let mut file = self.edit(id).await?;
+        if let Some(draft) = file.draft_if_open() {
+            draft.unlink().await;
+        }
+        let mut nodes = self.nodes.lock();
+        nodes.relocate(id, None);
+        nodes.update(id, |Node { record, .. }| (record.lookups, record.handles, record.writers) = (0, 0, 0))
+    }
+}
+
+impl Editor<'_> {
+    /// Saves the draft for the next process, and returns the number of its file.
+    pub(super) fn save(&mut self) -> Option<u64> {
+        let (vfs, id) = (self.vfs, self.id);
+        self.draft_if_open()?.save(|| vfs.nodes.lock().get(id).ok()?.note())
+    }
+
+    /// Opens the draft of a file that the previous process has opened, if it is one.
+    pub(super) async fn resume(&mut self) -> Result<()> {
+        let (vfs, record) = (self.vfs, self.record()?);
+        if record.saved_as.is_some() {
+            return Box::pin(self.resume_changes(&record)).await;
+        }
+        let Record { handles: 1.., version: Some((key, length)), stable_id, draft_uid, .. } = record else {
+            return Ok(());
+        };
+        // The file must still be closed if its user is gone.
+        let user = vfs.for_user(draft_uid).await.unwrap_or_else(|_| vfs.clone());
+        self.find_last_path(&user, &record).await?;
+        if let Some(path) = vfs.last_path(self.id) {
+            self.begin_with(&user, &path, Base::new(key, length), stable_id);
+        }
+        Ok(())
+    }
+
+    /// Asks all questions before it takes the saved draft, so it can be cancelled. A failure ends the draft: the call may be a write.
+    async fn resume_changes(&mut self, record: &Record) -> Result<()> {
+        let (vfs, id) = (self.vfs, self.id);
+        let (user, published) = match vfs.for_user(record.draft_uid).await {
+            Ok(user) => (user.clone(), self.ask_cluster(&user, record).await),
+            Err(error) => (vfs.clone(), Err(error)),
+        };
+        let saved = vfs.nodes.lock().update(id, |node| node.inherited.take())?.ok_or(rustix::io::Errno::IO)?;
+        let (held_path, base) = (saved.held_path(), record.version.map(|(key, length)| Base::new(key, length)));
+        let draft = user.new_draft(&vfs.path_or_placeholder(id), base).with_stable_id(record.stable_id);
+        self.begin(&user, draft.with_changes(*saved, vfs.last_path(id).is_none()));
+        let draft = self.draft()?;
+        match published {
+            // The content is safe, and another client may have removed the file since.
+            Ok(Some(version)) => drop(draft.finish_publication(version).await),
+            Ok(None) if held_path => draft.take_path_again().await,
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(path = draft.path(), %error, "cannot go on with an open file, whose writer gets EIO");
+                drop(draft.end(Err(Error::new(Status::Aborted, error.to_string()))));
+            }
+        }
+        self.update_node();
+        Ok(())
+    }
+
+    /// Returns the version that the draft has become, if the previous process was publishing it and has succeeded.
+    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<Base>> {
+        self.find_last_path(user, record).await?;
+        let Some((write, length)) = record.publishing else { return Ok(None) };
+        Ok(user.client().outcome_of_write(write).await?.map(|version| Base::new(version, length)))
+    }
+
+    async fn find_last_path(&self, user: &Vfs, record: &Record) -> Result<()> {
+        let Some(stable_id) = record.stable_id.filter(|_| self.vfs.last_path(self.id).is_none()) else { return Ok(()) };
+        let path = Box::pin(user.client().locate(stable_id)).await?;
+        self.vfs.nodes.lock().update(self.id, |node| node.last_path = path)
+    }
+}

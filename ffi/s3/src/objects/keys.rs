@@ -1,0 +1,246 @@
+//! Lists a tree as S3 lists a bucket: in the byte order of the keys.
+//!
+//! That is not the order of a walk. The directory `a` precedes the file `a.txt`, but its keys begin with `a/`, which follows it. So
+//! a directory is deferred until a later name has been seen. A directory is a key itself, `a/`, if it is empty or has properties.
+//!
+//! Budget: one listing for each directory and each 1,000 of its entries. To begin in the middle of a directory costs a few stats.
+
+use citius_client::{AsyncClient, EntryKind, Error, FileInfo, NamespacePath, Status};
+use citius_wire::{LIST_PAGE_ENTRIES_MAX, UPLOAD_FILE_PREFIX};
+use futures::future::{join, join_all};
+use futures::{StreamExt as _, TryStreamExt as _};
+use std::collections::VecDeque;
+
+/// Directories that are listed at the same time, after some with at most `SMALL_ENTRIES_MAX` entries.
+const DIRECTORIES_AHEAD_MAX: usize = 32;
+const SMALL_ENTRIES_MAX: usize = 100;
+
+/// The keys to list. An empty text sets no limit.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyQuery {
+    /// Their beginning, which may end within a name.
+    pub(crate) prefix: String,
+    /// Keys that contain this after the prefix are grouped.
+    pub(crate) delimiter: String,
+    /// Keys and groups up to this one are left out.
+    pub(crate) after: String,
+}
+
+/// An entry of a listing.
+#[derive(Clone, Debug)]
+pub(crate) struct Listed {
+    /// The key, or the common prefix of a group.
+    pub(crate) key: String,
+    /// `None` for a group.
+    pub(crate) info: Option<FileInfo>,
+}
+
+/// The keys below a directory. It holds a few pages of names for each level of the tree, and no connection.
+pub(crate) struct KeyListing {
+    client: AsyncClient,
+    top: NamespacePath,
+    /// Its `after` is the last entry that was returned.
+    query: KeyQuery,
+    stack: Vec<Directory>,
+    is_started: bool,
+}
+
+#[derive(Default)]
+struct Directory {
+    /// Empty, or it ends with a slash.
+    key: String,
+    page: VecDeque<FileInfo>,
+    /// The name after which the next page begins; `None` at the end.
+    more_after: Option<String>,
+    /// Each name begins with the one before it, so the last has the lowest key.
+    deferred: Vec<FileInfo>,
+    /// Whether it is a key itself.
+    is_key: bool,
+    /// Directories in it that were opened together with an earlier one.
+    ahead: Vec<Directory>,
+    /// How many to open next time. It grows while they are small.
+    ahead_max: usize,
+}
+
+impl KeyQuery {
+    /// The common prefix that stands for a key, if it is in a group.
+    pub(crate) fn group_of<'a>(&self, key: &'a str) -> Option<&'a str> {
+        let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
+        Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
+    }
+}
+
+impl KeyListing {
+    /// A directory that does not exist has no keys.
+    pub(crate) fn new(client: AsyncClient, top: NamespacePath, query: KeyQuery) -> Self {
+        Self { client, top, query, stack: Vec::new(), is_started: false }
+    }
+
+    /// The next entry; `None` at the end. After an error or a cancellation, begin a new listing.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::list`].
+    pub(crate) async fn next(&mut self) -> Result<Option<Listed>, Error> {
+        while let Some((key, info)) = self.next_name().await? {
+            let (prefix, after) = (&self.query.prefix, &self.query.after);
+            let listed = match self.query.group_of(&key) {
+                Some(group) => Listed { key: group.to_owned(), info: None },
+                None if info.kind == EntryKind::File => Listed { key, info: Some(info) },
+                None => {
+                    let is_needed = (key.starts_with(prefix) || prefix.starts_with(&key))
+                        && (key > *after || after.starts_with(&key));
+                    if !is_needed || !Box::pin(self.enter(&key)).await? {
+                        continue;
+                    }
+                    Listed { key, info: Some(info) }
+                }
+            };
+            if listed.key > self.query.after && listed.key.starts_with(&self.query.prefix) {
+                self.query.after.clone_from(&listed.key);
+                return Ok(Some(listed));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The next file or directory by its key, beginning with the deepest directory that the prefix names.
+    async fn next_name(&mut self) -> Result<Option<(String, FileInfo)>, Error> {
+        if !core::mem::replace(&mut self.is_started, true) {
+            let key = self.query.prefix.trim_end_matches(|it| it != '/');
+            let info = Box::pin(self.find(key)).await?.filter(|info| info.kind == EntryKind::Directory);
+            return Ok(info.map(|info| (key.to_owned(), info)));
+        }
+        while let Some(mut directory) = self.stack.pop() {
+            if directory.page.is_empty() {
+                Box::pin(self.read_page(&mut directory)).await?;
+            }
+            let found = directory.take_next();
+            if found.is_some() || directory.more_after.is_some() {
+                self.stack.push(directory);
+            }
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Descends into a directory. Returns whether that is a key itself.
+    async fn enter(&mut self, key: &str) -> Result<bool, Error> {
+        let known = self.stack.last_mut().and_then(|parent| parent.ahead.extract_if(.., |it| it.key == key).next());
+        let directory = match known {
+            Some(directory) => directory,
+            None => self.open_with_siblings(key).await?,
+        };
+        let is_key = directory.is_key;
+        self.stack.push(directory);
+        Ok(is_key)
+    }
+
+    async fn open_with_siblings(&mut self, key: &str) -> Result<Directory, Error> {
+        let keys = self.stack.last().map_or_else(Vec::new, |parent| parent.next_directories(&self.query.prefix));
+        let opens: Vec<_> = keys.iter().map(|key| self.open(key)).collect();
+        let (directory, siblings) = join(self.open(key), join_all(opens)).await;
+        let directory = directory?;
+        if let Some(parent) = self.stack.last_mut() {
+            // One that has failed is opened again in its turn.
+            parent.ahead = siblings.into_iter().flatten().collect();
+            let is_small = directory.page.len() <= SMALL_ENTRIES_MAX;
+            parent.ahead_max = if is_small { DIRECTORIES_AHEAD_MAX.min(4 * parent.ahead_max + 2) } else { 0 };
+        }
+        Ok(directory)
+    }
+
+    /// Reads the first page of a directory that can have wanted keys.
+    async fn open(&self, key: &str) -> Result<Directory, Error> {
+        let first = (&self.query.after).max(&self.query.prefix);
+        let name = first.strip_prefix(key).and_then(|rest| rest.split('/').next()).unwrap_or_default();
+        let mut directory =
+            Directory { key: key.to_owned(), more_after: Some(name.to_owned()), ..Directory::default() };
+        let skipped =
+            skipped_names(name).map(|name| [key, name].concat()).filter(|it| it.starts_with(&self.query.prefix));
+        let skipped: Vec<_> = skipped.collect();
+        let finds: Vec<_> = skipped.iter().map(|key| self.find(key)).collect();
+        let (exists, found) = join(self.read_page(&mut directory), join_all(finds)).await;
+        for info in found.into_iter().rev().filter_map(Result::transpose) {
+            directory.page.push_front(info?);
+        }
+        let path = format!("{}/{key}", self.top);
+        directory.is_key = exists?
+            && name.is_empty()
+            && !key.is_empty()
+            && (directory.page.is_empty() || !self.client.directory_properties(&path).await?.is_empty());
+        Ok(directory)
+    }
+
+    /// Returns false if the directory has vanished.
+    async fn read_page(&self, directory: &mut Directory) -> Result<bool, Error> {
+        let Some(after) = directory.more_after.take() else { return Ok(true) };
+        // Only a listing without a limit is cached.
+        let limit = (!after.is_empty()).then_some(LIST_PAGE_ENTRIES_MAX as u64);
+        let listing = self.client.list_from(&format!("{}/{}", self.top, directory.key), &after, limit)?;
+        let Some(page) = unless_absent(listing.into_stream().take(LIST_PAGE_ENTRIES_MAX).try_collect().await)? else {
+            return Ok(false);
+        };
+        directory.page = page;
+        let wanted = self.query.prefix.strip_prefix(&directory.key).unwrap_or_default();
+        let last = directory.page.get(LIST_PAGE_ENTRIES_MAX - 1).filter(|last| last.path.starts_with(wanted));
+        directory.more_after = last.map(|last| last.path.clone());
+        Ok(true)
+    }
+
+    /// The metadata of a key, with only its name as the path.
+    async fn find(&self, key: &str) -> Result<Option<FileInfo>, Error> {
+        let Ok(path) = key.split_terminator('/').try_fold(self.top.clone(), |path, name| path.join(name)) else {
+            return Ok(None);
+        };
+        let info = match self.client.stat(path.as_str()).await {
+            // Listings leave out links that lead out of a folder, and special files.
+            Err(error) if matches!(error.status(), Status::EscapesMount | Status::Unsupported) => None,
+            found => unless_absent(found)?,
+        };
+        Ok(info.map(|info| FileInfo { path: path.name().unwrap_or_default().to_owned(), ..info }))
+    }
+}
+
+impl Directory {
+    /// The keys of the directories to open ahead.
+    fn next_directories(&self, prefix: &str) -> Vec<String> {
+        let directories = self.deferred.iter().rev().chain(&self.page).filter(|info| info.kind == EntryKind::Directory);
+        let keys = directories.take(self.ahead_max).map(|info| format!("{}{}/", self.key, info.path));
+        keys.filter(|key| key.starts_with(prefix)).collect()
+    }
+
+    /// The entry with the lowest key; `None` if that depends on the next page, or at the end.
+    fn take_next(&mut self) -> Option<(String, FileInfo)> {
+        loop {
+            let is_due = |it: &mut FileInfo| match self.page.front() {
+                Some(next) => it.path.bytes().chain(*b"/").lt(next.path.bytes()),
+                None => self.more_after.is_none(),
+            };
+            if let Some(info) = self.deferred.pop_if(is_due) {
+                return Some((format!("{}{}/", self.key, info.path), info));
+            }
+            match self.page.pop_front()? {
+                info if info.path.starts_with(UPLOAD_FILE_PREFIX) => {}
+                info if info.kind == EntryKind::Directory => self.deferred.push(info),
+                info => return Some((format!("{}{}", self.key, info.path), info)),
+            }
+        }
+    }
+}
+
+/// The names, in order, that a listing after `name` leaves out although their keys may follow it.
+fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
+    let ends = name.match_indices(|it| it < '/').map(|(at, _)| at).chain([name.len()]);
+    ends.filter(|end| *end > 0).map(|end| &name[..end])
+}
+
+fn unless_absent<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if matches!(error.status(), Status::NotFound | Status::NotADirectory | Status::InvalidName) => {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,73 @@
+//! Streams a range of a file whose end is known, so that read-ahead never passes it.
+
+use citius_client::{AsyncFile, Error, ReadBytes};
+use core::ops::Range;
+
+/// Bytes that workers fetch ahead of the reader. They go on with these if it gives up.
+const WINDOW_BYTES: u64 = 32 << 20;
+/// Bytes of one view. They are verified at their first use, without a pause for other tasks.
+const VIEW_BYTES_MAX: u64 = 2 << 20;
+/// The first piece of a long range is short, so that it arrives early.
+const FIRST_PIECE_BYTES_MAX: usize = 128 << 10;
+
+/// Reads a range of one version in order. No step waits for more than its own bytes.
+pub(crate) struct RangeReader {
+    file: AsyncFile,
+    block_bytes: u64,
+    rest: Range<u64>,
+    /// `None` until a piece was copied.
+    fetched_until: Option<u64>,
+    /// The last block that could not be mapped.
+    uncached_block: Option<u64>,
+}
+
+impl RangeReader {
+    /// The part of `range` past the end of the file is ignored.
+    pub(crate) fn new(file: AsyncFile, range: Range<u64>) -> Self {
+        let info = file.info();
+        Self {
+            file,
+            block_bytes: info.block_bytes.into(),
+            rest: range.start..range.end.min(info.length),
+            fetched_until: None,
+            uncached_block: None,
+        }
+    }
+
+    /// The number of bytes that are left.
+    pub(crate) fn remaining(&self) -> u64 {
+        self.rest.end.saturating_sub(self.rest.start)
+    }
+
+    /// The next bytes; none only at the end. A view keeps its whole block in the worker's memory, so a slow reader should not map.
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`].
+    pub(crate) async fn next(&mut self, may_map: bool, copied_bytes_max: usize) -> Result<ReadBytes, Error> {
+        let (offset, block) = (self.rest.start, Some(self.rest.start / self.block_bytes));
+        if may_map && self.uncached_block != block && self.remaining() > 0 {
+            if let Some(view) = self.file.view_if_cached(offset, self.remaining().min(VIEW_BYTES_MAX) as usize).await {
+                self.rest.start += view.len() as u64;
+                return Ok(ReadBytes::Mapped(view));
+            }
+            self.uncached_block = block;
+        }
+        let length = match self.fetched_until {
+            _ if self.remaining() <= copied_bytes_max as u64 => self.remaining() as usize,
+            None => copied_bytes_max.min(FIRST_PIECE_BYTES_MAX),
+            Some(_) => copied_bytes_max,
+        };
+        self.fetch_ahead(offset + length as u64);
+        let piece = self.file.read_piece(offset, length).await?;
+        self.rest.start += piece.len() as u64;
+        Ok(ReadBytes::Copied(piece))
+    }
+
+    /// Under-stores bill each request, so the window moves in large steps.
+    fn fetch_ahead(&mut self, position: u64) {
+        let start = self.fetched_until.unwrap_or_default().max(position);
+        if start - position <= WINDOW_BYTES * 3 / 4 {
+            self.file.read_ahead(start..*self.fetched_until.insert(self.rest.end.min(position + WINDOW_BYTES)));
+        }
+    }
+}
