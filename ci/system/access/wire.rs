@@ -55,6 +55,8 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(create(s.get("new")))),
     ("writer dir:wx", |s| op(create(s.fill("{new}/a/b")))),
     ("writer file:w", |s| op(create(s.get("file")))),
+    ("writer dir:wx", |s| op(O::CreateReserved(citius_wire::ReservedCreate { path: s.get("new"), write_type: WriteType::MustCache, holder: ClientId([1; 16]) }.into()))),
+    ("writer file:w", |s| op(O::AnnounceClose { path: s.get("file"), is_closing: false })),
     ("writer dir:wx", |s| op(O::Mkdir { path: s.get("new"), parents: false })),
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
     ("writer dir:rwx", |s| op(O::Delete { path: s.get("dir"), recursive: true })),
@@ -69,6 +71,7 @@ const CASES: &[(&str, Build)] = &[
     ("writer author", |_| Frame::OfWrite(|file| O::Renew { file })),
     ("writer author", |_| Frame::OfWrite(|file| O::Complete { file, length: 0 })),
     ("reader author", |_| Frame::OfWrite(|file| O::Abort { file })),
+    ("reader author", |_| Frame::OfWrite(|file| O::RestartWrite { file })),
     ("writer author", |_| Frame::OfWrite(|file| O::Object(S::Change(C::SetTerms(file, WriteTerms::default())).into()))),
     ("reader", |_| op(O::AbortWrites(ClientId([1; 16])))),
 

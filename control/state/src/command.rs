@@ -257,6 +257,13 @@ pub enum Change {
     Object(Box<ObjectChange>),
     /// Changes users, tokens or permissions.
     Access(Box<super::users::AccessChange>),
+    /// As [`Change::Create`], and reserves the name.
+    CreateReserved {
+        /// The write.
+        create: Box<Create>,
+        /// See [`citius_wire::ReservedCreate::holder`].
+        holder: ClientId,
+    },
 }
 
 /// The parameters of a new write.

@@ -79,11 +79,16 @@ impl State {
         let (epoch, lease_until_ms) = (self.ring().epoch, now_ms + u64::from(create.lease_ms));
         let mut parent = self.namespace.find(&directory);
         self.files.prefetch(create.files.iter().map(|file| file.key));
+        let is_kept = |state: &Self, name: &str| {
+            let kept = &state.reservations.kept;
+            !kept.is_empty() && directory.join(name).is_ok_and(|path| kept.contains_key(path.as_str()))
+        };
         let mut count = 0;
         for (caller, name, NewFile { key, place, .. }) in create.iter(first).take(self.sessions.count_unanswered(first))
         {
             let is_ordinary = directory.can_join(name)
                 && parent.is_none_or(|parent| self.namespace.child(parent, name).is_none())
+                && !is_kept(self, name)
                 && self.check_room(key, false).is_ok();
             if !is_ordinary {
                 break;

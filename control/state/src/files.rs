@@ -176,6 +176,8 @@ pub enum AbortReason {
     WorkerLost,
     /// The under-store refused the file.
     PublishFailed,
+    /// The writer, or its successor, begins it again.
+    Restarted,
 }
 
 impl AbortReason {
@@ -188,6 +190,7 @@ impl AbortReason {
             Self::Renamed => "the path was renamed, or replaced by a rename",
             Self::WorkerLost => "the worker that held its first block is gone",
             Self::PublishFailed => "the under-store refused the file",
+            Self::Restarted => "the writer has begun it again",
         }
     }
 }

@@ -14,6 +14,7 @@
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
 //! | `attributes` | owner, mode, times and extended attributes that users set |
 //! | `locks` | advisory locks on files |
+//! | `reservations` | the names of exclusive creates, which outlast a write that fails |
 //! | `stable_ids` | the ids that follow files through renames |
 //! | `objects/` | properties of versions, multipart uploads and access keys |
 //! | `cache_rules` | pins and quotas |
@@ -67,6 +68,7 @@ mod objects;
 mod permissions;
 mod read;
 mod recovery;
+mod reservations;
 mod sessions;
 mod snapshot;
 mod stable_ids;
@@ -143,6 +145,7 @@ pub struct State {
     intents: Intents,
     attributes: AttributeTable,
     locks: locks::LockTable,
+    reservations: reservations::Reservations,
     stable_ids: stable_ids::StableIds,
     objects: objects::Objects,
     users: users::Users,
@@ -178,6 +181,7 @@ impl State {
             intents: Intents::new(),
             attributes: AttributeTable::default(),
             locks: locks::LockTable::default(),
+            reservations: reservations::Reservations::default(),
             stable_ids: stable_ids::StableIds::default(),
             objects: objects::Objects::default(),
             users: users::Users::default(),
@@ -236,7 +240,10 @@ impl State {
             Change::WorkerGone { worker, incarnation } => {
                 self.worker_gone(WorkerIncarnation { worker: *worker, incarnation: *incarnation }, now_ms, out)
             }
-            Change::Create(create) => self.create(create, command.caller, now_ms, out)?,
+            Change::Create(create) => self.create(create, command.caller, None, now_ms, out)?,
+            Change::CreateReserved { create, holder } => {
+                self.create_reserved(create, *holder, command.caller, now_ms, out)?
+            }
             Change::CreateMany(create) => self.create_many(create, command.caller, now_ms)?,
             Change::Renew { file, lease_ms } => self.renew(*file, command.caller, now_ms + u64::from(*lease_ms))?,
             Change::Complete { file, length } => self.complete(*file, *length, command.caller, now_ms, out)?,
@@ -303,6 +310,7 @@ impl State {
         self.validate_ttls();
         self.validate_objects();
         self.validate_users();
+        self.validate_reservations();
         self.sessions.validate();
         self.validate_links();
         self.validate_backlog();

@@ -83,6 +83,7 @@ impl State {
             Action::Mkdir { path, parents } => {
                 let path = NamespacePath::parse(path)?;
                 self.check_mkdir(&path, mount, *parents)?;
+                self.reservations.check_not_kept(path.as_str(), &[], begun.now_ms)?;
                 let action = Action::Mkdir { path: path.as_str().to_owned(), parents: *parents };
                 Ok(self.claim(begun, action, &[path], false))
             }
@@ -107,6 +108,9 @@ impl State {
             Action::Rename { from, to, overwrite } => {
                 let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
                 let (writers, moves_overlay_file) = self.check_rename(&from, &to, mount, *overwrite)?;
+                if !overwrite {
+                    self.check_not_reserved(&to, begun.now_ms)?;
+                }
                 self.cancel_attempts_below(&from, effects);
                 self.cancel_attempts_below(&to, effects);
                 let (from_text, to_text) = (from.as_str().to_owned(), to.as_str().to_owned());

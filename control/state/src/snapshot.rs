@@ -27,6 +27,7 @@ use super::locks::{HeldLocks, LockKey, LockTable};
 use super::mounts::{Mount, Mounts};
 use super::objects::{ObjectRecord, Objects};
 use super::recovery::Recovery;
+use super::reservations::{KeptName, Reservations};
 use super::sessions::{Answer, Session};
 use super::stable_ids::StableIds;
 use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
@@ -108,6 +109,10 @@ enum Section {
     Objects(Vec<ObjectRecord>),
     /// Since version 7.
     Users(Vec<UserRecord>),
+    /// Since version 7.
+    ReservingWrites(Vec<(FileKey, ClientId)>),
+    /// Since version 7.
+    KeptNames(Vec<(String, KeptName)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -220,6 +225,8 @@ impl State {
         let attributes = self.attributes.clone();
         to.defer(move |to| write_attributes(to, &attributes));
         write_all(to, self.locks.0.clone().into_iter(), |(_, held)| held.bytes(), Section::Locks)?;
+        write_all(to, self.reservations.writes.clone().into_iter(), |_| 0, Section::ReservingWrites)?;
+        write_all(to, self.reservations.kept.clone().into_iter(), |(path, _)| path.len(), Section::KeptNames)?;
         let stable_ids = self.stable_ids.clone();
         to.defer(move |to| write_stable_ids(to, &stable_ids));
         let objects = self.objects.clone();
@@ -340,6 +347,7 @@ struct Contents {
     attributes: Vec<(MountId, String, AttributeEntry)>,
     details: BTreeMap<(MountId, String), Details>,
     locks: LockTable,
+    reservations: Reservations,
     stable_ids: StableIds,
     objects: Objects,
     users: Users,
@@ -386,6 +394,8 @@ impl Contents {
             Section::Objects(items) => items.into_iter().for_each(|record| self.objects.restore(record)),
             Section::Users(items) => items.into_iter().for_each(|record| self.users.restore(record)),
             Section::Locks(items) => self.locks.0.extend(items),
+            Section::ReservingWrites(items) => self.reservations.writes.extend(items),
+            Section::KeptNames(items) => self.reservations.kept.extend(items),
             Section::Rules(items) => self.rules.extend(items),
             Section::Jobs(items) => self.jobs.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
@@ -405,6 +415,7 @@ impl Contents {
         state.time_of_day_offset_ms = self.time_of_day_offset_ms;
         state.lineage = self.lineage;
         state.conditions = self.conditions;
+        state.reservations = self.reservations;
         (state.locks, state.stable_ids, state.objects) = (self.locks, self.stable_ids, self.objects);
         (state.recovery, state.users) = (self.recovery, self.users);
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);

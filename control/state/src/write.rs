@@ -12,13 +12,15 @@ use super::files::{
     WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
 };
 use super::namespace::INODES_MAX;
-use citius_wire::{Failure, FileKey, NamespacePath, Status, WriteType, units};
+use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Status, WriteType, units};
 
 impl State {
+    /// The path may be one that is kept for `holder`.
     pub(super) fn create(
         &mut self,
         create: &Create,
         caller: Option<Caller>,
+        holder: Option<ClientId>,
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
@@ -56,8 +58,10 @@ impl State {
         if create.replaces.is_some() && !create.overwrite {
             return Err(exists_failure(&path));
         }
+        self.reservations.check_not_kept(path.as_str(), &[caller.client, holder.unwrap_or(caller.client)], now_ms)?;
         self.check_room(create.file, expired.is_some())?;
 
+        self.reservations.kept.remove(path.as_str());
         if let Some(slot) = expired {
             self.abort_write(slot, AbortReason::LeaseExpired, effects);
         }
@@ -135,9 +139,13 @@ impl State {
         caller: Option<Caller>,
         lease_until_ms: u64,
     ) -> Result<Reply, Failure> {
+        if self.reservations.renew(key, caller, lease_until_ms) {
+            return Ok(Reply::Done);
+        }
         let slot = self.find_write(key)?;
         self.check_writer(slot, caller)?;
-        if self.files.get(slot).is_leased() {
+        // A reserved name needs its lease again if the publication fails.
+        if self.files.get(slot).is_leased() || self.has_reserved_name(key) {
             self.files.change(slot, |_, write| write.lease_until_ms = lease_until_ms.max(write.lease_until_ms));
         }
         Ok(Reply::Done)
@@ -180,6 +188,7 @@ impl State {
             self.attributes.content_changed(file.mount, self.store_path(file.mount, &path()));
         }
         self.fulfil_terms(file, key, now_ms);
+        self.reservations.writes.remove(&key);
         let inode = file.inode;
         let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
         let since_ms = replaced.map_or(now_ms, |entry| entry.since_ms);
@@ -206,7 +215,12 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         // A write that is already gone needs no abort.
-        let Some(slot) = self.files.find(key) else { return Ok(Reply::Done) };
+        let Some(slot) = self.files.find(key) else {
+            if reason == AbortReason::Writer {
+                self.reservations.release(key, caller);
+            }
+            return Ok(Reply::Done);
+        };
         self.check_writer(slot, caller)?;
         let file = self.files.get(slot);
         let path = || self.namespace.path(file.inode);
@@ -323,6 +337,7 @@ impl State {
 
         self.attributes.content_changed(file.mount, store_path);
         self.fulfil_terms(file, to, now_ms);
+        self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
         let (inode, write_type) = (file.inode, file.write_type);
         if let Some(old) = self.namespace.links(inode).file {
@@ -372,6 +387,7 @@ impl State {
             self.attributes.remove(mount, self.store_path(mount, &self.namespace.path(inode)));
         }
         self.objects.take_terms(key);
+        self.keep_reserved_name(slot, reason);
         self.files.remove(slot);
         effects.push(Effect::Forget { file: key, ring: self.ring_at(epoch) });
         effects.push(Effect::Aborted { file: key, reason });

@@ -26,6 +26,7 @@
 //! | `meta`, `listing` | messages between a client and a master |
 //! | `leases` | metadata leases, under which clients cache |
 //! | `locks` | advisory locks on files |
+//! | `open_files` | names that are reserved, and closes that are announced, for the files of a mount |
 //! | `objects` | properties, conditions, multipart uploads and access keys |
 //! | `report` | the state of the cluster, for people |
 //! | `interfaces` | the traffic of S3 endpoints and POSIX mounts |
@@ -68,6 +69,7 @@ mod locks;
 mod masters;
 mod meta;
 mod objects;
+mod open_files;
 mod path;
 mod protection;
 mod report;
@@ -142,6 +144,7 @@ pub use objects::{
     AccessKey, Expected, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX, Part, Properties,
     UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms,
 };
+pub use open_files::{CLOSE_NOTICE, ReservedCreate};
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
 pub use protection::{ChannelBinding, Protection};
 pub use report::{ClusterInfo, WorkerInfo};

@@ -21,6 +21,7 @@ use crate::lineage::{LineageInfo, LineageOperation};
 use crate::locks::{FileLocks, LockChange, LockedFile};
 use crate::masters::{MastersOperation, MastersOutcome};
 use crate::objects::{ObjectOperation, ObjectOutcome, Properties};
+use crate::open_files::ReservedCreate;
 use crate::report::ClusterInfo;
 use crate::ring::Ring;
 use crate::secret::Secret;
@@ -344,6 +345,21 @@ pub enum Operation {
     },
     /// An operation on users, tokens or ACLs. Returns [`Outcome::Access`] or [`Outcome::Done`].
     Access(Box<AccessOperation>),
+    /// Returns [`Outcome::Created`].
+    CreateReserved(Box<ReservedCreate>),
+    /// As [`Operation::Abort`], but a reserved name stays reserved for the next write. Returns [`Outcome::Done`].
+    RestartWrite {
+        /// The file being written.
+        file: FileKey,
+    },
+    /// Says that a program may have closed a file whose content is not published yet. Other clients cannot open the
+    /// file for [`crate::CLOSE_NOTICE`], and get `Busy`. Returns [`Outcome::Done`].
+    AnnounceClose {
+        /// The path of the file.
+        path: String,
+        /// False withdraws the announcement.
+        is_closing: bool,
+    },
 }
 
 /// A file as its reader has opened it.
@@ -387,6 +403,7 @@ impl Operation {
                 | Self::ReportTraffic(_)
                 | Self::LinkTarget { .. }
                 | Self::AbortWrites(_)
+                | Self::AnnounceClose { .. }
                 | Self::MountList
                 | Self::CacheRules
                 | Self::MountCheck { .. }
@@ -430,6 +447,9 @@ impl fmt::Debug for Operation {
             Self::SetLocks(change) => ("SetLocks", &change.file.path),
             Self::AbortWrites(client) => ("AbortWrites", client),
             Self::Create { path, .. } => ("Create", path),
+            Self::CreateReserved(create) => ("CreateReserved", &create.path),
+            Self::RestartWrite { file } => ("RestartWrite", file),
+            Self::AnnounceClose { path, .. } => ("AnnounceClose", path),
             Self::Renew { file } => ("Renew", file),
             Self::Complete { file, .. } => ("Complete", file),
             Self::Abort { file } => ("Abort", file),

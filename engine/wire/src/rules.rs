@@ -112,6 +112,7 @@ impl Operation {
             Self::ReportEvents { path, .. } => query("report-events", Reader).on(path),
 
             Self::Create { path, .. } => change("create", Writer).on(path),
+            Self::CreateReserved(create) => change("create", Writer).on(&create.path),
             Self::Mkdir { path, .. } => change("mkdir", Writer).on(path),
             Self::Delete { path, .. } => change("delete", Writer).on(path),
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
@@ -123,7 +124,8 @@ impl Operation {
             // The id of a client is its secret, and the state accepts these only from the client that writes.
             Self::Renew { .. } => query("renew", Writer),
             Self::Complete { .. } => query("complete", Writer),
-            Self::Abort { .. } | Self::AbortWrites(_) => query("abort", Reader),
+            Self::Abort { .. } | Self::RestartWrite { .. } | Self::AbortWrites(_) => query("abort", Reader),
+            Self::AnnounceClose { path, .. } => query("announce-close", Writer).on(path).needs(WRITE),
 
             Self::Cluster | Self::Ring { .. } | Self::MountList => query("status", Monitor),
             // Users send their data to these URLs.

@@ -193,6 +193,7 @@ impl Principal {
     pub(crate) fn translate(&self, operation: &mut Operation) {
         let id: &mut ClientId = match operation {
             Operation::AbortWrites(client) => client,
+            Operation::CreateReserved(create) => &mut create.holder,
             Operation::Locks(file) => &mut file.holder,
             Operation::SetLocks(change) => &mut change.file.holder,
             _ => return,

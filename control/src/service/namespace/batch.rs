@@ -11,7 +11,8 @@
 use std::sync::Arc;
 
 use citius_wire::{
-    AccessOperation, Batch, BatchReply, Failure, NamespacePath, ObjectOperation, Operation, Outcome, Serial, Status,
+    AccessOperation, Batch, BatchReply, ClientId, Failure, NamespacePath, ObjectOperation, Operation, Outcome,
+    ReservedCreate, Serial, Status,
 };
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
@@ -54,6 +55,22 @@ struct Item<'a> {
     operation: Operation,
     /// The paths that it must lock, or the failure if a path is invalid.
     lock_requests: Result<Vec<LockRequest>, Failure>,
+    /// The holder for which a create reserves its name. Apart from that, it is an ordinary create.
+    holder: Option<ClientId>,
+}
+
+impl<'a> Item<'a> {
+    fn new(principal: &'a Principal, serial: Serial, operation: Operation) -> Self {
+        let (operation, holder) = match operation {
+            Operation::CreateReserved(create) => {
+                let ReservedCreate { path, write_type, holder } = *create;
+                (Operation::Create { path, overwrite: false, parents: false, write_type, block_bytes: 0 }, Some(holder))
+            }
+            other => (other, None),
+        };
+        let caller = Caller { client: principal.client, serial };
+        Self { principal, caller, lock_requests: lock_requests_of(&operation), operation, holder }
+    }
 }
 
 type Outcomes = Vec<Result<Outcome, Failure>>;
@@ -109,12 +126,7 @@ impl Service {
         let mut items = serials
             .zip(batch.operations)
             .skip(results.len())
-            .map(|(serial, operation)| Item {
-                principal,
-                caller: Caller { client, serial: Serial(serial) },
-                lock_requests: lock_requests_of(&operation),
-                operation,
-            })
+            .map(|(serial, operation)| Item::new(principal, Serial(serial), operation))
             .peekable();
         while let Some(item) = items.next() {
             let class = Class::of(&item.operation, self);
@@ -376,7 +388,10 @@ impl Service {
         }?;
         self.check_no_former_requests(&prepared)?;
         self.check_marker_order(item.caller, &prepared)?;
-        Ok(Some(prepared))
+        Ok(Some(match (prepared, item.holder) {
+            (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
+            (prepared, _) => prepared,
+        }))
     }
 }
 

@@ -134,6 +134,9 @@ impl Service {
     fn try_open(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
         let answer = || {
             let path = NamespacePath::parse(path)?;
+            if !self.writes.closing.closers(&path, now_ms).is_empty() {
+                return Ok(None);
+            }
             let Some(answer) = self.try_query_state(&path)? else { return Ok(None) };
             let Some(resolved) = self.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
             self.grant_read(&resolved, &path, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
@@ -169,6 +172,7 @@ impl Service {
             Operation::ReportAccess(report) => Ok(self.record_access(report)),
             Operation::Open { path, stale } => {
                 let path = NamespacePath::parse(path)?;
+                self.check_not_closing(caller.client, &path)?;
                 let mut resolved = self.resolve_for(Some(caller.client), &path, now_ms).await?;
                 if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == *stale) {
                     resolved.entry = self.stat_uncached(&resolved.mounted, &path).await?.into();
@@ -191,6 +195,9 @@ impl Service {
             Operation::Writers { path } => Ok(Outcome::Writers(self.writers(&NamespacePath::parse(path)?))),
             Operation::LinkTarget { path } => Box::pin(self.link_target(&NamespacePath::parse(path)?)).await,
             Operation::AbortWrites(client) => Box::pin(self.abort_writes_of(*client)).await,
+            Operation::AnnounceClose { path, is_closing } => {
+                Box::pin(self.announce_close(caller.client, &NamespacePath::parse(path)?, *is_closing)).await
+            }
             Operation::ExtendedAttributes { path } => self.extended_attributes(&NamespacePath::parse(path)?),
             Operation::Locate(id) => Ok(Outcome::Located(self.state(|state| Some(state.locate(*id)?.to_string())))),
             Operation::Locks(file) => Ok(Outcome::Locks(Box::new(self.state(|state| state.locks(file, now_ms))))),

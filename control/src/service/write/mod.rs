@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `writers` | reports the files that are being written, and the machines of their writers |
 //! | `writing` | files being written: create, renew, publish |
+//! | `closes` | holds back the opens of a file whose close a mount has announced |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `conditions` | what unpersisted files may replace in their under-store; conflicts with other programs |
 //! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
 //! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
 
 pub(super) mod backlog;
+pub(super) mod closes;
 pub(super) mod conditions;
 pub(super) mod copies;
 pub(super) mod copy_plan;
@@ -22,6 +24,7 @@ pub(super) mod writing;
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) client_addresses: writers::ClientAddresses,
+    pub(crate) closing: closes::ClosingFiles,
     dead_clients: writers::DeadClients,
     pub(crate) completed: writers::CompletedWrites,
     pub(super) persisting: backlog::Persisting,

@@ -78,7 +78,11 @@ impl Service {
     async fn abort_current_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
         let commands: Vec<_> = self.state(|state| {
             let own = state.being_written().filter(|file| state.write_of(*file).is_some_and(|it| it.client == client));
-            let abort = |file| Command { caller: None, change: Change::Abort { file, reason: AbortReason::Writer } };
+            let abort = |file| {
+                // Its successor takes a reserved name again.
+                let reason = if state.has_reserved_name(file) { AbortReason::Restarted } else { AbortReason::Writer };
+                Command { caller: None, change: Change::Abort { file, reason } }
+            };
             own.filter(|file| !file.is_unsettled()).map(|file| abort(file.key)).collect()
         });
         let mut failures = self.propose_all(&commands).await.into_iter().filter_map(Result::err);

@@ -180,6 +180,7 @@ impl Service {
             Operation::Renew { file } => Change::Renew { file, lease_ms: self.config.lease_ms },
             Operation::Complete { file, length } => Change::Complete { file, length },
             Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
+            Operation::RestartWrite { file } => Change::Abort { file, reason: AbortReason::Restarted },
             Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
             Operation::PublishIntent { file, length, record, worker, incarnation } => {
                 let publisher = WorkerIncarnation { worker, incarnation };

@@ -17,6 +17,7 @@ mod objects;
 mod random;
 mod recovery;
 mod reference_model;
+mod reservations;
 mod sessions;
 mod snapshot;
 mod stable_ids;

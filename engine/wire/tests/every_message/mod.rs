@@ -703,6 +703,14 @@ fn posix(s: &mut Samples) {
         Ok(Outcome::Locks(Box::new(FileLocks { own: vec![lock], others: Vec::new() }))),
     ];
     s.answer::<Batch>("batch.posix", Ok(BatchReply { results }), &[]);
+    let write_type = WriteType::CacheThrough;
+    let holder = ClientId([5; 16]);
+    let operations = vec![
+        Operation::CreateReserved(Box::new(citius_wire::ReservedCreate { path: "/a".into(), write_type, holder })),
+        Operation::RestartWrite { file: FileKey([2; 16]) },
+        Operation::AnnounceClose { path: "/a".into(), is_closing: true },
+    ];
+    s.ask("batch.open-files", &Batch { first: Serial(1), operations }, &[]);
     let operations = vec![Operation::Identify("/a".into()), Operation::Locate(StableId(3))];
     s.ask("stable-ids", &Batch { first: Serial(1), operations }, &[]);
     let results = vec![Ok(Outcome::Identified(StableId(3))), Ok(Outcome::Located(Some("/b".into())))];

@@ -223,6 +223,7 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::PublishFailed { .. }
         | Change::Create(_)
         | Change::CreateMany(_)
+        | Change::CreateReserved { .. }
         | Change::Renew { .. }
         | Change::Abort { .. }
         | Change::StageStarted { .. }

@@ -1,0 +1,66 @@
+//! A name that was created with `O_EXCL` was free for other hosts whenever a fault had ended its write.
+
+use super::*;
+
+const HOLDER: ClientId = ClientId([0x40; 16]);
+const SUCCESSOR: ClientId = ClientId([0x50; 16]);
+
+fn reserve(file: FileKey, holder: ClientId) -> Change {
+    Change::CreateReserved { create: Box::new(create(file, "/lock", WriteType::CacheThrough)), holder }
+}
+
+/// Alice has reserved the name, and `fault` has ended her write.
+fn after(fault: Change) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.done(reserve(key(1), HOLDER));
+    fixture.restart();
+    fixture.apply(None, fault).unwrap();
+    fixture.restart();
+    assert!(fixture.state.file(key(1)).is_none());
+    fixture
+}
+
+fn restarted() -> Change {
+    Change::Abort { file: key(1), reason: AbortReason::Restarted }
+}
+
+fn refusal_of_bob(fixture: &mut Fixture, change: Change) -> Option<Status> {
+    fixture.by(BOB, change).err().map(|failure| failure.status)
+}
+
+#[test]
+fn only_the_holder_gets_the_name_after_a_fault() {
+    for fault in [restarted(), Change::PublishFailed { file: key(1) }, register(1, 2)] {
+        let mut fixture = after(fault);
+        let plain = Change::Create(overwrite(key(2), "/lock", WriteType::MustCache, None));
+        for change in [reserve(key(2), BOB), plain, mkdir("/lock", false)] {
+            assert_eq!(refusal_of_bob(&mut fixture, change), Some(Status::FileBusy));
+        }
+        assert_eq!(refusal_of_bob(&mut fixture, rename("/other", "/lock", false)), Some(Status::AlreadyExists));
+        fixture.by(SUCCESSOR, reserve(key(3), HOLDER)).unwrap();
+        assert_eq!(refusal_of_bob(&mut fixture, rename("/other", "/lock", false)), Some(Status::AlreadyExists));
+    }
+}
+
+#[test]
+fn a_kept_name_lasts_as_long_as_it_is_renewed() {
+    let mut fixture = after(restarted());
+    let renew = || Change::Renew { file: key(1), lease_ms: LEASE_MS };
+    fixture.now_ms += u64::from(LEASE_MS) - 1;
+    fixture.done(renew());
+    fixture.now_ms += u64::from(LEASE_MS) - 1;
+    assert_eq!(refusal_of_bob(&mut fixture, renew()), Some(Status::Aborted));
+    assert_eq!(refusal_of_bob(&mut fixture, reserve(key(2), BOB)), Some(Status::FileBusy));
+    fixture.now_ms += 1;
+    assert_eq!(refusal_of_bob(&mut fixture, reserve(key(2), BOB)), None);
+}
+
+#[test]
+fn only_its_writer_gives_a_kept_name_up() {
+    let mut fixture = after(restarted());
+    let abort = || Change::Abort { file: key(1), reason: AbortReason::Writer };
+    fixture.by(BOB, abort()).unwrap();
+    assert_eq!(refusal_of_bob(&mut fixture, reserve(key(2), BOB)), Some(Status::FileBusy));
+    fixture.done(abort());
+    assert_eq!(refusal_of_bob(&mut fixture, reserve(key(2), BOB)), None);
+}
