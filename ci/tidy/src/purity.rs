@@ -7,7 +7,13 @@ use crate::rust_source::RustSource;
 const CHECK: &str = "purity";
 
 /// Rooms that must not use clocks, randomness, I/O or threads. Their tests may.
-const PURE_ROOMS: &[&str] = &["engine/wire/src", "engine/src/index", "control/state/src"];
+const PURE_ROOMS: &[&str] = &[
+    "engine/wire/src",
+    "engine/src/index",
+    "control/state/src",
+    "ffi/client/src/draft/state",
+    "ffi/client/src/draft/attempts",
+];
 
 /// Paths of crates and modules that do I/O or give different results in each run, with everything below them.
 const IMPURE_PATHS: &[&str] = &[

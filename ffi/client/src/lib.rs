@@ -60,7 +60,7 @@ pub use client::AsyncClient;
 pub use cluster::sign_in::Identity;
 pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
-pub use draft::{Base, Draft, FILE_BYTES_MAX, OpenMode, SavedDraft, SpoolSpace, open_if_there};
+pub use draft::{Draft, FILE_BYTES_MAX, FileVersion, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there};
 pub use endpoint::{Endpoint, Location};
 pub use error::Error;
 pub use mapped::file_map::FileMap;

@@ -10,13 +10,20 @@ pub(crate) type Result<T> = core::result::Result<T, Error>;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// A rule of POSIX forbids the call, or it follows from a failure that was reported before.
+    /// A rule of POSIX forbids the call.
     Refused(Errno),
+    /// A refusal that its number does not explain.
+    Explained(Errno, String),
     /// The cluster or the spool has failed or refused.
     Failed(citius_client::Error),
 }
 
 impl Error {
+    /// The error for a file whose content this mount has lost.
+    pub(crate) fn lost(reason: &str) -> Self {
+        Self::Explained(Errno::IO, reason.to_owned())
+    }
+
     /// The error for a lost draft. ENOENT would make no sense for an open file, and leave no line in the log.
     pub(crate) fn of_draft(error: citius_client::Error) -> Self {
         let is_name = matches!(error.status(), Status::NotFound | Status::AlreadyExists | Status::IsADirectory);
@@ -26,7 +33,7 @@ impl Error {
     /// The number for the program.
     pub fn errno(&self) -> Errno {
         let error = match self {
-            Self::Refused(errno) => return *errno,
+            Self::Refused(errno) | Self::Explained(errno, _) => return *errno,
             Self::Failed(error) => error,
         };
         match error.status() {
@@ -41,7 +48,7 @@ impl Error {
     /// Whether the number says it all, so that the log needs no line.
     pub fn is_routine(&self) -> bool {
         let routine = [Errno::NOENT, Errno::EXIST, Errno::NOTDIR, Errno::ISDIR, Errno::NOTEMPTY, Errno::XDEV];
-        matches!(self, Self::Refused(_)) || routine.contains(&self.errno())
+        matches!(self, Self::Refused(errno) if *errno != Errno::IO) || routine.contains(&self.errno())
     }
 }
 
@@ -61,6 +68,7 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(errno) => errno.fmt(f),
+            Self::Explained(_, reason) => reason.fmt(f),
             Self::Failed(error) => error.fmt(f),
         }
     }

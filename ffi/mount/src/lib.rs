@@ -29,6 +29,6 @@ pub use mount::{Callers, MountOptions, Session, check_access, is_mounted, mount,
 pub use protocol::{Server, ServerConfig, can_die_in_recall, can_pass_through, passthrough_of_mounts};
 pub use supervisor::{Supervisor, serve_supervised};
 pub use tree::{
-    Accounts, BackingFiles, BackingId, Call, Config, DirEntry, Entry, Handle, LeasedName, ListingCache, Metadata,
-    MetadataChange, NewNode, NodeId, OpenFlags, Opened, Vfs, Write,
+    Accounts, Attempt, BackingFiles, BackingId, Call, Close, Config, DirEntry, Entry, Handle, LeasedName, ListingCache,
+    Metadata, MetadataChange, NewNode, NodeId, OpenFlags, Opened, StatPurpose, Vfs, Write,
 };

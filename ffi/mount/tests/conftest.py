@@ -79,6 +79,11 @@ class Mount:
         os.kill(server, signal.SIGKILL)
         wait_until(lambda: server not in children(self.supervisor.pid))
 
+    def upgrade(self):
+        server = self.server()
+        self.supervisor.send_signal(signal.SIGHUP)
+        wait_until(lambda: server not in children(self.supervisor.pid))
+
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):

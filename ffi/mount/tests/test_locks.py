@@ -1,5 +1,6 @@
 """flock and fcntl between mounts."""
 
+import concurrent.futures
 import errno
 import fcntl
 import mmap
@@ -7,7 +8,9 @@ import os
 import sqlite3
 import subprocess
 import sys
+import threading
 
+import pytest
 from conftest import on_a_folder, raises, shell, stopped
 
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
@@ -104,3 +107,61 @@ def test_an_appender_follows_a_rotation_after_its_lock_has_brought_a_new_version
         shell("mv log log.1; printf new >log", there.path)
         log.write(b"3")
     assert ((there / "log.1").read_text(), (there / "log").read_text()) == ("123", "new")
+
+
+@on_a_folder
+def test_upgrades_fail_no_unlock_and_lose_no_addition(here, there):
+    """An unlock counted as a wait for a lock, so an upgrade ended it in the middle of its publication."""
+    (here / "count").write_text("0")
+    done = threading.Event()
+
+    def count(mount):
+        additions = 0
+        while not done.is_set():
+            with open(mount / "count", "r+b", buffering=0) as file:
+                fcntl.flock(file, fcntl.LOCK_EX)
+                os.pwrite(file.fileno(), b"%d" % (int(file.read()) + 1), 0)
+                fcntl.flock(file, fcntl.LOCK_UN)
+            additions += 1
+        return additions
+
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        counters = [threads.submit(count, mount) for mount in (here, there)]
+        try:
+            [here.upgrade() for _ in range(30)]
+        finally:
+            done.set()
+        assert sum(counter.result() for counter in counters) == int((there / "count").read_text())
+
+
+@on_a_folder
+@pytest.mark.parametrize("written", [b"first\nsecond\n", b"1\n"])
+def test_a_read_under_a_lock_has_the_new_length_when_a_recall_overtakes_it(fuse, cluster, directory, tmp_path, written):
+    """The mount repeated each recall after half a second, and the kernel then ignored the length that it was waiting for."""
+    shell("mkdir store; cd store; for name in 0 1 2; do mkdir $name; echo first >$name/f; done", tmp_path)
+    cluster.run("mount", "add", f"{directory}/leased", tmp_path / "store", "--sync-interval=1h")
+    here, there = fuse(), fuse()
+    server = here.server()
+    for name in "012":
+        with open(there / f"leased/{name}/f", "r+b", buffering=0) as theirs, open(here / f"leased/{name}/f", "r+b", buffering=0) as ours:
+            fcntl.flock(theirs, TRY)
+            theirs.write(written), theirs.truncate()
+            fcntl.flock(theirs, fcntl.LOCK_UN), fcntl.flock(ours, TRY)
+            with concurrent.futures.ThreadPoolExecutor() as threads:
+                with stopped(server):
+                    read = threads.submit(os.pread, ours.fileno(), 100 if len(written) > 6 else 6, 0)
+                    concurrent.futures.wait([read], 0.7)
+                assert read.result() == written
+
+
+@on_a_folder
+def test_an_unlock_reports_that_the_changes_under_the_lock_are_lost(fuse):
+    here = fuse("--spool-size=4")
+    (here / "f").write_text("0123456789")
+    with raises(errno.ENOSPC), open(here / "f", "r+b", buffering=0) as file:
+        fcntl.flock(file, TRY)
+        os.pwrite(file.fileno(), b"x", 9)
+        with raises(errno.ENOSPC):
+            os.pwrite(file.fileno(), b"too long", 0)
+        with pytest.raises(OSError):
+            fcntl.flock(file, fcntl.LOCK_UN)

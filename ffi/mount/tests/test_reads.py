@@ -8,8 +8,10 @@ import mmap
 import os
 import random
 import shutil
+import signal
 import sqlite3
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -76,8 +78,20 @@ def test_the_worker_frees_a_file_only_after_its_last_mapping(here, cluster, dire
 
 
 @on_a_folder
-@pytest.mark.parametrize("change", ["echo more >>f", "echo new >f", "perl -e 'truncate q(f), 5 or die'"])
-def test_a_writer_is_not_held_up_by_a_reader_that_is_passed_through(here, cached, tmp_path, change):
+@pytest.mark.parametrize("change", ["echo more >>f", "printf x 1<>f", "perl -e 'truncate q(f), 5 or die $!'"])
+def test_a_change_in_place_is_refused_while_a_reader_could_not_see_it(here, cached, tmp_path, change):
+    cached("f")
+    with open(here / "f", "rb") as old:
+        assert is_passed_through(old)
+        assert "Text file busy" in shell(f"! ({change}) 2>&1", here.path) and "--passthrough" in here.log.read_text()
+        assert (here / "f").read_bytes() == DATA
+    shell(change, here.path), shell(change, tmp_path)
+    assert (here / "f").read_bytes() == (tmp_path / "f").read_bytes()
+
+
+@on_a_folder
+@pytest.mark.parametrize("change", ["echo new >f", "perl -e 'truncate q(f), 0 or die'"])
+def test_a_replacement_is_not_held_up_by_a_reader_that_is_passed_through(here, cached, tmp_path, change):
     cached("f")
     with open(here / "f", "rb") as old:
         assert is_passed_through(old)
@@ -95,6 +109,10 @@ def test_readers_of_a_log_and_of_a_database_see_changes(here, there, cached, tmp
         log.seek(0, os.SEEK_END)
         shell("echo two >>log", here.path)
         assert log.read() == b"two\n"
+    with open(there / "log", "rb", buffering=0) as log:
+        log.seek(0, os.SEEK_END)
+        shell("echo three >>log", here.path)
+        assert wait_until(log.read) == b"three\n"
     with contextlib.closing(sqlite3.connect(tmp_path / "source")) as source:
         source.executescript(f"create table t (b); insert into t values (zeroblob({len(DATA)}))")
     cached("db", (tmp_path / "source").read_bytes())
@@ -163,3 +181,36 @@ def test_the_first_open_after_a_foreign_overwrite_gets_the_new_content(here, buc
     for name in "same", "longer", "shorter":
         with open(here / name, "rb") as file:
             assert file.read(os.fstat(file.fileno()).st_size) == DATA[: lengths[name][1]]
+
+
+@on_a_folder
+@pytest.mark.parametrize("passthrough", ["true", "false"])
+def test_a_mapped_model_that_another_host_replaces_never_has_bytes_of_two_versions(fuse, there, cached, passthrough):
+    here = fuse(f"--passthrough={passthrough}")
+    cached("model", b"1" * len(DATA))
+    # A page that is no longer to be had raises SIGBUS.
+    script = """import mmap, sys
+file = open("model", "rb"); memory = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+print(memory[:1].decode(), flush=True); input()
+print(*{chr(memory[offset]) for offset in range(0, len(memory), 4096)})"""
+    with subprocess.Popen([sys.executable, "-c", script], cwd=here.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as reader:
+        assert reader.stdout.readline() == "1\n"
+        (there / "model").write_bytes(b"2" * 2 * len(DATA))
+        assert (here / "model").read_bytes() == b"2" * 2 * len(DATA)
+        assert (reader.communicate("\n")[0], reader.returncode) in [("1\n", 0), ("", -signal.SIGBUS)]
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_delete_does_not_download_an_open_file(fuse, bucket, cluster, directory):
+    key = f"big-{os.getpid()}"
+    bucket.put_object(Key=key, Body=DATA * 8)
+    with servers.delayed(bucket.direct, 0, bytes_per_second=MIB) as slow:
+        cluster.mount(f"{directory}/slow", slow, sync_interval=None)
+        here = fuse()
+        with open(here / "slow" / key, "rb", buffering=0) as file:
+            assert file.read(10) == DATA[:10]
+            os.unlink(here / "slow" / key)
+            assert os.pread(file.fileno(), 10, 0) == DATA[:10]
+            with raises(errno.ESTALE):
+                os.pread(file.fileno(), 10, 7 * len(DATA))
+        cluster.run("mount", "rm", f"{directory}/slow")

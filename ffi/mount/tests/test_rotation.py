@@ -1,13 +1,13 @@
 """An open file stays the same file when another host renames it and gives its name to a new one."""
 
+import concurrent.futures
 import errno
 import fcntl
 import os
-import signal
 import struct
 
 import pytest
-from conftest import children, raises, shell, wait_until
+from conftest import raises, shell
 
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 ROTATE = "mv f f.1; printf NEW >f"
@@ -16,12 +16,6 @@ ROTATE = "mv f f.1; printf NEW >f"
 @pytest.fixture(autouse=True)
 def old_file(there):
     (there / "f").write_text("1")
-
-
-def upgrade(mount):
-    server = mount.server()
-    mount.supervisor.send_signal(signal.SIGHUP)
-    wait_until(lambda: server not in children(mount.supervisor.pid))
 
 
 @pytest.mark.parametrize("removal", ["rm f", "printf g >g; mv g f"])
@@ -61,7 +55,7 @@ def test_a_lock_still_excludes_and_brings_the_newest_content(here, there):
 def test_an_appender_follows_through_upgrades_and_fails_after_a_delete(here, there):
     with open(here / "f", "ab", buffering=0) as log:
         for step in ROTATE, "mv f.1 f.2":
-            upgrade(here)
+            here.upgrade()
             shell(step, there.path)
             log.write(b"2")
             os.fsync(log)
@@ -95,3 +89,23 @@ def test_a_query_finds_the_lock_on_the_old_file(here, there):
         shell(ROTATE, there.path)
         found = fcntl.fcntl(ours, fcntl.F_GETLK, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0))
         assert struct.unpack_from("h", found) == (fcntl.F_WRLCK,)
+
+
+@pytest.mark.parametrize("attribute_timeout", ["0s", "1s"])
+def test_no_open_for_appending_fails_while_the_log_is_rotated(fuse, there, stored, attribute_timeout):
+    """The kernel repeats an open only once, so two renames in a row made it fail."""
+    here = fuse(f"--attribute-timeout={attribute_timeout}")
+
+    def append():
+        for number in range(60):
+            with open(here / "f", "a") as log:
+                log.write(f" {number} ")
+
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        appender, rotations = threads.submit(append), 0
+        while not appender.done():
+            if (there / "f").exists():
+                rotations += 1
+                os.rename(there / "f", there / f"f.{rotations}")
+        appender.result()
+    assert sorted(map(int, shell("cat f.1; tail -qn+1 $(ls | grep -vx f.1)", stored()).split())) == sorted([1, *range(60)])

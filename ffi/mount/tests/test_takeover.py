@@ -123,16 +123,9 @@ def test_two_hosts_append_to_a_log_that_is_rotated_under_kills(fuse, cluster, di
     """The next server renamed the new log over the old one, and appends failed when a rename had ended their write."""
     here, there = [fuse(f"--write-type={write_type}") for _ in range(2)]
 
-    def open_log(mount):
-        try:
-            return open(mount / "log", "a")
-        except OSError as error:
-            # The kernel repeats an open only once, and this log is renamed all the time.
-            assert error.errno in (errno.ESTALE, errno.ENOENT)
-
     def appender(mount, name):
         def append(number):
-            with wait_until(lambda: open_log(mount)) as log:
+            with open(mount / "log", "a") as log:
                 log.write(f"{name}{number}\n")
 
         return append
@@ -214,6 +207,31 @@ def test_a_file_whose_lock_was_taken_meanwhile_is_not_published(here, there):
 
 
 @on_a_folder
+@pytest.mark.parametrize("event", ["kill", "upgrade", "rewind"])
+def test_a_file_that_is_held_with_o_excl_is_never_free_for_another_host(here, there, stored, event):
+    """Its name was free between the end of one write and the start of the next."""
+    done = threading.Event()
+
+    def compete():
+        while not done.is_set():
+            with raises(errno.EEXIST):
+                open(there / "lock", "x")
+
+    with open(here / "lock", "xb", buffering=0) as lock, concurrent.futures.ThreadPoolExecutor() as threads:
+        competitors = [threads.submit(compete) for _ in range(2)]
+        try:
+            for _ in range(5):
+                lock.write(bytes(5 * MIB))
+                {"kill": here.kill_server, "upgrade": here.upgrade, "rewind": lambda: None}[event]()
+                lock.truncate(0), lock.seek(0)
+            lock.write(b"ours")
+        finally:
+            done.set()
+        [competitor.result() for competitor in competitors]
+    assert (stored() / "lock").read_bytes() == b"ours"
+
+
+@on_a_folder
 def test_a_server_that_dies_during_its_takeover_leaves_no_path_busy(fuse, cluster, stored):
     here = fuse("--timeout=20s")
     with open(here / "f", "wb", buffering=0) as file:
@@ -239,6 +257,7 @@ def test_a_draft_that_is_not_saved_fails_for_good_and_its_path_is_free_at_once(f
             os.write(descriptor, b"second half")
         with raises(errno.EIO):
             os.close(descriptor)
+    assert all(f"call={call}" in here.log.read_text() for call in ["Write", "Flush"])
     with raises(errno.EIO):
         os.rename(here / "d", here / "committed")
     assert (os.listdir(here / "d"), (here / "d/old").read_text()) == (["old"], "old")

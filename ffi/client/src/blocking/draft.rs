@@ -45,13 +45,13 @@ impl BlockingDraft {
 
     fn change(&mut self, change: impl AsyncFnOnce(&mut Draft) -> Result<(), Error>) -> Result<(), Error> {
         // The call may be interrupted before it has begun, and the file would lack this change.
-        wait(change(&mut self.0)).inspect_err(|_| self.0.is_interrupted = true)?
+        wait(change(&mut self.0)).inspect_err(|_| self.0.interrupt())?
     }
 }
 
 impl Drop for BlockingDraft {
     /// Waits until the path is free, as a [`Writer`] does.
     fn drop(&mut self) {
-        drop(self.0.writer.take().map(|writer| Writer::from(*writer)));
+        drop(self.0.take_writer().map(Writer::from));
     }
 }

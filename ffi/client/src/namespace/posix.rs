@@ -6,8 +6,8 @@ use crate::cluster::retry::Retry;
 use crate::config::Config;
 use crate::error::Error;
 use citius_wire::{
-    ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange, LockedFile, NamespacePath,
-    Operation, Outcome, Serial, StableId, Status,
+    CLOSE_NOTICE, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX, LockChange, LockedFile,
+    NamespacePath, Operation, Outcome, Serial, StableId, Status,
 };
 
 impl AsyncClient {
@@ -95,6 +95,16 @@ impl AsyncClient {
             return Err(Error::new(Status::NoSpace, format!("a file may have {LOCKS_MAX} locks")).with_path(path));
         }
         self.execute_expecting_done(Operation::SetLocks(Box::new(change)), &path).await
+    }
+
+    /// Has other clients wait with their opens of a file for [`CLOSE_NOTICE`], or lets them go on. Gives up when that
+    /// time has passed twice.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn announce_close(&self, path: &str, is_closing: bool) -> Result<(), Error> {
+        let announce = Operation::AnnounceClose { path: parse_path(path)?.into_string(), is_closing };
+        self.0.execute(announce, self.0.deadline_after(2 * CLOSE_NOTICE)).await.map(drop)
     }
 
     /// Discards the unfinished files of a client that has died. Their paths would be busy until its leases end.

@@ -27,15 +27,20 @@ impl Unfinished {
 
     /// Discards the file now, and waits briefly for the master.
     pub(super) async fn discard(&mut self) {
-        if let Some(done) = self.start_discarding() {
+        self.discard_by(|file| Operation::Abort { file }).await;
+    }
+
+    /// The same with the operation that `abort` returns.
+    pub(super) async fn discard_by(&mut self, abort: fn(FileKey) -> Operation) {
+        if let Some(done) = self.start_discarding(abort) {
             let _ = self.client.deadline_after(ABORT_TIMEOUT).timeout(done).await;
         }
     }
 
-    fn start_discarding(&mut self) -> Option<oneshot::Receiver<()>> {
+    fn start_discarding(&mut self, abort: fn(FileKey) -> Operation) -> Option<oneshot::Receiver<()>> {
         let (client, file, (running, done)) = (Arc::clone(&self.client), self.file.take()?, oneshot::channel());
         let abort = async move {
-            drop(client.execute(Operation::Abort { file }, client.deadline_after(ABORT_TIMEOUT)).await);
+            drop(client.execute(abort(file), client.deadline_after(ABORT_TIMEOUT)).await);
             drop(running);
         };
         self.client.config.runtime.spawn(Box::pin(abort)).ok().map(|()| done)
@@ -44,7 +49,7 @@ impl Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        self.start_discarding();
+        self.start_discarding(|file| Operation::Abort { file });
     }
 }
 

@@ -30,8 +30,8 @@ use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::{Deadline, yield_now};
 use citius_wire::units::{block_count, is_block_bytes};
 use citius_wire::{
-    Created, EXTEND_BYTES_MAX, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX, Persistence, Status,
-    WriteTerms, WriteType,
+    ClientId, Created, EXTEND_BYTES_MAX, FileKey, MountId, NamespacePath, Operation, Outcome, PUT_BYTES_MAX,
+    Persistence, ReservedCreate, Status, WriteTerms, WriteType,
 };
 use core::fmt;
 use parking_lot::Mutex;
@@ -106,7 +106,10 @@ impl AsyncClient {
     pub async fn create(&self, path: &str, options: CreateOptions) -> Result<AsyncWriter, Error> {
         let mut may_give_way = true;
         loop {
-            let writer = self.begin_write(parse_path(path)?, options).await?;
+            let path = parse_path(path)?;
+            let CreateOptions { overwrite, parents, write_type, block_bytes } = options;
+            let create = Operation::Create { path: path.to_string(), overwrite, parents, write_type, block_bytes };
+            let writer = self.begin_write(path, write_type, create).await?;
             if !writer.created.is_upload_overdue || !core::mem::take(&mut may_give_way) {
                 return Ok(writer);
             }
@@ -114,18 +117,28 @@ impl AsyncClient {
         }
     }
 
-    async fn begin_write(&self, path: NamespacePath, options: CreateOptions) -> Result<AsyncWriter, Error> {
+    /// Creates a file that must not exist, and reserves its name for `holder`; see [`ReservedCreate`].
+    pub(crate) async fn create_reserved(
+        &self,
+        path: &str,
+        write_type: WriteType,
+        holder: ClientId,
+    ) -> Result<AsyncWriter, Error> {
+        let path = parse_path(path)?;
+        let create = ReservedCreate { path: path.to_string(), write_type, holder };
+        self.begin_write(path, write_type, Operation::CreateReserved(Box::new(create))).await
+    }
+
+    async fn begin_write(
+        &self,
+        path: NamespacePath,
+        write_type: WriteType,
+        operation: Operation,
+    ) -> Result<AsyncWriter, Error> {
         let client = self.0.clone();
-        let operation = Operation::Create {
-            path: path.to_string(),
-            overwrite: options.overwrite,
-            parents: options.parents,
-            write_type: options.write_type,
-            block_bytes: options.block_bytes,
-        };
         let mut backlog = Retry::new(client.wait_deadline(), &client);
         let outcome = loop {
-            if options.write_type != WriteType::AsyncThrough {
+            if write_type != WriteType::AsyncThrough {
                 break unfinished::create(&client, operation, Status::is_retryable).await;
             }
             // Each attempt has a new serial, because the master accepts only the recent ones of a client.
@@ -369,14 +382,21 @@ impl AsyncWriter {
         written
     }
 
-    /// The error with which the master has aborted this write, as it does when a worker restarts. Costs a log entry.
-    pub async fn abort_reason(&self) -> Option<Error> {
-        abort_reason(&self.client, self.created.file).await
+    /// The error with which the master has aborted this write, as it does when a worker restarts.
+    pub(crate) async fn abort_reason(&self) -> Option<Error> {
+        let outcome = self.client.execute(Operation::PersistedKey { file: self.key() }, self.client.deadline()).await;
+        outcome.err().filter(|error| error.status() == Status::Aborted)
     }
 
     /// Discards the file, and waits briefly until its path is free. Dropping the writer does the same in the background.
     pub async fn abort(mut self) {
         self.discard().await;
+    }
+
+    /// As [`AsyncWriter::abort`], but a reserved name stays reserved for the next writer.
+    pub(crate) async fn abort_for_restart(mut self) {
+        self.copies.clear();
+        self.unfinished.discard_by(|file| Operation::RestartWrite { file }).await;
     }
 
     /// As [`AsyncWriter::close`], but leaves it to the caller to discard the file after a failure.

@@ -30,6 +30,7 @@ pub(crate) const NS_PER_SECOND: u64 = 1_000_000_000;
 const RESENT: u64 = 1 << 63;
 const NOTIFY_INVALIDATE_INODE: i32 = 2;
 const NOTIFY_INVALIDATE_ENTRY: i32 = 3;
+const NOTIFY_STORE: i32 = 4;
 const NOTIFY_RESEND: i32 = 7;
 /// The name is looked up again at its next use. Otherwise it would count as deleted, also for a working directory or a mount on it.
 const EXPIRE_ONLY: u32 = 1;
@@ -53,13 +54,6 @@ opcodes! {
     SetXattr = 21, GetXattr = 22, ListXattr = 23, RemoveXattr = 24, Flush = 25, Init = 26, OpenDir = 27, ReleaseDir = 29,
     GetLock = 31, SetLock = 32, WaitForLock = 33, Create = 35, Interrupt = 36, BatchForget = 42, Fallocate = 43,
     ReadDirPlus = 44, Rename2 = 45, CopyRange = 47, CopyRange64 = 53
-}
-
-impl Opcode {
-    pub(crate) fn may_publish(self) -> bool {
-        use Opcode::{Flush, Fsync, Link, Rename, Rename2, SetAttr, SetLock, SetXattr, WaitForLock};
-        matches!(self, Flush | Fsync | Link | Rename | Rename2 | SetAttr | SetLock | SetXattr | WaitForLock)
-    }
 }
 
 pub(crate) struct Request {
@@ -179,7 +173,8 @@ impl Reply {
             Some(found) => self.entry(found, valid),
             None => self.u64s(&[0; ENTRY_BYTES / 8]),
         };
-        let mut reply = head.u64s(&[entry.node.0, entry.offset]).u32s(&[entry.name.len() as u32, entry.mode >> 12]);
+        let mut reply =
+            head.u64s(&[entry.node.inode_number(), entry.offset]).u32s(&[entry.name.len() as u32, entry.mode >> 12]);
         reply.0.extend_from_slice(entry.name.as_bytes());
         reply.0.resize(end, 0);
         reply
@@ -192,7 +187,7 @@ impl Reply {
     /// `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
     fn stat(self, Entry { node, metadata, has_name, .. }: &Entry) -> Self {
         let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
-        self.u64s(&[node.0, metadata.length, metadata.length.div_ceil(512)])
+        self.u64s(&[node.inode_number(), metadata.length, metadata.length.div_ceil(512)])
             .u64s(&times.map(|time_ns| time_ns / NS_PER_SECOND))
             .u32s(&times.map(|time_ns| (time_ns % NS_PER_SECOND) as u32))
             .u32s(&[metadata.mode, (*has_name).into(), metadata.uid, metadata.gid, 0, BLOCK_BYTES, 0])
@@ -250,10 +245,18 @@ impl Device {
     }
 
     /// Drops the cached attributes of a node. With `pages` also its content, which waits for its reads and writes.
-    pub(crate) fn invalidate(&self, node: NodeId, pages: bool) {
+    /// Returns whether the kernel knows the node. If so, it ignores the attributes in all replies that are on their way.
+    pub(crate) fn invalidate(&self, node: NodeId, pages: bool) -> bool {
         let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
+        self.send(NOTIFY_INVALIDATE_INODE, 0, &range).is_ok()
+    }
+
+    /// Puts a byte into the pages of a node, and makes the node at least that long. Waits for the reads of that page.
+    pub(crate) fn store(&self, node: NodeId, offset: u64, byte: u8) {
+        let mut stored = Reply::default().u64s(&[node.0, offset]).u32s(&[1, 0]);
+        stored.0.push(byte);
         // It fails if the kernel has forgotten the node.
-        drop(self.send(NOTIFY_INVALIDATE_INODE, 0, &range));
+        drop(self.send(NOTIFY_STORE, 0, &stored));
     }
 
     /// Ends the lifetime of a cached name. Waits for the calls in its directory.

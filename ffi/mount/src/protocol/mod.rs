@@ -8,15 +8,19 @@
 //! | `passthrough` | the kernel's table of backing files |
 //! | `recalls` | empties the kernel's caches when their leases end |
 //! | `interrupts` | which signals end a call |
+//! | `retries` | recognizes the opens that the kernel repeats after `ESTALE` |
+//! | `descriptors` | whether a process closes its last descriptor of a file |
 //!
 //! The protocol is our own code because no library can take over a live mount and also pass files through: fuser
 //! insists on `INIT`, and fuse-backend-rs lacks passthrough.
 
+mod descriptors;
 mod interrupts;
 mod messages;
 mod operations;
 mod passthrough;
 mod recalls;
+mod retries;
 mod server;
 
 pub use passthrough::{can_pass_through, passthrough_of_mounts};

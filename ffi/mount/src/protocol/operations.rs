@@ -1,9 +1,13 @@
 //! Each request of the kernel as a call of the `Vfs`.
 
+use super::descriptors::classify_close;
 use super::messages::{Fields, NS_PER_SECOND, Opcode, Reply, Request, TRANSFER_BYTES_MAX, VERSION};
 use super::server::Server;
 use crate::error::Error;
-use crate::tree::{Entry, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, Vfs, Write};
+use crate::tree::{
+    Attempt, Close, Entry, Handle, ListingCache, MetadataChange, NewNode, NodeId, OpenFlags, Opened, StatPurpose, Vfs,
+    Write,
+};
 use citius_client::ReadBytes;
 use citius_rpc::{Backoff, System};
 use citius_wire::Lock;
@@ -13,7 +17,6 @@ use futures::future::{BoxFuture, ready};
 use rustix::fs::{FileType, OFlags, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 use std::sync::Arc;
-use std::time::Instant;
 use tokio::sync::Notify;
 
 type Answer = Result<Reply, Error>;
@@ -37,9 +40,12 @@ const OPEN_KEEP_CACHE: u32 = 2;
 const OPEN_CACHE_DIRECTORY: u32 = 1 << 3;
 const OPEN_NO_FLUSH: u32 = 1 << 5;
 const OPEN_PASSTHROUGH: u32 = 1 << 7;
+const GETATTR_HAS_HANDLE: u32 = 1;
 const SETATTR_HAS_HANDLE: u32 = 1 << 6;
 const WRITE_OF_PAGE_CACHE: u32 = 1;
 const WRITE_HAS_OWNER: u32 = 2;
+/// `O_DSYNC`, which `O_SYNC` includes. rustix gives both the value of `O_SYNC`.
+const SYNCHRONOUS: u32 = 0o10_000;
 const RELEASE_FLOCK: u32 = 2;
 const LOCK_IS_FLOCK: u32 = 1;
 const WRITE_LOCK: u32 = 1;
@@ -48,8 +54,6 @@ const UNLOCKED: u32 = 2;
 const FREE_BLOCKS: u64 = 1 << 38;
 /// The pauses while another owner has a lock.
 const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
-/// An open that follows an `ESTALE` to its thread within this time is the kernel's retry.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Server {
     /// `signalled` tells that the caller has got a signal.
@@ -92,8 +96,8 @@ impl Server {
     ) -> BoxFuture<'a, Answer> {
         let (node, arguments) = (request.node, request.arguments());
         match request.opcode {
-            Opcode::Lookup => self.lookup(vfs, node, arguments).boxed(),
-            Opcode::GetAttr => vfs.metadata(node).map(|entry| Ok(self.attributes(&entry?))).boxed(),
+            Opcode::Lookup => self.lookup(vfs, request).boxed(),
+            Opcode::GetAttr => self.get_attributes(vfs, request).boxed(),
             Opcode::SetAttr => self.set_attributes(vfs, node, arguments).boxed(),
             Opcode::ReadLink => vfs.read_link(node).map(|target| target.map(Reply::from)).boxed(),
             Opcode::Symlink | Opcode::Mkdir | Opcode::Link => self.add_name(vfs, request).boxed(),
@@ -149,8 +153,22 @@ impl Server {
         Reply::default().attributes(entry, self.timeouts)
     }
 
-    async fn lookup(&self, vfs: &Vfs, parent: NodeId, mut arguments: Fields<'_>) -> Answer {
-        Ok(self.entry(&vfs.lookup(parent, arguments.name().map_err(|_| Errno::NOENT)?).await?))
+    async fn lookup(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let found = vfs.lookup(request.node, request.arguments().name().map_err(|_| Errno::NOENT)?).await;
+        self.retries.note_lookup(request, found.as_ref().ok().map(|entry| entry.node));
+        Ok(self.entry(&found?))
+    }
+
+    async fn get_attributes(&self, vfs: &Vfs, request: &Request) -> Answer {
+        let [flags] = request.arguments().u32s()?;
+        let purpose = if flags & GETATTR_HAS_HANDLE == 0 { StatPurpose::Inquiry } else { StatPurpose::Length };
+        let entry = match vfs.metadata(request.node, purpose).await {
+            Err(error) if error.errno() != Errno::STALE => return Err(error),
+            // It was there a moment ago, and the kernel would not try again.
+            Err(_) if self.retries.has_just_found(request) => vfs.known_entry(request.node),
+            entry => entry.inspect_err(|_| self.retries.note_refusal(request)),
+        };
+        Ok(self.attributes(&entry?))
     }
 
     async fn set_attributes(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
@@ -203,10 +221,10 @@ impl Server {
             }
             _ => return Err(Errno::PERM.into()),
         };
-        let (entry, file) =
-            vfs.create(self.new_node(request, mode, arguments.name()?), open_flags(flags), request.call()).await?;
+        let flags = open_flags(flags, request, Attempt::First);
+        let (entry, file) = vfs.create(self.new_node(request, mode, arguments.name()?), flags, request.call()).await?;
         if request.opcode == Opcode::Create {
-            return Ok(opened(self.entry(&entry), file, flags));
+            return Ok(opened(self.entry(&entry), file));
         }
         vfs.release(entry.node, file.handle, None, request.call()).await.map(|()| self.entry(&entry))
     }
@@ -230,20 +248,16 @@ impl Server {
 
     async fn open(self: &Arc<Self>, vfs: &Vfs, request: &Request) -> Answer {
         let flags = OFlags::from_bits_retain(request.arguments().u32s::<1>()?[0]);
-        let is_retry = {
-            let mut refused = self.stale_opens.lock();
-            refused.retain(|_, at| at.elapsed() < RETRY_TIMEOUT);
-            refused.remove(&request.thread).is_some()
-        };
-        let file = vfs.open(request.node, OpenFlags { is_retry, ..open_flags(flags) }, request.call()).await;
-        if !is_retry && file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
-            self.stale_opens.lock().insert(request.thread, Instant::now());
+        let flags = open_flags(flags, request, self.retries.attempt_of(request));
+        let file = vfs.open(request.node, flags, request.call()).await;
+        if file.as_ref().is_err_and(|error| error.errno() == Errno::STALE) {
+            self.retries.note_refusal(request);
         }
         // The kernel drops the pages of a file that it truncates, and holds their writes back until then.
-        if file.is_ok() && !flags.contains(OFlags::TRUNC) {
+        if file.is_ok() && !flags.truncates {
             self.drop_stale_pages(request.node).await;
         }
-        Ok(opened(Reply::default(), file?, flags))
+        Ok(opened(Reply::default(), file?))
     }
 
     async fn read(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
@@ -265,6 +279,10 @@ impl Server {
         let (offset, author) = ((!appends).then_some(offset), (kind & WRITE_HAS_OWNER != 0).then_some(owner));
         vfs.write(request.node, Handle(handle), Write { bytes: arguments.0, offset, author, call }).await?;
         self.meter.count_written(arguments.0.len());
+        // `RWF_DSYNC`, or a mount with `sync`. After a write through its cache, the kernel sends an fsync by itself.
+        if flags & SYNCHRONOUS != 0 && call.is_some() && Handle(handle).is_direct() {
+            vfs.sync(request.node, Handle(handle)).await?;
+        }
         Ok(Reply::default().u32s(&[length, 0]))
     }
 
@@ -273,7 +291,7 @@ impl Server {
         let ([handle, offset, length], [0]) = (arguments.u64s()?, arguments.u32s()?) else {
             return Err(Errno::OPNOTSUPP.into());
         };
-        let length = offset.saturating_add(length).max(vfs.metadata(node).await?.metadata.length);
+        let length = offset.saturating_add(length).max(vfs.metadata(node, StatPurpose::Length).await?.metadata.length);
         let change = MetadataChange { length: Some(length), ..MetadataChange::default() };
         vfs.set_metadata(node, Some(Handle(handle)), None, change).await.map(|_| Reply::default())
     }
@@ -290,7 +308,13 @@ impl Server {
         let (node, mut arguments) = (request.node, request.arguments());
         let handle = Handle(arguments.u64s::<2>()?[0]);
         let result = match request.opcode {
-            Opcode::Flush => vfs.flush(node, handle, arguments.u64s::<1>()?[0]).await,
+            Opcode::Flush => {
+                let close = match vfs.opener_of_unwritten(node).filter(|_| handle.can_write()) {
+                    Some(opener) => classify_close(node, opener, request.thread).await,
+                    None => Close::InPassing,
+                };
+                vfs.flush(node, handle, arguments.u64s::<1>()?[0], close).await
+            }
             _ => vfs.sync(node, handle).await,
         };
         if handle.can_write() {
@@ -345,10 +369,10 @@ impl Server {
                 if Handle(handle).can_write() {
                     self.drop_pages(node).await;
                 }
-                vfs.unlock(node, lock).await?
+                vfs.unlock(node, Handle(handle), lock).await?
             }
             Opcode::SetLock => vfs.try_lock(node, Handle(handle), lock).await?,
-            _ => self.wait_for_lock(vfs, node, Handle(handle), lock, signalled).await?,
+            _ => self.wait_for_lock(vfs, request, Handle(handle), lock, signalled).await?,
         }
         self.drop_stale_pages(node).await;
         Ok(Reply::default())
@@ -358,11 +382,12 @@ impl Server {
     async fn wait_for_lock(
         &self,
         vfs: &Vfs,
-        node: NodeId,
+        request: &Request,
         handle: Handle,
         lock: Lock,
         signalled: &Notify,
     ) -> Result<(), Error> {
+        let node = request.node;
         let mut backoff = LOCK_BACKOFF;
         loop {
             match vfs.try_lock(node, handle, lock).await {
@@ -371,17 +396,18 @@ impl Server {
             }
             if lock.is_flock {
                 // As on a local disk. Two readers that both want to write would wait for each other.
-                vfs.unlock(node, lock).await?;
+                vfs.unlock(node, handle, lock).await?;
             }
             // Asking costs no log entry.
-            loop {
-                if tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_ok() {
-                    return Err(Errno::INTR.into());
+            let until_free = async {
+                while tokio::time::timeout(backoff.next_pause(&System), signalled.notified()).await.is_err() {
+                    if vfs.conflicting_lock(node, lock).await?.is_none() {
+                        return Ok(());
+                    }
                 }
-                if vfs.conflicting_lock(node, lock).await?.is_none() {
-                    break;
-                }
-            }
+                Err(Error::from(Errno::INTR))
+            };
+            self.while_waiting(request, until_free).await?;
         }
     }
 
@@ -406,8 +432,17 @@ impl Server {
         Ok(entries.iter().fold(Reply::default(), |reply, entry| reply.listed(entry, self.timeouts)))
     }
 
+    /// The kernel would learn a greater length by itself, but ignores the reply if any notification overtakes it, and
+    /// ends the read at the old length. Under a lock that would lose data, so it is given the last byte, and so the length.
     async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
-        self.vfs.if_pages_are_stale(node, self.drop_pages(node)).await;
+        let refresh = async {
+            if let Some((offset, byte)) = Box::pin(self.vfs.last_locked_byte(node)).await {
+                let server = Arc::clone(self);
+                drop(tokio::task::spawn_blocking(move || server.device.store(node, offset, byte)).await);
+            }
+            self.drop_pages(node).await;
+        };
+        self.vfs.if_pages_are_stale(node, refresh).await;
     }
 
     /// The kernel first writes those that were changed through a mapping.
@@ -422,22 +457,25 @@ impl Server {
     }
 }
 
-fn open_flags(flags: OFlags) -> OpenFlags {
-    let (truncates, is_exclusive) = (flags.contains(OFlags::TRUNC), flags.contains(OFlags::EXCL));
+/// Bytes that a handle cannot read back need no copy in the page cache. But only with that copy does the kernel end each
+/// synchronous write with one fsync, however many requests it has taken.
+fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     OpenFlags {
         can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),
         appends: flags.contains(OFlags::APPEND),
-        truncates,
-        is_exclusive,
-        is_retry: false,
+        truncates: flags.contains(OFlags::TRUNC),
+        is_exclusive: flags.contains(OFlags::EXCL),
+        is_direct: flags.contains(OFlags::WRONLY) && flags.bits() & SYNCHRONOUS == 0,
+        attempt,
+        thread: request.thread,
     }
 }
 
-/// `fuse_open_out`. Bytes that a handle cannot read back need no copy in the page cache.
-fn opened(reply: Reply, file: Opened, flags: OFlags) -> Reply {
+/// `fuse_open_out`.
+fn opened(reply: Reply, file: Opened) -> Reply {
     let (mode, backing) = match file.backing {
         Some(backing) => (OPEN_PASSTHROUGH, backing.0),
-        None if flags.contains(OFlags::WRONLY) => (OPEN_KEEP_CACHE | OPEN_DIRECT_IO, 0),
+        None if file.handle.is_direct() => (OPEN_KEEP_CACHE | OPEN_DIRECT_IO, 0),
         None => (OPEN_KEEP_CACHE, 0),
     };
     reply.u64s(&[file.handle.0]).u32s(&[mode | if file.needs_flush { 0 } else { OPEN_NO_FLUSH }, backing])

@@ -4,8 +4,9 @@
 //! each directory has a task of its own.
 
 use super::server::Server;
-use crate::tree::LeasedName;
+use crate::tree::{LeasedName, NodeId};
 use core::time::Duration;
+use std::collections::HashSet;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
@@ -55,21 +56,36 @@ impl Server {
         }
         let server = Arc::clone(self);
         spawn_blocking(move || {
-            names.iter().for_each(|name| server.device.invalidate(name.node, false));
+            let unknown: HashSet<_> =
+                names.iter().map(|name| name.node).filter(|node| !server.device.invalidate(*node, false)).collect();
+            let unknown = Arc::new(unknown);
             for directory in names.chunk_by(|one, other| one.parent == other.parent) {
-                tokio::spawn(Arc::clone(&server).expire_names(directory.to_vec()));
+                tokio::spawn(Arc::clone(&server).expire_twice(directory.to_vec(), Arc::clone(&unknown)));
             }
         });
     }
 
-    async fn expire_names(self: Arc<Self>, names: Vec<LeasedName>) {
-        let recent = names.iter().filter(|name| name.age < REPEAT_INTERVAL);
-        let recent = recent.map(|name| LeasedName { age: Duration::MAX, ..name.clone() }).collect();
-        let (turn, server) = (self.recall_turns.acquire().await, Arc::clone(&self));
-        let expire = move |it: &LeasedName| server.unless_closed(|| server.device.expire_name(it.parent, &it.name));
+    /// Only the nodes that the kernel did not know need their attributes dropped again. For any other, that would make
+    /// it ignore a reply that a read is waiting for.
+    async fn expire_twice(self: Arc<Self>, mut names: Vec<LeasedName>, unknown: Arc<HashSet<NodeId>>) {
+        self.expire_names(names.clone(), None).await;
+        names.retain(|name| name.age < REPEAT_INTERVAL);
+        if !names.is_empty() {
+            tokio::time::sleep(REPEAT_INTERVAL).await;
+            self.expire_names(names, Some(unknown)).await;
+        }
+    }
+
+    /// Expires the names of one directory, and drops the attributes of those whose nodes are among `stale_nodes`.
+    async fn expire_names(self: &Arc<Self>, names: Vec<LeasedName>, stale_nodes: Option<Arc<HashSet<NodeId>>>) {
+        let _turn = self.recall_turns.acquire().await;
+        let server = Arc::clone(self);
+        let expire = move |name: &LeasedName| {
+            if stale_nodes.as_ref().is_some_and(|nodes| nodes.contains(&name.node)) {
+                server.device.invalidate(name.node, false);
+            }
+            server.unless_closed(|| server.device.expire_name(name.parent, &name.name));
+        };
         drop(spawn_blocking(move || names.iter().for_each(expire)).await);
-        drop(turn);
-        tokio::time::sleep(REPEAT_INTERVAL).await;
-        self.drop_names(recent);
     }
 }

@@ -3,10 +3,11 @@
 //! One thread reads the requests and begins each, so they queue for the locks of the `Vfs` in the kernel's order: a release, for
 //! which no program waits, precedes the calls that follow it. A request that has to wait, or copies much, becomes a task.
 
-use super::interrupts::until_stop_is_wanted;
+use super::interrupts::OnSignal;
 use super::messages::{Device, Opcode, REQUEST_BYTES_MAX, Request, Timeouts};
 use super::passthrough::KernelBackingFiles;
 use super::recalls::DIRECTORIES_MAX;
+use super::retries::Retries;
 use crate::accounts::{CommonAccount, HostAccounts};
 use crate::mount::{Callers, Session};
 use crate::tree::{Accounts, NodeId, Vfs};
@@ -23,7 +24,6 @@ use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Longer reads and writes are copied by other threads.
@@ -62,8 +62,7 @@ pub struct Server {
     pub(crate) timeouts: Timeouts,
     pub(crate) wants_passthrough: bool,
     pub(crate) wants_leases: bool,
-    /// The threads whose last open has got `ESTALE`, and when.
-    pub(crate) stale_opens: Mutex<HashMap<u32, Instant>>,
+    pub(crate) retries: Retries,
     pub(crate) recall_turns: Semaphore,
     pub(crate) meter: TrafficMeter,
     calls: Mutex<Calls>,
@@ -72,7 +71,7 @@ pub struct Server {
 #[derive(Default)]
 struct Calls {
     /// By their `unique`. The kernel bounds them: each has a thread, or is one of few in the background.
-    running: HashMap<u64, (Opcode, Arc<Notify>)>,
+    running: HashMap<u64, RunningCall>,
     /// Notifications that may wait for a request. The process could not end while that is unanswered.
     notifications: usize,
     /// Further requests are left to the next server.
@@ -81,11 +80,27 @@ struct Calls {
     is_draining: bool,
 }
 
+struct RunningCall {
+    opcode: Opcode,
+    signalled: Arc<Notify>,
+    /// Whether it only waits for another owner's lock. The same request may publish a draft at other times.
+    is_waiting: bool,
+}
+
+impl RunningCall {
+    /// Whether the end of this process would leave nothing half done.
+    fn can_be_dropped(&self) -> bool {
+        use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus};
+        self.is_waiting || matches!(self.opcode, GetAttr | Lookup | OpenDir | Read | ReadDirPlus)
+    }
+}
+
 impl Calls {
     fn admits(&self, opcode: Opcode) -> bool {
-        use Opcode::{Read, WaitForLock, Write};
+        use Opcode::{Read, Write};
         // A call that drops the pages of a file waits for their reads and writes.
-        let may_drop_pages = || self.running.values().any(|it| !matches!(it.0, Read | Write | WaitForLock));
+        let may_drop_pages =
+            || self.running.values().any(|call| !call.is_waiting && !matches!(call.opcode, Read | Write));
         !self.is_closed
             && (!self.is_draining || self.notifications > 0 || matches!(opcode, Read | Write) && may_drop_pages())
     }
@@ -132,7 +147,6 @@ impl Server {
             },
             nodes.into(),
         )?;
-        let (device, stale_opens, calls) = (Device::new(device)?, Mutex::default(), Mutex::default());
         let (recall_turns, meter) = (Semaphore::new(DIRECTORIES_MAX), TrafficMeter::new(Interface::Fuse, None));
         // The kernel has one cache for all users.
         let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
@@ -141,14 +155,14 @@ impl Server {
             client,
             callers,
             vfs,
-            device,
+            device: Device::new(device)?,
             timeouts,
             wants_passthrough,
             wants_leases,
-            stale_opens,
+            retries: Retries::default(),
             recall_turns,
             meter,
-            calls,
+            calls: Mutex::default(),
         });
         if server.vfs.is_taken_over() {
             if let Err(error) = server.vfs.abort_previous_writers().await {
@@ -271,8 +285,8 @@ impl Server {
                 }
             }
             Opcode::Interrupt => {
-                if let Some((_, signalled)) = self.calls.lock().running.get(&arguments.u64s::<1>()?[0]) {
-                    signalled.notify_one();
+                if let Some(call) = self.calls.lock().running.get(&arguments.u64s::<1>()?[0]) {
+                    call.signalled.notify_one();
                 }
             }
             Opcode::Read | Opcode::Write if arguments.u32s::<5>()?[4] > INLINE_BYTES_MAX => self.begin(request, false),
@@ -288,7 +302,8 @@ impl Server {
         if !calls.admits(request.opcode) {
             return;
         }
-        calls.running.insert(request.unique, (request.opcode, Arc::clone(&signalled)));
+        let call = RunningCall { opcode: request.opcode, signalled: Arc::clone(&signalled), is_waiting: false };
+        calls.running.insert(request.unique, call);
         drop(calls);
         let mut call = Box::pin(Arc::clone(self).answer(request, signalled));
         if !is_inline || call.as_mut().now_or_never().is_none() {
@@ -298,10 +313,11 @@ impl Server {
 
     async fn answer(self: Arc<Self>, request: Request, signalled: Arc<Notify>) {
         let passed_on = Notify::new();
+        let on_signal = OnSignal::of(&request);
         let stopped = async {
             signalled.notified().await;
             passed_on.notify_one();
-            until_stop_is_wanted(request.thread).await;
+            on_signal.until_stop_is_wanted(request.thread).await;
         };
         let executed = core::pin::pin!(self.execute(&request, &passed_on));
         let mut call = AssertUnwindSafe(executed).catch_unwind().map(|result| {
@@ -309,24 +325,36 @@ impl Server {
             let failure = result.as_ref().err().filter(|error| !error.is_routine());
             self.meter.count_request(failure.is_some());
             if let Some(error) = failure {
-                tracing::warn!(call = ?request.opcode, thread = request.thread, "{error}");
+                let inode = request.node.inode_number();
+                tracing::warn!(call = ?request.opcode, inode, thread = request.thread, "{error}");
             }
             result.map_err(|error| error.errno())
         });
         let (result, is_interrupted) = tokio::select! {
             biased;
             result = &mut call => (result, false),
-            // Programs take a close that has failed with EINTR for a success.
-            () = stopped => (Err(if request.opcode == Opcode::Flush { Errno::IO } else { Errno::INTR }), true),
+            () = stopped => (Err(Errno::INTR), true),
         };
         if let Err(error) = self.device.reply(request.unique, result) {
             tracing::debug!(call = ?request.opcode, %error, "the kernel has refused a reply");
         }
-        // The draft may have the bytes of other processes, which a cancelled publication would lose.
-        if is_interrupted && request.opcode.may_publish() {
+        if is_interrupted && on_signal == OnSignal::Finish {
             drop(call.await);
         }
         self.calls.lock().running.remove(&request.unique);
+    }
+
+    /// Runs a part of a call during which it may be left to the next server. If it is, this never returns.
+    pub(crate) async fn while_waiting<T>(&self, request: &Request, wait: impl Future<Output = T>) -> T {
+        let set_waiting = |is_waiting| {
+            let mut calls = self.calls.lock();
+            let is_waiting = is_waiting || calls.is_closed;
+            calls.running.entry(request.unique).and_modify(|call| call.is_waiting = is_waiting);
+            is_waiting
+        };
+        set_waiting(true);
+        let result = wait.await;
+        if set_waiting(false) { core::future::pending().await } else { result }
     }
 
     /// Sends a notification that may wait for requests, unless these are left to the next server.
@@ -341,13 +369,9 @@ impl Server {
 
     /// Takes no more requests from the first moment at which `can_end` holds, and the running ones can be repeated.
     pub(crate) async fn close_when(&self, can_end: impl Fn() -> bool) {
-        use Opcode::{GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock};
         let try_to_close = || {
             let mut calls = self.calls.lock();
-            let is_idle = calls
-                .running
-                .values()
-                .all(|it| [GetAttr, Lookup, OpenDir, Read, ReadDirPlus, WaitForLock].contains(&it.0));
+            let is_idle = calls.running.values().all(RunningCall::can_be_dropped);
             calls.is_closed |= is_idle && calls.notifications == 0 && can_end();
             calls.is_closed
         };

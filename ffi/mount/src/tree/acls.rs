@@ -171,7 +171,7 @@ impl Vfs {
     async fn permissions(&self, id: NodeId) -> Result<Option<Arc<Permissions>>> {
         let (known, changed_ns) =
             self.nodes.lock().get(id).map(|node| (node.permissions.clone(), node.record.metadata.changed_ns))?;
-        let is_recent = |(_, asked): &(_, Instant)| asked.elapsed() < self.config.attribute_timeout;
+        let is_recent = |(_, asked): &(_, Instant)| self.age(*asked) < self.config.attribute_timeout;
         let Some(path) = self.path((id, None)).filter(|_| !known.as_ref().is_some_and(is_recent)) else {
             return Ok(known.map(|(permissions, _)| permissions));
         };
@@ -182,7 +182,7 @@ impl Vfs {
         // On other mounts the kernel keeps ACLs, for as long as attributes.
         self.nodes.lock().update(id, |node| {
             if self.config.acts_for_callers && node.record.metadata.changed_ns == changed_ns {
-                node.permissions = Some((Arc::clone(&permissions), Instant::now()));
+                node.permissions = Some((Arc::clone(&permissions), self.now()));
             }
             Some(permissions)
         })

@@ -4,7 +4,8 @@ use super::acls::AclKind;
 use super::metadata::now_ns;
 use super::nodes::{Node, Nodes, Stamp};
 use super::path_locks::Access;
-use super::{Entry, Handle, Metadata, MetadataChange, NodeId, Vfs};
+use super::versions::Occasion;
+use super::{Entry, Handle, Metadata, MetadataChange, NodeId, StatPurpose, Vfs};
 use crate::error::Result;
 use citius_client::{Attributes, EntryKind, FILE_BYTES_MAX, FileInfo, Persistence, Status};
 use citius_wire::{SYMLINK_MODE, is_at_or_below};
@@ -28,7 +29,7 @@ impl Vfs {
         let (known, asked_at) = {
             let mut nodes = self.nodes.lock();
             match nodes.child(parent, name).map(|node| &node.record) {
-                Some(&super::saved::Record { id, is_private: true, draft_uid, .. }) if draft_uid == self.caller.uid => {
+                Some(&super::saved::Record { id, is_private: true, file_uid, .. }) if file_uid == self.caller.uid => {
                     return count_lookup(&mut nodes, id);
                 }
                 known => (known.map(|record| record.id), nodes.stamp),
@@ -37,12 +38,12 @@ impl Vfs {
         self.wait_for_closed_files(known).await;
         let info = self.stat_if_there(path).await?;
         let is_read_in_another_version = |node: &&Node| {
-            let is_other = node.record.version.zip(info.as_ref()).is_some_and(|((key, _), info)| key != info.version);
-            node.record.handles > 0 && node.record.writers == 0 && !node.record.follows_versions() && is_other
+            let is_other = node.record.version.zip(info.as_ref()).is_some_and(|(open, info)| open.key != info.version);
+            node.record.handles > 0 && !node.record.has_editors && !node.record.is_private && is_other
         };
         let outdated = self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|it| it.record.id);
         if let Some(node) = outdated {
-            match self.edit(node).await?.revalidate().await {
+            match self.edit(node).await?.revalidate(Occasion::Stat).await {
                 // Its readers have no right to the new version.
                 Err(error) if error.errno() == Errno::ACCESS => self.nodes.lock().relocate(node, None),
                 revalidated => revalidated.map(drop)?,
@@ -66,6 +67,7 @@ impl Vfs {
                     nodes.update(id, |node| self.observe(node, info, metadata, asked_at))?;
                     return count_lookup(&mut nodes, id);
                 }
+                None if info.is_none() => nodes.note_missing(id),
                 None => nodes.relocate(id, None),
             }
         }
@@ -77,25 +79,30 @@ impl Vfs {
 
     /// The user that an open file acts for. Its descriptors may have passed to any other, and `fstat` names no handle.
     pub fn user_of_open(&self, id: NodeId) -> Option<u32> {
-        self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.draft_uid)
+        self.nodes.lock().get(id).ok().filter(|node| node.record.handles > 0).map(|node| node.record.file_uid)
     }
 
-    /// The metadata of a node. An open file has those of its own version, and asks the cluster only after a publication.
-    pub async fn metadata(&self, id: NodeId) -> Result<Entry> {
+    /// The metadata of a node. An open file has those of its own version, which follows the appends of other hosts.
+    pub async fn metadata(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
         let ([path], _guard) = self.lock_paths([(id, None)], Access::Use).await;
         if self.nodes.lock().get(id)?.is_closing {
             drop(self.edit(id).await?);
         }
-        let (path, asked_at) = {
+        let (record, is_observed, asked_at) = {
             let nodes = self.nodes.lock();
             let node = nodes.get(id)?;
             if let Some(entry) = self.leased_entry(node) {
                 return Ok(entry);
             }
-            let is_known = node.record.is_private || node.record.handles > 0 && node.source_of_times.is_some();
-            let Some(path) = path.filter(|_| !is_known && !self.is_viewer(node)) else { return Ok(node.entry()) };
-            (path, nodes.stamp)
+            if node.record.is_private || self.is_viewer(node) {
+                return Ok(node.entry());
+            }
+            (node.record.without_places(), node.source_of_times.is_some(), nodes.stamp)
         };
+        if record.handles > 0 && (is_observed || path.is_none()) {
+            return if record.has_editors { self.known_entry(id) } else { self.watch(id, purpose).await };
+        }
+        let Some(path) = path.or_else(|| self.last_path(id)) else { return self.known_entry(id) };
         self.wait_for_closed_files(Some(id)).await;
         let found = match self.stat_if_there(&path).await {
             Err(error) if error.errno() == Errno::ACCESS && self.user_of_open(id).is_some() => None,
@@ -147,7 +154,12 @@ impl Vfs {
         if must_publish || is_foreign && !attributes.is_empty() {
             Box::pin(file.publish()).await?;
         }
-        match (file.draft_if_open().filter(|_| !is_foreign), path) {
+        let path = match &*file.open {
+            Some(open) if !is_foreign => open.tracked().path().map(str::to_owned),
+            Some(_) => path,
+            None => self.last_path(id),
+        };
+        match (file.draft_if_any().filter(|_| !is_foreign), path) {
             (Some(draft), _) => draft.set_attributes(attributes).await?,
             (None, Some(path)) if !attributes.is_empty() => self.client().set_attributes(&path, attributes).await?,
             (None, _) => {}
@@ -225,7 +237,7 @@ impl Vfs {
         }
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
         let mut file = self.edit(id).await?;
-        if file.draft_if_open().is_some_and(|draft| draft.base().is_none()) {
+        if file.is_new() {
             file.publish().await?;
         }
         match (name.strip_prefix(OWN_PREFIX), value) {

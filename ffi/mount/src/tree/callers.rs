@@ -6,7 +6,7 @@
 //! - Pages and backing files are reached only by an open, which the master must allow also if another user has the file open.
 //! - A handle acts for the user who has opened it. A draft is published for the user who has made its first change.
 
-use super::files::Editor;
+use super::editor::Editor;
 use super::nodes::{Node, Stamp};
 use super::saved::UserClient;
 use super::{Metadata, NodeId, OpenFlags, Vfs};
@@ -80,17 +80,17 @@ impl Vfs {
         }
         let mut callers = self.callers.lock();
         if let Some((caller, used)) = callers.connected.iter_mut().find(|(caller, _)| caller.uid == uid) {
-            *used = Instant::now();
+            *used = self.now();
             return Ok(Some(Arc::clone(caller)));
         }
-        callers.refused.retain(|_, at| at.elapsed() < ANSWER_AGE_MAX);
+        callers.refused.retain(|_, at| self.age(*at) < ANSWER_AGE_MAX);
         if callers.refused.contains_key(&uid) { Err(Errno::ACCESS.into()) } else { Ok(None) }
     }
 
     pub(super) async fn connect(&self, uid: u32) -> Result<AsyncClient> {
-        let (name, own, began) = (self.config.users.name(uid), &self.root.client, Instant::now());
+        let (name, own, began) = (self.config.users.name(uid), &self.root.client, self.now());
         let refuse = |reason: &str| {
-            self.callers.lock().refused.insert(uid, Instant::now());
+            self.callers.lock().refused.insert(uid, self.now());
             let text = format!("the mount cannot act for {name} (uid {uid}): {reason}");
             Err(citius_client::Error::new(Status::PermissionDenied, text).into())
         };
@@ -106,7 +106,7 @@ impl Vfs {
         loop {
             match AsyncClient::connect(own.endpoint(), config.clone()).await {
                 Err(error) if error.status() == Status::Unauthenticated => return refuse(&error.to_string()),
-                Err(error) if is_absence(&error) && began.elapsed() < config.timeout => {
+                Err(error) if is_absence(&error) && self.age(began) < config.timeout => {
                     config.runtime.sleep(CONNECT_INTERVAL).await;
                 }
                 client => return Ok(client?),
@@ -121,13 +121,13 @@ impl Vfs {
         }
         let mut index = connected.len();
         if index < USERS_MAX {
-            connected.push((Arc::clone(&new), Instant::now()));
+            connected.push((Arc::clone(&new), self.now()));
         } else {
-            let busy: HashSet<_> = nodes.open().flat_map(|it| [it.record.draft_uid, it.record.locks_uid]).collect();
+            let busy: HashSet<_> = nodes.open().flat_map(|it| [it.record.file_uid, it.record.locks_uid]).collect();
             let is_idle = |caller: &Arc<Caller>| Arc::strong_count(caller) == 1 && !busy.contains(&caller.uid);
             let idle = (0..USERS_MAX).filter(|at| is_idle(&connected[*at].0));
             index = idle.min_by_key(|at| connected[*at].1).ok_or(Errno::USERS)?;
-            connected[index] = (Arc::clone(&new), Instant::now());
+            connected[index] = (Arc::clone(&new), self.now());
         }
         nodes.saved.save_user(index, UserClient { uid: new.uid, client: new.client.id() });
         Ok(new)
@@ -135,12 +135,12 @@ impl Vfs {
 
     /// The caller as a user of the cluster, unless that is a superuser. A master that knows no users restricts nobody.
     pub(super) async fn restricted_user(&self) -> Result<Option<Arc<User>>> {
-        let known = self.caller.user.lock().clone().filter(|(_, asked)| asked.elapsed() < ANSWER_AGE_MAX);
+        let known = self.caller.user.lock().clone().filter(|(_, asked)| self.age(*asked) < ANSWER_AGE_MAX);
         let (user, _) = match known {
             Some(known) => known,
             None => match Box::pin(self.client().whoami()).await {
                 Err(error) if error.status() == Status::Unsupported => return Ok(None),
-                user => self.caller.user.lock().insert((Arc::new(user?), Instant::now())).clone(),
+                user => self.caller.user.lock().insert((Arc::new(user?), self.now())).clone(),
             },
         };
         Ok(Some(user).filter(|user| !user.is_superuser()))
@@ -167,7 +167,7 @@ impl Vfs {
         };
         let closed: Vec<_> = self.nodes.lock().open().filter(is_closed).map(|it| Arc::clone(&it.content)).collect();
         for content in closed {
-            drop(content.draft.read().await);
+            drop(content.file.read().await);
         }
     }
 
@@ -177,7 +177,7 @@ impl Vfs {
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);
         if self.config.acts_for_callers && !is_overtaken {
-            let (uid, now, changed_ns) = (self.caller.uid, Instant::now(), node.record.metadata.changed_ns);
+            let (uid, now, changed_ns) = (self.caller.uid, self.now(), node.record.metadata.changed_ns);
             node.viewers.retain(|viewer| viewer.uid != uid && now < viewer.until);
             node.viewers.push(Viewer { uid, asked_at, changed_ns, until: now + self.config.attribute_timeout });
         }
@@ -189,7 +189,7 @@ impl Vfs {
             FileType::Directory => node.record.metadata.changed_ns == viewer.changed_ns,
             _ => node.changed_at <= viewer.asked_at,
         };
-        node.viewers.iter().any(|it| it.uid == self.caller.uid && is_unchanged(it) && Instant::now() < it.until)
+        node.viewers.iter().any(|it| it.uid == self.caller.uid && is_unchanged(it) && self.now() < it.until)
     }
 }
 
@@ -199,22 +199,26 @@ fn is_absence(error: &citius_client::Error) -> bool {
 
 impl Editor<'_> {
     /// Whether the file is open, and acts for another user than the caller.
-    pub(super) fn is_of_another_user(&mut self) -> Result<bool> {
-        Ok(self.draft_if_open().is_some() && self.record()?.draft_uid != self.vfs.caller.uid)
+    pub(super) fn is_of_another_user(&self) -> Result<bool> {
+        Ok(self.open.is_some() && self.record()?.file_uid != self.vfs.caller.uid)
     }
 
-    /// Lets the draft act for the caller, unless it has changes.
+    /// Lets the open file act for the caller, unless it has changes.
     pub(super) fn adopt(&mut self) -> Result<()> {
         let vfs = self.vfs;
-        if vfs.config.acts_for_callers && self.draft_if_open().is_some_and(|draft| draft.switch_client(vfs.client())) {
-            vfs.nodes.lock().update(self.id, |node| node.record.draft_uid = vfs.caller.uid)?;
+        if let Some(open) = self.open.as_mut().filter(|open| vfs.config.acts_for_callers && !open.is_private()) {
+            open.tracked_mut().switch_client(vfs.client());
+            vfs.nodes.lock().update(self.id, |node| node.record.file_uid = vfs.caller.uid)?;
         }
         Ok(())
     }
 
     /// Tells the master the permissions of another user's new file, so that it can decide about the caller.
     pub(super) async fn announce_permissions(&mut self) -> Result<()> {
-        if self.is_of_another_user()? && !Box::pin(self.draft()?.announce_attributes()).await? {
+        if self.is_of_another_user()?
+            && let Some(draft) = self.draft_if_any()
+            && !Box::pin(draft.announce_attributes()).await?
+        {
             Box::pin(self.publish()).await?;
         }
         Ok(())
@@ -228,26 +232,33 @@ impl Editor<'_> {
         }
         let Some(path) = vfs.path((self.id, None)) else {
             // The master knows no permissions of a file without a name.
-            let is_refused = flags.is_retry && is_foreign && vfs.caller.uid != ROOT_UID;
-            return if is_refused { Err(Errno::ACCESS.into()) } else { Ok(()) };
+            let is_refused = flags.is_retry() && is_foreign && vfs.caller.uid != ROOT_UID;
+            return match vfs.last_path(self.id).filter(|_| flags.may_change()) {
+                _ if is_refused => Err(Errno::ACCESS.into()),
+                Some(path) => vfs.authorize_write(&path).await,
+                None => Ok(()),
+            };
         };
         self.announce_permissions().await?;
-        if flags.can_write || flags.truncates {
+        if flags.may_change() {
             vfs.authorize_write(&path).await?;
         }
-        if is_foreign || record.is_private || flags.is_retry {
+        if is_foreign || record.is_private || flags.is_retry() {
             let file = open_if_there(vfs.client(), &path).await?;
-            if let Some(draft) = self.draft_if_open()
-                && let Some(base) = draft.base()
+            if let Some(open) = &mut *self.open
+                && let Some(version) = open.tracked().version()
             {
                 match file {
-                    Some(file) if base.is(&file).await => draft.read_through(file),
-                    Some(_) if record.follows_versions() || draft.has_only_appended() => {}
+                    Some(file) if version.is(&file).await => open.tracked_mut().read_through(file),
+                    // The open goes on to switch to the newer version.
+                    Some(_) if record.follows_locks() && !record.has_locks || open.has_only_appended() => {}
+                    Some(file) if record.backing.is_none() && version.is_start_of(&file).await => {}
                     // The rights on its path now say nothing about the content that the node has.
                     newer if is_foreign => {
-                        let mut nodes = vfs.nodes.lock();
-                        nodes.relocate(self.id, None);
-                        nodes.update(self.id, |node| node.last_path = newer.map(|_| path))?;
+                        match newer {
+                            Some(file) => vfs.nodes.lock().displace(self.id, Metadata::of(&file.info(), &vfs.config)),
+                            None => vfs.nodes.lock().note_missing(self.id),
+                        }
                         return Err(Errno::STALE.into());
                     }
                     _ => {}

@@ -33,7 +33,7 @@ pub struct DirEntry {
     pub name: String,
     /// The offset from which the following entries are read.
     pub offset: u64,
-    /// Its `d_ino`.
+    /// Its node, whose number is its `d_ino`.
     pub node: NodeId,
     /// Its file type, as in `st_mode`.
     pub mode: u32,
@@ -152,7 +152,7 @@ impl Vfs {
             leased.is_in_kernel.fetch_or(handle & CACHING_HANDLE != 0, Ordering::Relaxed);
         }
         let is_unchanged = self.nodes.lock().get(id)?.changed_at <= listing.asked_at;
-        let is_fresh = is_unchanged && (leased.is_some() || listing.received.elapsed() < LISTING_AGE_MAX);
+        let is_fresh = is_unchanged && (leased.is_some() || self.age(listing.received) < LISTING_AGE_MAX);
         let enter = |info: &FileInfo| {
             let entry = self.enter(id, &info.path, Some(info), listing.asked_at).ok()?;
             Some(leased.as_ref().map_or(entry, |it| self.with_lease(entry, info, &it.lease, listing.asked_at)))
@@ -165,7 +165,8 @@ impl Vfs {
                 let known = self.nodes.lock().child(id, &info.path).map(|node| (node.record.id, node.record.handles));
                 let is_usable = is_fresh && known.is_none_or(|(_, handles)| handles == 0);
                 let found = is_usable.then(|| enter(info)).flatten();
-                let node = found.map(|it| it.node).or(known.map(|(node, _)| node)).unwrap_or(NodeId(offset));
+                let node =
+                    found.map(|it| it.node).or(known.map(|(node, _)| node)).unwrap_or_else(|| id.of_child(&info.path));
                 DirEntry { name: info.path.clone(), offset, node, mode: Metadata::of(info, &self.config).mode, found }
             }),
         };
@@ -231,10 +232,10 @@ impl Vfs {
             }
             if info.path.len() <= super::NAME_BYTES_MAX {
                 let info = self.without_following(&format!("{path}/{}", info.path), info).await?;
-                by_offset.entry(id.of_child(&info.path).0).or_insert(Listed::Published(info));
+                by_offset.entry(id.offset_of_child(&info.path)).or_insert(Listed::Published(info));
             }
         }
-        Ok(Listing { by_offset, asked_at, received: Instant::now() })
+        Ok(Listing { by_offset, asked_at, received: self.now() })
     }
 
     fn local_entries(&self, id: NodeId) -> Result<(BTreeMap<u64, Listed>, Stamp)> {
@@ -244,7 +245,7 @@ impl Vfs {
         let dots = dots.map(|(offset, name, node)| (offset, Listed::Local(name.into(), node, DIRECTORY_MODE)));
         let drafts = nodes.open().map(|node| &node.record).filter(|record| record.is_private).filter_map(|record| {
             let (_, name) = record.place.as_ref().filter(|(parent, _)| *parent == id)?;
-            Some((id.of_child(name).0, Listed::Local(name.clone(), record.id, record.metadata.mode)))
+            Some((id.offset_of_child(name), Listed::Local(name.clone(), record.id, record.metadata.mode)))
         });
         Ok((drafts.chain(dots).collect(), nodes.stamp))
     }

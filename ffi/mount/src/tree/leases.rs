@@ -100,7 +100,7 @@ impl Vfs {
     pub(super) fn with_lease(&self, entry: Entry, info: &FileInfo, lease: &Lease, asked_at: Stamp) -> Entry {
         let (now, mut nodes) = (self.lease_time(), self.nodes.lock());
         let Ok(Node { record, changed_at, .. }) = nodes.get(entry.node) else { return entry };
-        let is_same_version = record.handles == 0 || record.version.is_some_and(|(key, _)| key == info.version);
+        let is_same_version = record.handles == 0 || record.version.is_some_and(|version| version.key == info.version);
         let is_covered = self.uses_leases() && is_same_version && !record.is_private && *changed_at <= asked_at;
         let Some((parent, name)) = record.place.clone().filter(|_| is_covered) else { return entry };
         let mut directories = self.leases.by_directory.lock();

@@ -5,9 +5,10 @@
 //!
 //! Budget: one log entry for each change, and for each locked file every five seconds.
 
-use super::files::Editor;
+use super::editor::Editor;
 use super::nodes::Node;
 use super::path_locks::Access;
+use super::versions::{Occasion, Standing};
 use super::{Handle, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{AsyncClient, Error, Status};
@@ -36,7 +37,7 @@ impl Vfs {
         if let Some(lock) = conflict(&file.locks().await?, &wanted) {
             return Ok(Some(lock));
         }
-        file.draft()?.identify().await?;
+        file.tracked()?.identify().await?;
         file.has_left().await?;
         let client = self.client_of_locks(id, !file.locks().await?.is_empty()).await?;
         let others = client.locks(self.locked_file(id)).await?.others;
@@ -48,7 +49,9 @@ impl Vfs {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         // The holder of the lock must be able to publish.
-        file.draft()?.yield_path().await;
+        if let Some(draft) = file.draft_if_any() {
+            draft.yield_path().await;
+        }
         let before = file.locks().await?;
         if conflict(&before, &wanted).is_some() {
             return Err(Errno::AGAIN.into());
@@ -65,13 +68,12 @@ impl Vfs {
         if !wanted.is_exclusive && before.iter().any(|lock| lock.excludes(&wanted)) {
             file.publish_writes().await?;
         }
-        file.draft()?.identify().await?;
+        file.tracked()?.identify().await?;
         file.has_left().await?;
         file.set_locks(with(&before, wanted)).await?;
-        let is_outdated = |node: &Node| node.record.backing.is_some() && node.last_path.is_some();
         let revalidated = match Box::pin(file.catch_up(&before, wanted)).await {
             // A lock promises the newest version, which a handle that is passed through cannot switch to.
-            Ok(false) if self.nodes.lock().get(id).is_ok_and(is_outdated) => Err(Errno::STALE.into()),
+            Ok(Standing::Replaced) => Err(Errno::STALE.into()),
             revalidated => revalidated,
         };
         if revalidated.is_err() {
@@ -80,12 +82,13 @@ impl Vfs {
         revalidated.map(drop)
     }
 
-    /// Gives up what the owner of `range` has locked in it.
-    pub async fn unlock(&self, id: NodeId, range: Lock) -> Result<()> {
+    /// Gives up what the owner of `range` has locked in it. Fails, though the lock has ended, if bytes that `handle`
+    /// may have written are lost.
+    pub async fn unlock(&self, id: NodeId, handle: Handle, range: Lock) -> Result<()> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let mut file = self.edit(id).await?;
         let rest = without(&file.locks().await?, &range);
-        file.give_up_all_but(rest).await
+        file.give_up_all_but(rest).await.and_then(|()| file.check(handle))
     }
 
     /// Renews the leases of all locks, for ever.
@@ -173,12 +176,12 @@ impl Editor<'_> {
     }
 
     /// Switches to the newest version after a new lock. That was taken by path, so it is taken again if the file had just left.
-    async fn catch_up(&mut self, before: &[Lock], wanted: Lock) -> Result<bool> {
+    async fn catch_up(&mut self, before: &[Lock], wanted: Lock) -> Result<Standing> {
         while self.has_left().await? {
             self.set_locks(before.to_vec()).await?;
             self.set_locks(with(before, wanted)).await?;
         }
-        self.switch_to_newest().await
+        self.switch_to_newest(Occasion::Lock).await
     }
 
     async fn locks(&self) -> Result<Vec<Lock>> {
@@ -205,7 +208,7 @@ impl Editor<'_> {
         let is_written = !self.vfs.nodes.lock().get(self.id)?.authors.is_empty();
         if is_written {
             self.publish().await?;
-            self.draft()?.identify().await?;
+            self.tracked()?.identify().await?;
         }
         Ok(())
     }
@@ -223,9 +226,13 @@ impl Editor<'_> {
 
     async fn lose_locks(&mut self, error: Error) -> Result<()> {
         self.content.locks.lock().await.locks = Some(Vec::new());
-        let failed = self.draft().and_then(|draft| Ok(draft.end(Err(error))?));
+        // A writer fails also if it has not written yet.
+        let error = match self.record()?.writers {
+            0 if self.draft_if_any().is_none() => error,
+            _ => self.draft()?.fail(error),
+        };
         self.update_node();
-        self.vfs.nodes.lock().update(self.id, |node| node.record.has_locks = false).and(failed)
+        self.vfs.nodes.lock().update(self.id, |node| node.record.has_locks = false).and(Err(error.into()))
     }
 }
 

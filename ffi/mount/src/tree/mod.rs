@@ -6,45 +6,55 @@
 //! | `path_locks` | orders renames and deletes with the calls that use their paths |
 //! | `metadata`, `attributes` | what `stat` shows; lookups, changes of metadata, extended attributes |
 //! | `callers`, `acls` | the users that a shared mount acts for; ACLs, and the permissions of new entries |
-//! | `files` | handles, and the one draft that those of a file share |
+//! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; exclusive access to that |
+//! | `files`, `closes` | opens, creates and writes; when a draft is published |
+//! | `versions` | what an open file does when another host has changed it |
 //! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
 //! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
 //! | `leases` | the names and attributes that the kernel caches until they are recalled |
 //! | `locks` | `flock` and `fcntl` |
 //!
-//! A call locks its paths, then a draft, then advisory locks. The table of nodes is never locked while it waits. The kernel checks
+//! A call locks its paths, then an open file, then advisory locks. The table of nodes is never locked while it waits. The kernel checks
 //! permissions before a call, and the master during it.
 
 mod acls;
 mod attributes;
 mod callers;
+mod closes;
 mod directories;
+mod editor;
 mod files;
+mod handle;
 mod leases;
 mod locks;
 mod metadata;
 mod names;
 mod nodes;
+mod open_file;
 mod passthrough;
 mod path_locks;
 mod reads;
 mod saved;
 mod takeover;
+mod versions;
 
+pub use closes::Close;
 pub use directories::{DirEntry, ListingCache};
-pub use files::{Handle, OpenFlags, Opened, Write};
+pub use files::Write;
+pub use handle::{Attempt, Handle, OpenFlags, Opened};
 pub use leases::LeasedName;
 pub use metadata::{Accounts, Metadata, MetadataChange};
 pub use nodes::NodeId;
 pub use passthrough::{BackingFiles, BackingId};
+pub use versions::StatPurpose;
 
 use crate::error::Result;
 use callers::{Caller, Callers, ROOT_UID};
-use citius_client::{AsyncClient, Base, CreateOptions, Draft, NamespacePath, SpoolSpace, WriteType};
+use citius_client::{AsyncClient, CreateOptions, Draft, NamespacePath, SpoolSpace, TrackedFile, WriteType};
 use citius_wire::{ClientId, MountId};
 use core::time::Duration;
-use nodes::Nodes;
+use nodes::{Node, Nodes};
 use parking_lot::Mutex;
 use path_locks::{Access, PathGuard, PathLocks};
 use rustix::io::Errno;
@@ -86,7 +96,7 @@ pub struct Entry {
     pub node: NodeId,
     /// Its metadata.
     pub metadata: Metadata,
-    /// False once it is deleted or replaced.
+    /// False once it is deleted, or replaced by another file.
     pub has_name: bool,
     /// Whether it has unpublished content. Its metadata must not be cached then: the publication changes its time.
     pub is_draft: bool,
@@ -188,7 +198,8 @@ impl Vfs {
         !self.predecessors.is_empty()
     }
 
-    /// Frees the paths that the previous process was writing. It must be the first call after a takeover.
+    /// Frees the paths that the previous process was writing, but for those that it has created exclusively.
+    /// It must be the first call after a takeover.
     pub async fn abort_previous_writers(&self) -> Result<()> {
         let abort = |UserClient { uid, client }| async move {
             let successor = if uid == ROOT_UID { self.root.client.clone() } else { self.connect(uid).await? };
@@ -210,6 +221,11 @@ impl Vfs {
         self.nodes.lock().open().any(|node| node.record.is_unsaved())
     }
 
+    /// The entry of a node as the mount has last seen it.
+    pub fn known_entry(&self, id: NodeId) -> Result<Entry> {
+        self.nodes.lock().get(id).map(Node::entry)
+    }
+
     /// Takes back lookups of a node.
     pub fn forget(&self, node: NodeId, count: u64) {
         self.nodes.lock().forget(node, count);
@@ -223,8 +239,16 @@ impl Vfs {
         CreateOptions { write_type: self.config.write_type, ..CreateOptions::default() }
     }
 
-    fn new_draft(&self, path: &str, base: Option<Base>) -> Draft {
-        Draft::new(self.client(), path, base, self.create_options(), self.config.spool.clone())
+    fn new_draft(&self, file: TrackedFile) -> Draft {
+        Draft::of_mount(file, self.config.write_type, self.config.spool.clone(), self.holder)
+    }
+
+    fn now(&self) -> Instant {
+        self.client().config().runtime.now()
+    }
+
+    fn age(&self, time: Instant) -> Duration {
+        self.client().config().runtime.elapsed(time)
     }
 
     /// The path in the namespace; `None` if the node has no name.
@@ -234,9 +258,15 @@ impl Vfs {
         Some([root, &below, if name.is_some() || is_root { "/" } else { "" }, name.unwrap_or_default()].concat())
     }
 
-    /// The path of a node, or the one that it has lost to a newer version.
+    /// The path of a node, the one to which another host has moved it, or the one that it has lost to a newer version.
     fn last_path(&self, id: NodeId) -> Option<String> {
-        self.path((id, None)).or_else(|| self.nodes.lock().get(id).ok()?.last_path.clone())
+        self.path((id, None)).or_else(|| {
+            let nodes = self.nodes.lock();
+            let node = nodes.get(id).ok()?;
+            let Some((parent, name)) = node.record.former_place.clone() else { return node.moved_to.clone() };
+            drop(nodes);
+            self.path((parent, Some(&name)))
+        })
     }
 
     /// A deleted file gets a path that no other mount can reach.

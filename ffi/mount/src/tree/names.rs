@@ -1,15 +1,23 @@
 //! Calls that create, remove and move names.
 
-use super::files::{Editor, exists_if_busy};
+use super::editor::Editor;
+use super::files::exists_if_busy;
 use super::metadata::now_ns;
 use super::path_locks::Access;
 use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Attributes, EntryKind, Operation, Status};
+use citius_client::{Attributes, EntryKind, Operation, Persistence, Status};
+use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
+use core::time::Duration;
 use rustix::fs::FileType;
 use rustix::io::Errno;
+
+/// An open file of up to this length is always copied before it is deleted. That takes a round trip or two.
+const QUICK_COPY_BYTES_MAX: u64 = 16 << 20;
+/// How long a delete waits for the uncached bytes of a longer one. The kernel locks the directory meanwhile.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A directory, and a name in it.
 type Name<'a> = (NodeId, &'a str);
@@ -31,7 +39,8 @@ impl Vfs {
             Box::pin(self.describe_new(&path, FileType::Symlink, &NewNode { mode: 0o777, ..new })).await?;
         let change = self.name_change(new.parent, call);
         if !change.is_written().await? {
-            let mut draft = self.create_exclusively(&path).await?;
+            let mut draft = self.new_file(&path);
+            draft.create_exclusively().await.map_err(exists_if_busy)?;
             draft.set_attributes(attributes).await?;
             draft.write(target, None).await?;
             draft.publish_with(|write, _| change.note_write(write)).await.map_err(exists_if_busy)?;
@@ -77,12 +86,12 @@ impl Vfs {
         self.finish_new((parent, name), &to, attributes).await
     }
 
-    /// Deletes a file or an empty directory. An open file goes on in the spool if it fits there, and otherwise while it is cached.
+    /// Deletes a file or an empty directory. An open file goes on in the spool, and with the bytes that are cached.
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
         let change = self.name_change(parent, call);
-        let mut victim = self.prepare_removal((parent, name), &path, &change).await?;
-        let is_new = victim.as_mut().and_then(Editor::draft_if_open).is_some_and(|draft| draft.base().is_none());
+        let victim = self.prepare_removal((parent, name), &path, &change).await?;
+        let is_new = victim.as_ref().is_some_and(Editor::is_new);
         let delete =
             |recursive| change.execute(u8::from(recursive), Operation::Delete { path: path.clone(), recursive }, &path);
         match delete(change.has_reached(1)).await {
@@ -113,14 +122,14 @@ impl Vfs {
         for (id, path) in self.open_at_or_below(&old) {
             let mut file = self.edit(id).await?;
             file.publish().await?;
-            let is_current = change.has_reached(0) || matches!(file.draft()?.newer_version().await, Ok(None));
+            let is_current = change.has_reached(0) || matches!(file.opened()?.newer_version().await, Ok(None));
             moved.push((id, format!("{new}{}", &path[old.len()..]), is_current));
         }
         let victim = self.prepare_removal(to, &new, &change).await?;
         Box::pin(self.rename_in_cluster(&change, [&old, &new], source.metadata.kind(), overwrite)).await?;
         self.finish_removal(to.0, victim).await?;
         for (id, path, was_current) in moved {
-            self.edit(id).await?.draft()?.follow_rename(path, was_current).await;
+            self.edit(id).await?.tracked()?.follow_rename(path, was_current).await;
         }
         let mut nodes = self.nodes.lock();
         nodes.change(from.0, |parent| parent.record.metadata.touch())?;
@@ -187,15 +196,13 @@ impl Vfs {
         let mut file = self.edit(entry.node).await?;
         if file.has_left().await? {
             // The previous process may have deleted it for this call.
-            let is_gone = file.draft()?.path().is_none();
+            let is_gone = file.tracked()?.path().is_none();
             return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
         }
         file.announce_permissions().await?;
-        if file.record()?.backing.is_none()
-            && let Some(draft) = file.draft_if_open()
-        {
+        if file.record()?.backing.is_none() && file.open.is_some() {
             // A full spool must not keep users from deleting. Reads report what is missing.
-            drop(Box::pin(draft.spool_base()).await);
+            drop(Box::pin(file.keep_content(path)).await);
             file.update_node();
         }
         Ok(Some(file))
@@ -203,10 +210,10 @@ impl Vfs {
 
     async fn finish_removal(&self, parent: NodeId, victim: Option<Editor<'_>>) -> Result<()> {
         if let Some(mut file) = victim {
-            if let Some(draft) = file.draft_if_open() {
-                draft.unlink().await;
+            if let Some(open) = &mut *file.open {
+                open.unlink().await;
                 // For the next process, a draft that has only lost its name is one that another host has deleted.
-                if draft.check().is_ok() {
+                if open.draft().is_none_or(|draft| draft.check().is_ok()) {
                     file.update_node();
                 }
             }
@@ -217,6 +224,20 @@ impl Vfs {
 }
 
 impl Editor<'_> {
+    /// Copies an open file into the spool before it is deleted, unless that needs a long download.
+    async fn keep_content(&mut self, path: &str) -> Result<()> {
+        let client = self.tracked()?.client().clone();
+        let length = self.tracked()?.version().map_or(0, |version| version.length);
+        let is_at_hand = length <= QUICK_COPY_BYTES_MAX
+            || self.tracked()?.content().await?.is_some_and(|file| file.info().persistence != Persistence::Persisted)
+            || client.cached([path.to_owned()].into_iter()).await.is_ok_and(|cached| cached.files == 1);
+        let copy = self.draft()?.spool_base();
+        if is_at_hand {
+            return Ok(copy.await?);
+        }
+        Ok(Deadline::on(client.config().runtime, DOWNLOAD_TIMEOUT).timeout(copy).await.unwrap_or(Ok(()))?)
+    }
+
     /// Many programs ignore the result of `close`, and then commit the file by a rename or link. So that fails if the draft was
     /// lost: while the file is open for writing, and once afterwards. So does one rename of a directory above it.
     async fn publish_for_new_name(&mut self) -> Result<()> {

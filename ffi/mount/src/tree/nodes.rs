@@ -3,37 +3,62 @@
 //! Invariants:
 //! - A node stays while the kernel counts a lookup of it, while it is open or its draft is saved, and while it has a child.
 //! - A node is a child of the directory in its `place`, and of no other.
+//! - Nodes share an inode number only if they are versions of one file.
 
 use super::callers::Viewer;
-use super::files::Content;
+use super::editor::Content;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
 use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use citius_client::{SavedDraft, SpoolSpace};
 use citius_wire::{FileInfo, FileKey, MountId, Permissions};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// Lost drafts that are remembered.
 const LOST_MAX: usize = 4096;
 
-/// The number of a node, and its `st_ino`. It stays the same through renames in this mount.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+/// The bits of an id that are the inode number. The others tell the versions of a file apart that are open at once.
+const INODE_BITS: u32 = 56;
+const INODE_MASK: u64 = (1 << INODE_BITS) - 1;
+
+/// The kernel's name for a node. It stays the same through renames in this mount.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
     /// The mounted directory.
     pub const ROOT: Self = Self(1);
 
+    /// Its `st_ino`.
+    pub fn inode_number(self) -> u64 {
+        self.0 & INODE_MASK
+    }
+
     /// The id that a child gets unless it is taken: a hash, so it is the same after the kernel has forgotten the child.
     pub(super) fn of_child(self, name: &str) -> Self {
+        Self((self.offset_of_child(name) & INODE_MASK).max(3))
+    }
+
+    /// The offset of a child in a listing, after those of the two dots.
+    pub(super) fn offset_of_child(self, name: &str) -> u64 {
         let hash = u128::from_le_bytes(FileKey::of_version(MountId(0), name, &self.0.to_le_bytes()).0) as u64;
-        Self((hash >> 2).max(3))
+        (hash >> 2).max(3)
+    }
+
+    /// All ids with its inode number.
+    fn versions(self) -> impl Iterator<Item = Self> {
+        (0..=u64::from(u8::MAX)).map(move |version| Self(version << INODE_BITS | self.inode_number()))
+    }
+
+    /// Its entry in [`Nodes::later_versions`], if it has one.
+    fn as_later_version(self) -> Option<(u64, Self)> {
+        (self.0 > INODE_MASK).then_some((self.inode_number(), self))
     }
 }
 
@@ -56,10 +81,19 @@ pub(super) struct Node {
     pub(super) written_by: u64,
     /// Whether its last writer is being released. The program thinks that this is over.
     pub(super) is_closing: bool,
-    /// The path that it has lost to a newer version, which may be the same file. Its locks are still those of this path.
-    pub(super) last_path: Option<String>,
+    /// Whether a writable descriptor is known to be open, so that a close will follow its writes.
+    pub(super) expects_close: bool,
+    /// When other hosts were last told to wait for its close.
+    pub(super) announced_at: Option<Instant>,
+    pub(super) opened_at: Option<Instant>,
+    /// When its open file was last compared with the newest version.
+    pub(super) compared_at: Option<Instant>,
+    /// The path to which another host has moved its open file.
+    pub(super) moved_to: Option<String>,
+    /// The last thread that has opened it for writing while it had something to publish.
+    pub(super) opener: Option<u32>,
     /// Why its last draft was lost.
-    pub(super) failure: Option<Errno>,
+    pub(super) failure: Option<Error>,
     /// The processes whose close publishes it, as owners of locks; `None` stands for all.
     pub(super) authors: HashSet<Option<u64>>,
     /// The owners whose last `fcntl` lock came through a read-only handle, with that handle. Its release ends their locks.
@@ -76,7 +110,7 @@ impl Node {
         Entry {
             node: id,
             metadata,
-            has_name: self.record.place.is_some() || id == NodeId::ROOT,
+            has_name: self.record.place.is_some() || self.record.former_place.is_some() || id == NodeId::ROOT,
             is_draft,
             leased_for: Duration::ZERO,
         }
@@ -108,20 +142,22 @@ impl Node {
     }
 
     /// Records that its draft is lost.
-    pub(super) fn fail(&mut self, errno: Errno) {
+    pub(super) fn fail(&mut self, error: Error) {
         let record = &mut self.record;
         (record.epoch, record.has_failed, record.has_stale_pages) = (record.epoch.wrapping_add(1), true, true);
-        (self.failure, self.source_of_times, record.is_private) = (Some(errno), None, false);
-        (record.saved_as, record.publishing) = (None, None);
+        (self.failure, self.source_of_times, record.is_private) = (Some(error), None, false);
+        (record.saved_as, record.unanswered) = (None, None);
         // A file without a name has nothing to go back to. Its readers must get an error, and not an early end.
         record.version.take_if(|_| record.place.is_none());
-        record.metadata.length = record.version.map_or(record.metadata.length, |(_, length)| length);
+        record.metadata.length = record.version.map_or(record.metadata.length, |version| version.length);
     }
 }
 
 pub(super) struct Nodes {
     by_id: HashMap<NodeId, Node>,
-    open: HashSet<NodeId>,
+    open: BTreeSet<NodeId>,
+    /// The nodes whose id is not their inode number, by that number.
+    later_versions: BTreeSet<(u64, NodeId)>,
     pub(super) saved: SavedNodes,
     /// The places of the last drafts that were lost, until they are written again.
     lost: VecDeque<(NodeId, String)>,
@@ -144,6 +180,7 @@ impl Nodes {
         let mut nodes = Self {
             by_id: records.iter().map(node).collect(),
             open: records.iter().filter(|(_, record)| record.handles > 0).map(|(_, record)| record.id).collect(),
+            later_versions: records.iter().filter_map(|(_, record)| record.id.as_later_version()).collect(),
             saved,
             lost: VecDeque::new(),
             stamp: 0,
@@ -151,7 +188,12 @@ impl Nodes {
         };
         for (_, Record { id, place, is_private, version, .. }) in records {
             let inherit = |node: &mut Node| match node.inherit_draft(spool) {
-                None if is_private => node.fail(Errno::IO),
+                None if is_private => {
+                    let name = place.as_ref().map_or("a deleted file", |(_, name)| name);
+                    let error = Error::lost(&format!("the changes of {name} were lost with the server of the mount"));
+                    tracing::warn!("{error}");
+                    node.fail(error);
+                }
                 None => node.record.saved_as = None,
                 Some(()) => {}
             };
@@ -159,7 +201,7 @@ impl Nodes {
             let is_lost = is_private && nodes.by_id[&id].inherited.is_none();
             nodes.attach(id, place.filter(|_| !is_lost || version.is_some()));
         }
-        let valid: HashSet<_> = nodes.saved_drafts().map(|(_, number)| number).collect();
+        let valid: HashSet<_> = nodes.saved_drafts().into_values().collect();
         spool
             .saved()
             .into_iter()
@@ -198,7 +240,7 @@ impl Nodes {
     /// Changes a node, but not its place.
     pub(super) fn update<T>(&mut self, id: NodeId, update: impl FnOnce(&mut Node) -> T) -> Result<T> {
         let node = self.by_id.get_mut(&id).ok_or(Errno::STALE)?;
-        let (mut before, result) = (node.record.without_place(), update(node));
+        let (mut before, result) = (node.record.without_places(), update(node));
         if node.record.is_private {
             // They are saved or lost with the draft, so a write needs no system call here.
             before.metadata = node.record.metadata;
@@ -209,7 +251,7 @@ impl Nodes {
         } else if before.writers < node.record.writers {
             self.lost.retain(|place| Some(place) != node.record.place.as_ref());
         }
-        if before != node.record.without_place() {
+        if before != node.record.without_places() {
             self.saved.save(node.slot, &node.record);
         }
         match (before.handles, node.record.handles) {
@@ -239,14 +281,46 @@ impl Nodes {
 
     /// Adds a node with one lookup. It replaces one of that name.
     pub(super) fn insert(&mut self, parent: NodeId, name: &str, metadata: Metadata) -> NodeId {
-        let mut id = parent.of_child(name);
-        while self.by_id.contains_key(&id) {
-            id = id.of_child("");
+        let closed = self.child(parent, name).filter(|node| node.record.handles == 0).map(|node| node.record.id);
+        let id = self.unused_number(parent.of_child(name));
+        self.add(Record { id, lookups: 1, metadata, ..Record::default() }, (parent, name.to_owned()));
+        if let Some(closed) = closed {
+            self.set_former_place(closed, Some((parent, name.to_owned())));
+            self.forget(closed, 0);
         }
-        let record = Record { id, lookups: 1, metadata, ..Record::default() };
-        self.by_id.insert(id, Node { record, slot: self.saved.allocate(), ..Node::default() });
-        self.attach(id, Some((parent, name.to_owned())));
         id
+    }
+
+    /// Gives the name of an open node to a new one for a newer version, with the same inode number.
+    pub(super) fn displace(&mut self, id: NodeId, metadata: Metadata) {
+        let Ok(Node { record: Record { place: Some(place), is_mutable, .. }, .. }) = self.get(id) else { return };
+        let place = place.clone();
+        let next = id.versions().find(|next| !self.by_id.contains_key(next)).unwrap_or_else(|| self.unused_number(id));
+        self.add(Record { id: next, metadata, is_mutable: *is_mutable, ..Record::default() }, place.clone());
+        self.set_former_place(id, Some(place));
+    }
+
+    /// Notes that nothing is at the path of a node. One that is not open keeps its place, because a working directory
+    /// or a bind mount may hold it, and must work again if the name comes back.
+    pub(super) fn note_missing(&mut self, id: NodeId) {
+        if self.get(id).is_ok_and(|node| node.record.handles > 0) {
+            self.relocate(id, None);
+        }
+        drop(self.update(id, |node| node.moved_to = None));
+    }
+
+    /// Keeps a file from being passed through, also in the node that has taken its name.
+    pub(super) fn mark_mutable(&mut self, id: NodeId) {
+        for id in self.successor(id).into_iter().chain([id]) {
+            drop(self.update(id, |node| node.record.is_mutable = true));
+        }
+    }
+
+    pub(super) fn set_former_place(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
+        if let Some(node) = self.by_id.get_mut(&id).filter(|node| node.record.former_place != place) {
+            node.record.former_place = place;
+            self.saved.save(node.slot, &node.record);
+        }
     }
 
     /// Gives a node another name, or none.
@@ -254,6 +328,7 @@ impl Nodes {
         let Some((parent, name)) = self.by_id.get(&id).and_then(|node| node.record.place.clone()) else { return };
         self.by_id.get_mut(&parent).and_then(|parent| parent.children.remove(&name));
         self.attach(id, place);
+        self.forget(id, 0);
         self.forget(parent, 0);
     }
 
@@ -268,10 +343,45 @@ impl Nodes {
             && let Some(node) = self.by_id.remove(&id)
         {
             self.saved.free(node.slot);
+            id.as_later_version().map(|entry| self.later_versions.remove(&entry));
+            // The kernel may never have been told of the node that has taken its name.
+            if let Some(successor) = self.successor_of(&node.record) {
+                id = successor;
+                continue;
+            }
             let Some((parent, name)) = node.record.place else { return };
             self.by_id.get_mut(&parent).and_then(|parent| parent.children.remove(&name));
             id = parent;
         }
+    }
+
+    fn successor(&self, id: NodeId) -> Option<NodeId> {
+        self.successor_of(&self.by_id.get(&id)?.record)
+    }
+
+    fn successor_of(&self, record: &Record) -> Option<NodeId> {
+        let (parent, name) = record.former_place.as_ref()?;
+        self.child(*parent, name).map(|node| node.record.id)
+    }
+
+    /// An id whose inode number no node has: `wanted`, or else one that follows from it.
+    fn unused_number(&self, wanted: NodeId) -> NodeId {
+        let is_used = |id: NodeId| {
+            let mut later = self.later_versions.range((id.0, NodeId(0))..);
+            self.by_id.contains_key(&id) || later.next().is_some_and(|(number, _)| *number == id.0)
+        };
+        let mut id = wanted;
+        while is_used(id) {
+            id = id.of_child("");
+        }
+        id
+    }
+
+    fn add(&mut self, record: Record, place: (NodeId, String)) {
+        let id = record.id;
+        self.later_versions.extend(id.as_later_version());
+        self.by_id.insert(id, Node { record, slot: self.saved.allocate(), ..Node::default() });
+        self.attach(id, Some(place));
     }
 
     fn attach(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
@@ -319,11 +429,32 @@ mod tests {
     }
 
     #[test]
+    fn only_the_versions_of_one_file_share_an_inode_number() {
+        let file = tempfile::tempfile().unwrap();
+        let mut nodes = take_over(&file);
+        let old = nodes.insert(NodeId::ROOT, "f", Metadata::default());
+        nodes.displace(old, Metadata::default());
+
+        let mut nodes = take_over(&file);
+        let new = nodes.successor(old).unwrap();
+        assert!(new != old && new.inode_number() == old.inode_number());
+        nodes.update(new, |node| node.record.lookups = 1).unwrap();
+        nodes.relocate(new, Some((NodeId::ROOT, "g".into())));
+        nodes.forget(old, 1);
+        let other = nodes.insert(NodeId::ROOT, "f", Metadata::default());
+        assert_ne!(other.inode_number(), new.inode_number());
+        nodes.displace(other, Metadata::default());
+        [other, new].iter().for_each(|id| nodes.forget(*id, 1));
+        assert_eq!((nodes.by_id.len(), nodes.later_versions.len()), (1, 0));
+    }
+
+    #[test]
     fn the_next_process_knows_which_drafts_are_lost() {
         let file = tempfile::tempfile().unwrap();
         let mut nodes = take_over(&file);
         let [new, old] = ["new", "old"].map(|name| nodes.insert(NodeId::ROOT, name, Metadata::default()));
-        nodes.update(old, |node| node.record.version = Some((FileKey([1; 16]), 7))).unwrap();
+        let version = citius_client::FileVersion { key: FileKey([1; 16]), length: 7, series: FileKey([1; 16]) };
+        nodes.update(old, |node| node.record.version = Some(version)).unwrap();
         [new, old].iter().for_each(|id| nodes.update(*id, |node| node.record.is_private = true).unwrap());
 
         let nodes = take_over(&file);

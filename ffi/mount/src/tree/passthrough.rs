@@ -1,20 +1,29 @@
 //! Chooses the files that the kernel reads straight from the memory of a worker.
 //!
 //! The kernel wants all handles of a node to have the same backing file, or none, and a backing file never changes. So the first
-//! handle decides, and a node that is passed through keeps its version. For a writer, its name moves on to a new node.
+//! handle decides, and a node that is passed through keeps its version. A writer that replaces the file gets a new
+//! node. Any other is refused, because the readers could neither see its changes nor be told of them.
 
-use super::files::Editor;
+use super::editor::Editor;
+use super::metadata::{NS_PER_MS, now_ns};
 use super::nodes::Nodes;
-use super::{NodeId, OpenFlags, Vfs};
-use crate::error::Result;
+use super::open_file::OpenFile;
+use super::{Attempt, NodeId, OpenFlags, Vfs};
+use crate::error::{Error, Result};
+use citius_client::FileVersion;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// Shorter files share pages in the worker, and would waste too much of their last one.
 const FILE_BYTES_MIN: u64 = 8 << 20;
-/// Readers of such a database keep it open, and expect its newest version with each lock.
-const SQLITE_HEADER: [u8; 16] = *b"SQLite format 3\0";
+/// The databases whose readers keep them open while they change, by an offset and the bytes there: SQLite, and LMDB
+/// with its two sizes of a page header.
+const DATABASE_MARKS: [(usize, &[u8]); 3] = [(0, b"SQLite format 3\0"), (16, &LMDB_MAGIC), (24, &LMDB_MAGIC)];
+const LMDB_MAGIC: [u8; 4] = 0xBEEF_C0DE_u32.to_ne_bytes();
+const HEADER_BYTES: usize = 32;
+/// A file that has grown within this time counts as a log, whose readers follow it.
+const LOG_AGE_MS_MAX: u64 = 3_600_000;
 
 /// The kernel's number for a backing file. It stays valid in the next process of the mount.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,17 +49,27 @@ impl Vfs {
     }
 }
 
+pub(super) fn refusal_of_change() -> Error {
+    let reason = "a file cannot be changed in place while its readers are passed through: close them, or mount with \
+                  --passthrough=false";
+    Error::Explained(Errno::TXTBSY, reason.to_owned())
+}
+
 impl Editor<'_> {
     /// Decides how a new handle reads. Fails with `ESTALE` if it needs another node.
     pub(super) async fn choose_backing(&mut self, flags: OpenFlags) -> Result<()> {
-        let (record, changes) = (self.record()?, flags.can_write || flags.truncates);
-        let is_wanted = !changes && !record.is_mutable;
-        match record.backing {
-            // The kernel retries only once, and cannot find another node for a path in /proc/PID/fd.
-            Some(_) if flags.is_retry && changes => Err(Errno::TXTBSY.into()),
-            Some(_) if !flags.is_retry && !is_wanted => self.leave_to_readers(),
-            None if is_wanted && record.handles == 0 && self.draft()?.length() >= FILE_BYTES_MIN => {
-                Box::pin(self.pass_through()).await
+        let record = self.record()?;
+        match self.opened()? {
+            OpenFile::PassedThrough(_) if flags.truncates && flags.attempt != Attempt::AfterLookup => {
+                self.leave_to_readers()
+            }
+            OpenFile::PassedThrough(_) if flags.may_change() => {
+                // The writer gets its turn once these readers have gone.
+                self.vfs.nodes.lock().mark_mutable(self.id);
+                Err(refusal_of_change())
+            }
+            OpenFile::Reading(_) if !flags.may_change() && !record.is_mutable && record.handles == 0 => {
+                self.pass_through().await
             }
             _ => Ok(()),
         }
@@ -58,32 +77,39 @@ impl Editor<'_> {
 
     /// If the node is passed through, gives its name to one that is not, and fails with `ESTALE` so that the caller finds that.
     pub(super) fn leave_to_readers(&self) -> Result<()> {
-        let (record, path) = (self.record()?, self.vfs.last_path(self.id));
+        let record = self.record()?;
         if record.backing.is_none() {
             return Ok(());
         }
         let mut nodes = self.vfs.nodes.lock();
-        if let Some((parent, name)) = nodes.get(self.id)?.record.place.clone() {
-            let next = nodes.insert(parent, &name, record.metadata);
-            nodes.update(next, |node| (node.record.lookups, node.record.is_mutable) = (0, true))?;
-            nodes.update(self.id, |node| node.last_path = path)?;
-        }
+        nodes.displace(self.id, record.metadata);
+        nodes.mark_mutable(self.id);
         Err(Errno::STALE.into())
     }
 
     /// Whatever keeps a file from being passed through, it can still be read, and the read reports what matters.
     async fn pass_through(&mut self) -> Result<()> {
-        let backing_files = &self.vfs.config.backing_files;
-        if !backing_files.is_available() {
+        let vfs = self.vfs;
+        let open = self.opened()?;
+        if open.length() < FILE_BYTES_MIN || !vfs.config.backing_files.is_available() {
             return Ok(());
         }
-        let Some(file) = self.draft()?.published().await? else { return Ok(()) };
-        let Ok(descriptor) = file.descriptor().await else { return Ok(()) };
-        let mut header = [0; SQLITE_HEADER.len()];
+        let Some(file) = open.published().await? else { return Ok(()) };
+        let age_ms = (now_ns() / NS_PER_MS).saturating_sub(file.info().modified_ms);
+        if FileVersion::of(file).has_grown() && age_ms < LOG_AGE_MS_MAX {
+            return Ok(());
+        }
+        let Ok(descriptor) = Box::pin(file.descriptor()).await else { return Ok(()) };
+        let mut header = [0; HEADER_BYTES];
         rustix::io::pread(&descriptor, &mut header, 0)?;
-        self.vfs.nodes.lock().update(self.id, |node| match header {
-            SQLITE_HEADER => node.record.is_mutable = true,
-            _ => node.record.backing = backing_files.open(descriptor.as_fd()),
-        })
+        if DATABASE_MARKS.iter().any(|(offset, mark)| header[*offset..].starts_with(mark)) {
+            vfs.nodes.lock().mark_mutable(self.id);
+        } else if let Some(backing) = vfs.config.backing_files.open(descriptor.as_fd())
+            && let Some(OpenFile::Reading(file)) = self.open.take()
+        {
+            *self.open = Some(OpenFile::PassedThrough(file));
+            vfs.nodes.lock().update(self.id, |node| node.record.backing = Some(backing))?;
+        }
+        Ok(())
     }
 }

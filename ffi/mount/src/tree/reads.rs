@@ -6,14 +6,17 @@
 //! Within its sync interval the master may open a version that another program has replaced. Other clients switch to the new one at
 //! their first read. A program on a mount has seen the length by then, and would cut the new content at it. So the open makes that read.
 
-use super::files::Editor;
+use super::editor::Editor;
+use super::open_file::OpenFile;
 use super::path_locks::Access;
+use super::versions::Occasion;
 use super::{NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Draft, Persistence, ReadBytes, Status};
+use citius_client::{Persistence, ReadBytes, Status};
 use citius_wire::{FileKey, MountId};
+use rustix::io::Errno;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// An open reads a file up to this length as a whole, as the kernel would next, so its under-store gets no further request.
 const WHOLE_FILE_BYTES_MAX: u64 = 512 << 10;
@@ -33,28 +36,38 @@ impl Vfs {
     pub async fn read(&self, id: NodeId, offset: u64, length: usize) -> Result<ReadBytes> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
-        if let Some(draft) = &*content.draft.read().await {
-            let preread = content.preread.lock().take().filter(|_| offset == 0 && !draft.is_private());
+        if let Some(open) = &*content.file.read().await {
+            let preread = content.preread.lock().take().filter(|_| offset == 0 && !open.is_private());
             if let Some(Preread { version, mut bytes }) = preread
-                && draft.base().is_some_and(|base| base.version == version)
+                && open.tracked().version().is_some_and(|read| read.key == version)
             {
                 bytes.truncate(length);
                 return Ok(ReadBytes::Copied(bytes));
             }
-            return read_draft(draft, offset, length).await;
+            match open.read(offset, length).await {
+                Err(error) if error.errno() == Errno::STALE => {}
+                read => return read,
+            }
         }
-        read_draft(self.edit(id).await?.draft()?, offset, length).await
+        let mut file = self.edit(id).await?;
+        match file.opened()?.read(offset, length).await {
+            // These bytes are no longer cached or stored. If another host has only appended, its version has them too.
+            Err(error) if error.errno() == Errno::STALE => {
+                Box::pin(file.revalidate(Occasion::Stat)).await?;
+                file.opened()?.read(offset, length).await
+            }
+            read => read,
+        }
     }
 
     /// Whether the master answers for a mount without asking its under-store.
     async fn has_sync_interval(&self, mount: MountId) -> Result<bool> {
         let known = self.sync_intervals.lock().get(&mount).copied();
-        if let Some((interval_ms, _)) = known.filter(|(_, asked)| asked.elapsed() < SYNC_INTERVAL_AGE_MAX) {
+        if let Some((interval_ms, _)) = known.filter(|(_, asked)| self.age(*asked) < SYNC_INTERVAL_AGE_MAX) {
             return Ok(interval_ms != 0);
         }
         let mounts = Box::pin(self.client().mounts()).await?;
-        *self.sync_intervals.lock() =
-            mounts.iter().map(|it| (it.mount, (it.sync_interval_ms, Instant::now()))).collect();
+        *self.sync_intervals.lock() = mounts.iter().map(|it| (it.mount, (it.sync_interval_ms, self.now()))).collect();
         Ok(mounts.iter().any(|it| it.mount == mount && it.sync_interval_ms != 0))
     }
 }
@@ -62,7 +75,7 @@ impl Vfs {
 impl Editor<'_> {
     /// Whether a first read finds that the version just opened has left its under-store. The client then opens the new one next.
     pub(super) async fn is_replaced_in_store(&mut self) -> Result<bool> {
-        let Some(file) = self.draft()?.published().await? else { return Ok(false) };
+        let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
         let info = file.info();
         if info.persistence != Persistence::Persisted || !self.vfs.has_sync_interval(info.mount).await? {
             return Ok(false);
@@ -77,17 +90,22 @@ impl Editor<'_> {
     }
 }
 
-async fn read_draft(draft: &Draft, offset: u64, length: usize) -> Result<ReadBytes> {
-    if offset < draft.length()
-        && let Some(file) = draft.published().await?
-    {
-        file.announce_read(offset..offset + length as u64);
-        if let Some(view) = file.view_mapped(offset, length) {
-            return Ok(ReadBytes::Mapped(view));
+impl OpenFile {
+    async fn read(&self, offset: u64, length: usize) -> Result<ReadBytes> {
+        let published = if offset < self.length() { self.published().await? } else { None };
+        if let Some(file) = published {
+            file.announce_read(offset..offset + length as u64);
+            if let Some(view) = file.view_mapped(offset, length) {
+                return Ok(ReadBytes::Mapped(view));
+            }
         }
+        let mut bytes = vec![0; length];
+        let count = match (published, self.draft()) {
+            (Some(file), _) => file.read_at(&mut bytes, offset).await?,
+            (None, Some(draft)) => draft.read_at(&mut bytes, offset).await?,
+            (None, None) => 0,
+        };
+        bytes.truncate(count);
+        Ok(ReadBytes::Copied(bytes))
     }
-    let mut bytes = vec![0; length];
-    let count = draft.read_at(&mut bytes, offset).await?;
-    bytes.truncate(count);
-    Ok(ReadBytes::Copied(bytes))
 }

@@ -9,6 +9,7 @@
 
 use super::callers::USERS_MAX;
 use super::{BackingId, Metadata, NodeId};
+use citius_client::FileVersion;
 use citius_wire::{ClientId, FileKey, Serial, StableId};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::fs::File;
@@ -16,7 +17,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 /// It also covers the format of saved drafts.
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
 const SLOT_BYTES: usize = 512;
 
 const _: () = assert!(2 + size_of::<ArchivedRecord>() + super::NAME_BYTES_MAX <= SLOT_BYTES);
@@ -37,11 +38,13 @@ pub(super) struct UserClient {
     pub(super) client: ClientId,
 }
 
-/// The last request that a call has sent to change a name in a directory. The kernel allows one such call at a time.
+/// A request that may have taken effect without an answer to its call.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Naming {
-    pub(super) call: u64,
-    pub(super) request: Request,
+pub(super) enum Unanswered {
+    /// The last one that has changed a name in a directory. The kernel allows one such call at a time.
+    Naming { call: u64, request: Request },
+    /// The write that is publishing the draft of a file.
+    Publication { write: FileKey, length: u64 },
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,20 +61,25 @@ pub(super) struct Record {
     pub(super) id: NodeId,
     /// Its directory and its name. `None` for the root, and once it is deleted or replaced.
     pub(super) place: Option<(NodeId, String)>,
+    /// The place that it has lost to a newer version. A bind mount still leads to the node, and its locks are still
+    /// those of that path.
+    pub(super) former_place: Option<(NodeId, String)>,
     /// How often the kernel has been told of it.
     pub(super) lookups: u64,
     pub(super) metadata: Metadata,
-    /// Key and length of the version that was opened or published last.
-    pub(super) version: Option<(FileKey, u64)>,
-    /// That of its draft.
+    /// The version that was opened or published last.
+    pub(super) version: Option<FileVersion>,
+    /// That of its open file.
     pub(super) stable_id: Option<StableId>,
-    /// The user that its draft acts for.
-    pub(super) draft_uid: u32,
+    /// The user that its open file acts for.
+    pub(super) file_uid: u32,
     /// The user that holds all its locks at the master.
     pub(super) locks_uid: u32,
     pub(super) handles: u32,
     /// Those of the handles that can write.
     pub(super) writers: u32,
+    /// Whether one of the writers may do more than append.
+    pub(super) has_editors: bool,
     /// The ids of its last calls of these kinds.
     pub(super) opened_by: u64,
     pub(super) released_by: u64,
@@ -80,11 +88,9 @@ pub(super) struct Record {
     pub(super) written_by: u64,
     /// The number of the file that its draft is saved in.
     pub(super) saved_as: Option<u64>,
-    /// Key and length of the write that is publishing its draft.
-    pub(super) publishing: Option<(FileKey, u64)>,
-    pub(super) naming: Option<Naming>,
+    pub(super) unanswered: Option<Unanswered>,
     /// Grows when a draft is lost. Older handles can write no more.
-    pub(super) epoch: u32,
+    pub(super) epoch: u16,
     /// Whether some of its content is only in this mount.
     pub(super) is_private: bool,
     /// Whether its last draft was lost, so that it must not get another name.
@@ -105,8 +111,8 @@ pub(super) struct Record {
 
 impl Record {
     /// A copy that needs no allocation.
-    pub(super) fn without_place(&self) -> Self {
-        Self { place: None, ..*self }
+    pub(super) fn without_places(&self) -> Self {
+        Self { place: None, former_place: None, ..*self }
     }
 
     /// Whether the end of this process would lose some of its content.
@@ -114,8 +120,8 @@ impl Record {
         self.is_private && self.saved_as.is_none()
     }
 
-    /// Whether its handles go on with a version that another host has published.
-    pub(super) fn follows_versions(&self) -> bool {
+    /// Whether its handles go on with the newest version at each lock.
+    pub(super) fn follows_locks(&self) -> bool {
         self.uses_locks && self.backing.is_none()
     }
 }

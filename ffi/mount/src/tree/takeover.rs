@@ -9,17 +9,20 @@
 //! | a publication, a link | finds the key of its write in a record, and asks the master how that has ended |
 //! | mkdir, delete, rename | finds the id of the change in the record of its directory, and repeats it: the master executes each id once |
 //! | a create | discards the draft, which no program has seen |
+//! | `O_EXCL` | finds the name still reserved for the mount, and takes it again |
 //!
 //! The record says which saved draft is valid. A draft without one, or whose fate is unknown, fails like one whose write has failed.
 
-use super::files::Editor;
+use super::editor::Editor;
 use super::nodes::{Node, Nodes};
+use super::open_file::OpenFile;
 use super::path_locks::Access;
-use super::saved::{Naming, Record, Request};
+use super::saved::{Record, Request, Unanswered};
 use super::{Call, Metadata, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Base, Error, FileKey, Operation, SavedDraft, SpoolSpace, Status};
+use citius_client::{Error, FileKey, Operation, SavedDraft, SpoolSpace, Status, TrackedFile};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
+use std::collections::BTreeMap;
 
 /// Authors that are saved with a draft. If it has more, the close of any writer publishes it.
 const AUTHORS_MAX: usize = 64;
@@ -30,6 +33,7 @@ struct Note {
     metadata: Metadata,
     written_by: u64,
     authors: Vec<Option<u64>>,
+    opener: Option<u32>,
 }
 
 impl Node {
@@ -39,6 +43,7 @@ impl Node {
         let note = rkyv::from_bytes::<Note, rancor::Failure>(saved.note()).ok()?;
         self.record.metadata = Metadata { length: saved.length(), ..note.metadata };
         (self.written_by, self.authors) = (note.written_by, note.authors.into_iter().collect());
+        self.opener = note.opener;
         self.inherited = Some(Box::new(saved));
         Some(())
     }
@@ -47,15 +52,15 @@ impl Node {
     fn note(&self) -> Option<Vec<u8>> {
         let authors =
             if self.authors.len() > AUTHORS_MAX { vec![None] } else { self.authors.iter().copied().collect() };
-        let note = Note { metadata: self.record.metadata, written_by: self.written_by, authors };
+        let note = Note { metadata: self.record.metadata, written_by: self.written_by, authors, opener: self.opener };
         rkyv::api::high::to_bytes_in::<_, rancor::Failure>(&note, Vec::new()).ok().filter(|_| self.record.handles > 0)
     }
 }
 
 impl Nodes {
     /// The nodes with a saved draft, and the numbers of these.
-    pub(super) fn saved_drafts(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        self.all().filter_map(|node| Some((node.record.id, node.record.saved_as?)))
+    pub(super) fn saved_drafts(&self) -> BTreeMap<NodeId, u64> {
+        self.all().filter_map(|node| Some((node.record.id, node.record.saved_as?))).collect()
     }
 }
 
@@ -95,24 +100,31 @@ impl NameChange<'_> {
     }
 
     fn note(&self, request: Request) {
-        let naming = Some(Naming { call: self.call.id, request });
-        drop(self.vfs.nodes.lock().update(self.directory, |node| node.record.naming = naming));
+        let naming = Some(Unanswered::Naming { call: self.call.id, request });
+        drop(self.vfs.nodes.lock().update(self.directory, |node| node.record.unanswered = naming));
     }
 }
 
 impl Vfs {
     pub(super) fn name_change(&self, directory: NodeId, call: Call) -> NameChange<'_> {
-        let naming = self.nodes.lock().get(directory).ok().and_then(|node| node.record.naming);
-        NameChange { vfs: self, directory, call, sent: naming.filter(|it| it.call == call.id).map(|it| it.request) }
+        let sent = match self.nodes.lock().get(directory).ok().and_then(|node| node.record.unanswered) {
+            Some(Unanswered::Naming { call: id, request }) if id == call.id => Some(request),
+            _ => None,
+        };
+        NameChange { vfs: self, directory, call, sent }
     }
 
     pub(super) fn note_publication(&self, id: NodeId, write: FileKey, length: u64) {
-        drop(self.nodes.lock().update(id, |node| node.record.publishing = Some((write, length))));
+        drop(
+            self.nodes
+                .lock()
+                .update(id, |node| node.record.unanswered = Some(Unanswered::Publication { write, length })),
+        );
     }
 
     /// Goes on with the drafts of the previous process. The first call for each would do so too, but new files should get their paths back soon.
     pub async fn resume_drafts(&self) {
-        let saved: Vec<_> = self.nodes.lock().saved_drafts().collect();
+        let saved = self.nodes.lock().saved_drafts();
         let resume = |(id, _)| async move {
             let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
             drop(self.edit(id).await);
@@ -126,8 +138,8 @@ impl Vfs {
         let found = self.nodes.lock().child(new.parent, new.name).filter(is_result).map(|node| node.record.id);
         let Some(id) = found else { return Ok(()) };
         let mut file = self.edit(id).await?;
-        if let Some(draft) = file.draft_if_open() {
-            draft.unlink().await;
+        if let Some(open) = &mut *file.open {
+            open.unlink().await;
         }
         let mut nodes = self.nodes.lock();
         nodes.relocate(id, None);
@@ -139,63 +151,81 @@ impl Editor<'_> {
     /// Saves the draft for the next process, and returns the number of its file.
     pub(super) fn save(&mut self) -> Option<u64> {
         let (vfs, id) = (self.vfs, self.id);
-        self.draft_if_open()?.save(|| vfs.nodes.lock().get(id).ok()?.note())
+        self.draft_if_any()?.save(|| vfs.nodes.lock().get(id).ok()?.note())
     }
 
-    /// Opens the draft of a file that the previous process has opened, if it is one.
+    /// Goes on with a file that the previous process has opened, if it is one.
     pub(super) async fn resume(&mut self) -> Result<()> {
-        let (vfs, record) = (self.vfs, self.record()?);
+        let vfs = self.vfs;
+        let record = self.record()?;
         if record.saved_as.is_some() {
             return Box::pin(self.resume_changes(&record)).await;
         }
-        let Record { handles: 1.., version: Some((key, length)), stable_id, draft_uid, .. } = record else {
+        if record.handles == 0 || record.version.is_none() {
             return Ok(());
-        };
+        }
         // The file must still be closed if its user is gone.
-        let user = vfs.for_user(draft_uid).await.unwrap_or_else(|_| vfs.clone());
+        let user = vfs.for_user(record.file_uid).await.unwrap_or_else(|_| vfs.clone());
         self.find_last_path(&user, &record).await?;
-        if let Some(path) = vfs.last_path(self.id) {
-            self.begin_with(&user, &path, Base::new(key, length), stable_id);
+        if vfs.last_path(self.id).is_some() {
+            let file = self.resumed_file(&user, &record);
+            self.begin(
+                &user,
+                if record.backing.is_some() { OpenFile::PassedThrough(file) } else { OpenFile::Reading(file) },
+            );
         }
         Ok(())
     }
 
     /// Asks all questions before it takes the saved draft, so it can be cancelled. A failure ends the draft: the call may be a write.
     async fn resume_changes(&mut self, record: &Record) -> Result<()> {
-        let (vfs, id) = (self.vfs, self.id);
-        let (user, published) = match vfs.for_user(record.draft_uid).await {
+        let vfs = self.vfs;
+        let (user, published) = match vfs.for_user(record.file_uid).await {
             Ok(user) => (user.clone(), self.ask_cluster(&user, record).await),
             Err(error) => (vfs.clone(), Err(error)),
         };
-        let saved = vfs.nodes.lock().update(id, |node| node.inherited.take())?.ok_or(rustix::io::Errno::IO)?;
-        let (held_path, base) = (saved.held_path(), record.version.map(|(key, length)| Base::new(key, length)));
-        let draft = user.new_draft(&vfs.path_or_placeholder(id), base).with_stable_id(record.stable_id);
-        self.begin(&user, draft.with_changes(*saved, vfs.last_path(id).is_none()));
+        let saved = vfs.nodes.lock().update(self.id, |node| node.inherited.take())?;
+        let saved = saved.ok_or_else(|| crate::Error::lost("the saved changes of this open file are lost"))?;
+        let held_path = saved.held_path();
+        self.begin(&user, OpenFile::Reading(self.resumed_file(&user, record)));
         let draft = self.draft()?;
+        draft.restore(*saved);
         match published {
-            // The content is safe, and another client may have removed the file since.
-            Ok(Some(version)) => drop(draft.finish_publication(version).await),
+            Ok(Some((key, length))) => {
+                if let Err(error) = draft.finish_publication(key, length).await {
+                    tracing::warn!(%error, "a file that the previous server has published may lack its mode or time");
+                }
+            }
             Ok(None) if held_path => draft.take_path_again().await,
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(path = draft.path(), %error, "cannot go on with an open file, whose writer gets EIO");
-                drop(draft.end(Err(Error::new(Status::Aborted, error.to_string()))));
+                let error = draft.fail(Error::new(Status::Aborted, error.to_string()));
+                tracing::warn!(%error, "cannot go on with an open file, whose writer gets EIO");
             }
         }
         self.update_node();
         Ok(())
     }
 
-    /// Returns the version that the draft has become, if the previous process was publishing it and has succeeded.
-    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<Base>> {
+    fn resumed_file(&self, user: &Vfs, record: &Record) -> TrackedFile {
+        let path = self.vfs.path_or_placeholder(self.id);
+        let mut file = TrackedFile::resumed(user.client(), &path, record.version, record.stable_id);
+        if self.vfs.last_path(self.id).is_none() {
+            file.forget_path();
+        }
+        file
+    }
+
+    /// Returns the key and the length that the draft has got, if the previous process was publishing it and has succeeded.
+    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<(FileKey, u64)>> {
         self.find_last_path(user, record).await?;
-        let Some((write, length)) = record.publishing else { return Ok(None) };
-        Ok(user.client().outcome_of_write(write).await?.map(|version| Base::new(version, length)))
+        let Some(Unanswered::Publication { write, length }) = record.unanswered else { return Ok(None) };
+        Ok(user.client().outcome_of_write(write).await?.map(|key| (key, length)))
     }
 
     async fn find_last_path(&self, user: &Vfs, record: &Record) -> Result<()> {
         let Some(stable_id) = record.stable_id.filter(|_| self.vfs.last_path(self.id).is_none()) else { return Ok(()) };
         let path = Box::pin(user.client().locate(stable_id)).await?;
-        self.vfs.nodes.lock().update(self.id, |node| node.last_path = path)
+        self.vfs.nodes.lock().update(self.id, |node| node.moved_to = path)
     }
 }

@@ -1,0 +1,335 @@
+//! The writer of a draft: it takes the path, gets the bytes in order, and publishes them. If it fails, another one
+//! starts again from the spool.
+
+use super::attempts::Attempts;
+use super::base::{Base, FileVersion, SERIES_PROPERTY};
+use super::state::{Found, Phase, State, Verdict};
+use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
+use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
+use citius_rpc::Runtime;
+use citius_wire::{ClientId, ObjectChange};
+use std::time::{Duration, Instant};
+
+const OWNER_WRITES: u32 = 0o200;
+
+/// The attempts of one call, with its clock.
+struct Retries {
+    attempts: Attempts,
+    runtime: &'static dyn Runtime,
+    began: Instant,
+}
+
+impl Retries {
+    fn elapsed(&self) -> Duration {
+        self.runtime.elapsed(self.began)
+    }
+}
+
+impl Draft {
+    /// Begins a new file, and takes its path at once.
+    pub(super) async fn create(&mut self, overwrite: bool) -> Result<(), Error> {
+        self.state = State::created(overwrite);
+        self.writer = Some(self.create_writer(overwrite).await?);
+        Ok(())
+    }
+
+    /// Creates a file that was missing just now. Another client may be doing the same.
+    ///
+    /// # Errors
+    /// As [`Draft::open`].
+    pub async fn create_unless_there(&mut self) -> Result<(), Error> {
+        match self.create_writer(false).await {
+            Ok(writer) => self.writer = Some(writer),
+            Err(error) if matches!(error.status(), Status::AlreadyExists | Status::FileBusy) => {
+                let found = open_if_there(&self.file.client, &self.file.path).await?;
+                self.reset(found.map(Base::of));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Lets appended bytes follow the file through renames. If it has just left its path, they go to the next file there.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn prepare_appends(&mut self) -> Result<(), Error> {
+        self.file.identify().await?;
+        if self.file.stable_id().is_none() {
+            self.state.stand_for_name();
+        }
+        Ok(())
+    }
+
+    pub(super) fn streamed(&self) -> u64 {
+        self.writer.as_ref().map_or(0, |writer| writer.position())
+    }
+
+    /// Starts a new writer, because this one has bytes that are no longer right.
+    pub(super) async fn rewind(&mut self) -> Result<(), Error> {
+        self.abort_writer_for_restart().await;
+        self.writer().await.map(drop)
+    }
+
+    /// Ends the writer, and gives the path up.
+    pub(super) async fn abort_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            Box::pin(writer.abort()).await;
+        }
+    }
+
+    /// Ends the writer. A reserved name stays reserved for the next one.
+    pub(super) async fn abort_writer_for_restart(&mut self) {
+        if self.holder().is_some()
+            && let Some(writer) = self.writer.take()
+        {
+            Box::pin(writer.abort_for_restart()).await;
+        }
+        self.abort_writer().await;
+    }
+
+    pub(super) async fn create_writer(&self, overwrite: bool) -> Result<Box<AsyncWriter>, Error> {
+        let client = &self.file.client;
+        let created = match self.holder() {
+            Some(holder) => Box::pin(client.create_reserved(&self.file.path, self.options.write_type, holder)).await,
+            None => Box::pin(client.create(&self.file.path, CreateOptions { overwrite, ..self.options })).await,
+        };
+        created.map(Box::new)
+    }
+
+    /// Gives the writer bytes, and all content before them. Returns their offset.
+    pub(super) async fn stream_until_done(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<u64, Error> {
+        let mut retries = self.retries();
+        loop {
+            match self.stream(bytes, offset).await {
+                Err(error) => self.start_over(error, &mut retries).await?,
+                streamed => return streamed,
+            }
+        }
+    }
+
+    pub(super) async fn write_out_until_done(&mut self, before_close: impl Fn(FileKey, u64)) -> Result<(), Error> {
+        let mut retries = self.retries();
+        while let Err(error) = Box::pin(self.write_out(&before_close, &retries)).await {
+            self.start_over(error, &mut retries).await?;
+        }
+        Ok(())
+    }
+
+    /// The version that its content has become under this key and length.
+    pub(super) fn published_as(&self, key: FileKey, length: u64) -> Base {
+        Base::new(FileVersion { key, length, series: self.extended_version().map_or(key, |base| base.series) })
+    }
+
+    /// The holder for which its name is reserved, if it is.
+    fn holder(&self) -> Option<ClientId> {
+        match self.owner {
+            Owner::Mount(holder) if self.state.is_exclusive() => Some(holder),
+            Owner::Mount(_) | Owner::Program => None,
+        }
+    }
+
+    /// The base, if bytes were only added to it.
+    fn extended_version(&self) -> Option<FileVersion> {
+        self.file.version().filter(|base| self.state.extends(base.length))
+    }
+
+    fn retries(&self) -> Retries {
+        let config = self.file.client.config();
+        Retries { attempts: Attempts::new(config.timeout), runtime: config.runtime, began: config.runtime.now() }
+    }
+
+    /// Prepares for another writer, if that may succeed and the spool has all that it needs. Otherwise returns the error.
+    async fn start_over(&mut self, error: Error, retries: &mut Retries) -> Result<(), Error> {
+        let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
+        if self.state.has_failed() || !is_spooled || !self.is_dirty() {
+            return Err(error);
+        }
+        let now = retries.elapsed();
+        let pause = retries.attempts.pause_after(error.status(), now).ok_or(error)?;
+        self.abort_writer_for_restart().await;
+        if !pause.is_zero() {
+            retries.runtime.sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    async fn writer(&mut self) -> Result<&mut AsyncWriter, Error> {
+        let writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => Box::pin(self.start_writer()).await?,
+        };
+        Ok(self.writer.insert(writer))
+    }
+
+    /// Path and version are compared once the writer exists, because no other file can take the path then without
+    /// ending it.
+    async fn start_writer(&mut self) -> Result<Box<AsyncWriter>, Error> {
+        self.file.follow_stable_id().await?;
+        while self.file.path().is_some() {
+            let writer = match self.create_in_turn().await {
+                // Its directory may have been renamed.
+                Err(error) if error.status() == Status::NotFound && self.file.follow_stable_id().await? => continue,
+                Err(error) if error.status() == Status::PermissionDenied && matches!(self.owner, Owner::Mount(_)) => {
+                    Box::pin(self.create_as_owner()).await?.ok_or(error)?
+                }
+                created => created?,
+            };
+            let is_in_place = match self.file.follow_stable_id().await {
+                Ok(false) => self.follow_other_clients().await.map(|()| true),
+                has_moved => has_moved.map(|_| false),
+            };
+            if matches!(is_in_place, Ok(true)) {
+                return Ok(writer);
+            }
+            writer.abort().await;
+            if let Err(error) = is_in_place
+                && !(error.status() == Status::Conflict && self.file.follow_stable_id().await?)
+            {
+                return Err(error);
+            }
+        }
+        Err(changed_by_another_client())
+    }
+
+    async fn create_in_turn(&self) -> Result<Box<AsyncWriter>, Error> {
+        self.file.client.in_turn(|| self.create_writer(!self.state.is_exclusive())).await
+    }
+
+    /// Lifts the write protection of a file for a moment. `None` if it has none, or if this is not its owner.
+    async fn create_as_owner(&self) -> Result<Option<Box<AsyncWriter>>, Error> {
+        let mode = self.file.client.stat(&self.file.path).await.ok().and_then(|info| info.attributes?.mode);
+        let Some(mode) = mode.filter(|mode| mode & OWNER_WRITES == 0) else { return Ok(None) };
+        let chmod = |mode| self.store_attributes(Attributes { mode: Some(mode), ..Attributes::default() });
+        if chmod(mode | OWNER_WRITES).await.is_err() {
+            return Ok(None);
+        }
+        let created = self.create_in_turn().await;
+        chmod(mode).await.and(created.map(Some))
+    }
+
+    async fn follow_other_clients(&mut self) -> Result<(), Error> {
+        if self.state.phase() == Phase::Replacing {
+            return Ok(());
+        }
+        let file = open_if_there(&self.file.client, &self.file.path).await?;
+        let found = match (&file, self.file.version()) {
+            (None, _) => Found::Nothing,
+            (Some(file), Some(base)) if base.is(file).await => Found::Base,
+            (Some(file), _) => Found::OtherVersion { length: file.len() },
+        };
+        match self.state.meet(found, self.file.stable_id().is_some()) {
+            Verdict::Conflict => Err(changed_by_another_client()),
+            Verdict::Rebase => {
+                self.rebase(file)?;
+                self.file.identify().await
+            }
+            Verdict::Proceed => {
+                if let (Found::Base, Some(file)) = (found, file) {
+                    self.file.read_through(file);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn stream(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<u64, Error> {
+        // The end of the file moves if another client has appended.
+        self.writer().await?;
+        let start = offset.unwrap_or(self.length());
+        self.stream_until(start).await?;
+        Box::pin(self.writer().await?.append(bytes)).await.map(|()| start)
+    }
+
+    async fn stream_until(&mut self, end: u64) -> Result<(), Error> {
+        let mut chunk = vec![0; (end - self.streamed()).min(CHUNK_BYTES) as usize];
+        while self.streamed() < end {
+            chunk.truncate((end - self.streamed()) as usize);
+            self.fill(&mut chunk, self.streamed()).await?;
+            Box::pin(self.writer().await?.append(&chunk)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the writer all content by reusing the base, if bytes were only added and the cluster can do that.
+    async fn extend_base(&mut self) -> Result<(), Error> {
+        let Some(base) = self.extended_version() else { return Ok(()) };
+        let Some(file) = self.file.content().await?.cloned() else { return Ok(()) };
+        let count = self.length() - base.length;
+        if !self.writer().await?.can_extend(&file, count) {
+            return Ok(());
+        }
+        let mut added = vec![0; count as usize];
+        self.spool.overlay(base.length, &mut added)?;
+        if self.writer().await?.extend(&file, &added).await.is_err() {
+            // Writing all bytes either works, or finds the reason.
+            self.rewind().await?;
+        }
+        Ok(())
+    }
+
+    async fn write_out(&mut self, before_close: impl Fn(FileKey, u64), retries: &Retries) -> Result<(), Error> {
+        if self.writer().await?.position() == 0 && self.is_dirty() {
+            Box::pin(self.extend_base()).await?;
+        }
+        // New content unsets the time. The others come first, so that the file never appears without them.
+        let time = Attributes { modified_ms: self.attributes.modified_ms, ..Attributes::default() };
+        let others = Attributes { modified_ms: None, ..self.attributes.clone() };
+        if self.is_dirty() {
+            self.stream_until(self.length()).await?;
+            if let Err(error) = self.store_attributes(others).await {
+                // The master forgets the owner of a new file with its write.
+                return Err(Box::pin(self.writer().await?.abort_reason()).await.unwrap_or(error));
+            }
+            let write = self.writer().await?.key();
+            Box::pin(self.name_series(write)).await;
+            before_close(write, self.length());
+            let key = self.close_writer(write, retries).await?;
+            self.reset(Some(self.published_as(key, self.length())));
+        } else {
+            // Another client has created the file too, and this one has added nothing.
+            self.abort_writer().await;
+        }
+        self.attributes = Attributes::default();
+        self.store_attributes(time).await
+    }
+
+    /// Tells readers of the base that they can follow this write. If that fails, they take it for a replacement.
+    async fn name_series(&self, write: FileKey) {
+        let Some(base) = self.extended_version() else { return };
+        let properties = vec![(SERIES_PROPERTY.to_owned(), base.series.to_string())];
+        let terms = WriteTerms { properties, ..WriteTerms::default() };
+        drop(self.file.client.change_objects(ObjectChange::SetTerms(write, terms)).await);
+    }
+
+    /// Returns the key of the new version. The file may have been published in spite of an error, as by a worker just
+    /// before it died, so the master has the last word.
+    async fn close_writer(&mut self, write: FileKey, retries: &Retries) -> Result<FileKey, Error> {
+        let error = match self.writer().await?.complete().await {
+            Ok(written) => {
+                self.writer = None;
+                return Ok(written.version);
+            }
+            Err(error) => error,
+        };
+        if !retries.attempts.may_pass(error.status(), retries.elapsed()) {
+            self.abort_writer().await;
+            return Err(self.fail(error));
+        }
+        self.abort_writer_for_restart().await;
+        match self.file.client.outcome_of_write(write).await {
+            Ok(key) => key.ok_or(error),
+            Err(unknown) if unknown.status() == Status::NotFound => {
+                self.state.doubt_publication();
+                Err(error)
+            }
+            Err(_) => Err(self.fail(error)),
+        }
+    }
+}
+
+fn changed_by_another_client() -> Error {
+    let text = "another client has changed or removed the file since it was opened, so these changes are discarded: open it \
+                again, and let all writers lock it";
+    Error::new(Status::Conflict, text)
+}

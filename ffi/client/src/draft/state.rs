@@ -1,0 +1,475 @@
+//! The decisions of a draft, as a state machine without I/O. It has lengths and offsets, but no bytes.
+//!
+//! ```text
+//!            append            write at an offset, cut        cut to nothing
+//!  Clean ───────────▶ Appending ──────────────────▶ Editing ─────────────────▶ Replacing
+//!    ▲ └─▶ Emptied ───────────────────────── any change ─────────────────────────▶ │
+//!    └──────────────────────────── a publication, from any phase ──────────────────┘
+//!
+//!  each call:  Idle ──▶ Changing or Publishing ──▶ Idle, or Failed
+//! ```
+//!
+//! Invariants, which [`State::validate`] checks:
+//! - `intact <= kept <= length`, and a draft without a base keeps nothing.
+//! - A draft that has only appended has all of its base intact.
+
+use crate::error::Error;
+use citius_wire::Status;
+use core::ops::Range;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The longest file: 16 TiB, which a spool on ext4 can hold.
+pub const FILE_BYTES_MAX: u64 = 1 << 44;
+/// Bytes that are written in order before they are streamed. Many formats go back to their header early.
+const UNSTREAMED_BYTES_MAX: u64 = 4 << 20;
+
+/// How a draft differs from its base. A change never leads to an earlier phase.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Clean,
+    /// It was cut to nothing while it was empty. That is no change, but the next one replaces the file.
+    Emptied,
+    /// Its changes can go on top of any version.
+    Appending,
+    /// Its changes need the base.
+    Editing,
+    /// The base no longer matters.
+    Replacing,
+}
+
+/// The relation of a draft to the file at its path.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// It has no base, and no other client may create the file.
+    Exclusive,
+    /// It has no base. Another client may create the file too.
+    New,
+    /// It has a base, but stands for the name: if the base leaves the path, appended bytes make a new file.
+    Joined,
+    /// It is a later version of its base.
+    Existing,
+}
+
+/// How the written bytes reach the cluster.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    /// No write has gone back, so they can be streamed. The last one has ended at `end`.
+    Ascending { end: u64 },
+    /// The same, but the spool had no room for them, so only the writer has them.
+    Unspooled { end: u64 },
+    /// They wait in the spool for the publication.
+    Scattered,
+    /// The file was deleted, so they stay in the spool.
+    Unlinked,
+}
+
+/// The call that is running. A cancelled call leaves its step behind, which counts as a failure.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Step {
+    #[default]
+    Idle,
+    Changing,
+    Publishing,
+    Failed(Error),
+}
+
+/// Where the written bytes are so far.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    /// The position of the writer.
+    pub(super) streamed: u64,
+    pub(super) spooled_bytes: u64,
+}
+
+/// Where the bytes of a write go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    Spool,
+    /// To the spool. The writer has bytes that they replace, so it must start again.
+    RewindAndSpool,
+    /// To the spool if that has room.
+    SpoolOrStream,
+    /// To the writer, with a spare copy in the spool.
+    Stream,
+}
+
+/// The work for a new length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Resize {
+    Nothing,
+    CutSpool,
+    RewindAndCutSpool,
+}
+
+/// Why a change cannot be made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    TooLong,
+    /// It needs bytes that the spool had no room for.
+    NotSpooled,
+}
+
+/// What is at the path when a writer has taken it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    Nothing,
+    Base,
+    OtherVersion { length: u64 },
+}
+
+/// How a draft goes on after that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Proceed,
+    /// What was found becomes the base, and the appended bytes move to its end.
+    Rebase,
+    Conflict,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub(super) struct State {
+    phase: Phase,
+    origin: Origin,
+    order: Order,
+    /// The bytes at the start of the base that no change has touched.
+    intact: u64,
+    /// The bytes of the base that no truncation has cut off.
+    kept: u64,
+    length: u64,
+    /// Only an idle draft is saved.
+    #[rkyv(with = rkyv::with::Skip)]
+    step: Step,
+}
+
+impl State {
+    /// A draft without changes, of a version with this length or of no file.
+    pub(super) fn clean(base_length: Option<u64>) -> Self {
+        let length = base_length.unwrap_or(0);
+        Self {
+            phase: Phase::Clean,
+            origin: if base_length.is_some() { Origin::Existing } else { Origin::New },
+            order: Order::Ascending { end: 0 },
+            intact: length,
+            kept: length,
+            length,
+            step: Step::Idle,
+        }
+    }
+
+    /// An empty draft that ignores the present content of its path.
+    pub(super) fn created(overwrite: bool) -> Self {
+        let origin = if overwrite { Origin::New } else { Origin::Exclusive };
+        Self { phase: Phase::Replacing, origin, ..Self::clean(None) }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        self.length
+    }
+
+    pub(super) fn kept(&self) -> u64 {
+        self.kept
+    }
+
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.origin == Origin::Exclusive
+    }
+
+    pub(super) fn is_unlinked(&self) -> bool {
+        self.order == Order::Unlinked
+    }
+
+    /// Whether the spool has all written bytes.
+    pub(super) fn is_spooled(&self) -> bool {
+        !matches!(self.order, Order::Unspooled { .. })
+    }
+
+    /// Whether there is something to publish.
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.is_unlinked() && (!self.has_base() || self.phase > Phase::Emptied)
+    }
+
+    /// Whether its content begins with all of a base of this length, which is not empty.
+    pub(super) fn extends(&self, base_length: u64) -> bool {
+        base_length > 0 && self.intact == base_length
+    }
+
+    /// Returns the failure that has ended it, if any.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let text = match &self.step {
+            Step::Idle => return Ok(()),
+            Step::Failed(error) => return Err(error.clone()),
+            Step::Changing => "an earlier write was interrupted: write the file again",
+            Step::Publishing => "an earlier write was interrupted, and may have taken effect: write the file again",
+        };
+        Err(Error::new(Status::Aborted, text))
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.step, Step::Failed(_))
+    }
+
+    /// Begins a call, unless the draft has ended.
+    pub(super) fn begin(&mut self, step: Step) -> Result<(), Error> {
+        self.check().map(|()| self.step = step)
+    }
+
+    /// Ends a call that has succeeded.
+    pub(super) fn finish(&mut self) {
+        match self.step {
+            Step::Failed(_) => return,
+            Step::Publishing if self.phase == Phase::Emptied => self.phase = Phase::Clean,
+            _ => {}
+        }
+        self.step = Step::Idle;
+        self.validate();
+    }
+
+    pub(super) fn fail(&mut self, error: Error) {
+        self.step = Step::Failed(error);
+    }
+
+    /// Begins a write of `count` bytes at an offset, or at the end. [`State::written`] completes it.
+    pub(super) fn write(&mut self, offset: Option<u64>, count: u64, progress: Progress) -> Result<Route, Refusal> {
+        let start = offset.unwrap_or(self.length);
+        if start.saturating_add(count) > FILE_BYTES_MAX {
+            return Err(Refusal::TooLong);
+        }
+        let must_rewind = self.must_rewind(start, progress.streamed)?;
+        self.advance(if offset.is_some() { Phase::Editing } else { Phase::Appending });
+        self.intact = self.intact.min(start);
+        Ok(match self.order {
+            Order::Ascending { end } | Order::Unspooled { end } if end <= start && !must_rewind => {
+                let is_long = progress.streamed > 0 || progress.spooled_bytes + count > UNSTREAMED_BYTES_MAX;
+                if is_long { Route::Stream } else { Route::SpoolOrStream }
+            }
+            _ => {
+                self.scatter();
+                if must_rewind { Route::RewindAndSpool } else { Route::Spool }
+            }
+        })
+    }
+
+    pub(super) fn written(&mut self, range: Range<u64>) {
+        if let Order::Ascending { end } | Order::Unspooled { end } = &mut self.order {
+            *end = range.end;
+        }
+        self.length = self.length.max(range.end);
+    }
+
+    /// The spool had no room for bytes that were streamed.
+    pub(super) fn lose_spare_copy(&mut self) {
+        if let Order::Ascending { end } = self.order {
+            self.order = Order::Unspooled { end };
+        }
+    }
+
+    /// Ends the streaming: further bytes wait in the spool.
+    pub(super) fn scatter(&mut self) {
+        if let Order::Ascending { .. } = self.order {
+            self.order = Order::Scattered;
+        }
+    }
+
+    pub(super) fn resize(&mut self, length: u64, streamed: u64) -> Result<Resize, Refusal> {
+        if length > FILE_BYTES_MAX {
+            return Err(Refusal::TooLong);
+        }
+        if length == self.length {
+            if length == 0 {
+                self.phase = self.phase.max(Phase::Emptied);
+            }
+            return Ok(Resize::Nothing);
+        }
+        if length == 0 && !self.is_unlinked() {
+            self.order = Order::Ascending { end: 0 };
+        }
+        let must_rewind = self.must_rewind(length, streamed)?;
+        self.advance(if length == 0 { Phase::Replacing } else { Phase::Editing });
+        if let Order::Ascending { end } | Order::Unspooled { end } = &mut self.order {
+            *end = length.min(*end);
+        }
+        self.intact = self.intact.min(length);
+        self.kept = self.kept.min(length);
+        self.length = length;
+        Ok(if must_rewind { Resize::RewindAndCutSpool } else { Resize::CutSpool })
+    }
+
+    /// Decides whether the draft may replace what its writer has found. A publication must never drop another client's
+    /// changes, unless the draft was emptied first.
+    pub(super) fn meet(&self, found: Found, has_stable_id: bool) -> Verdict {
+        let can_move = self.phase <= Phase::Appending;
+        match found {
+            _ if self.phase == Phase::Replacing => Verdict::Proceed,
+            Found::Base => Verdict::Proceed,
+            Found::Nothing if !self.has_base() => Verdict::Proceed,
+            Found::Nothing if can_move && self.origin == Origin::Joined && !has_stable_id => Verdict::Rebase,
+            Found::OtherVersion { .. } if can_move => Verdict::Rebase,
+            // Several hosts have created it.
+            Found::OtherVersion { length: 0 } if self.kept == 0 => Verdict::Proceed,
+            Found::Nothing | Found::OtherVersion { .. } => Verdict::Conflict,
+        }
+    }
+
+    /// Goes on with another base, or with none. Returns where the appended bytes were; they now follow that base.
+    pub(super) fn rebase(&mut self, base_length: Option<u64>) -> Range<u64> {
+        assert!(self.phase <= Phase::Appending, "other changes depend on their base");
+        let appended = self.kept..self.length;
+        let before = self.clone();
+        self.reset(base_length);
+        if before.origin != Origin::Existing {
+            self.stand_for_name();
+        }
+        if before.phase == Phase::Appending {
+            self.phase = Phase::Appending;
+            self.written(self.length..self.length + (appended.end - appended.start));
+        }
+        appended
+    }
+
+    /// Lets appended bytes go to whatever has the path at their publication.
+    pub(super) fn stand_for_name(&mut self) {
+        if self.origin == Origin::Existing {
+            self.origin = Origin::Joined;
+        }
+    }
+
+    /// A publication may have succeeded unnoticed, so its bytes must not be appended a second time.
+    pub(super) fn doubt_publication(&mut self) {
+        self.phase = self.phase.max(Phase::Editing);
+    }
+
+    /// Drops all changes, and goes on with a base of this length or with none. The running call goes on.
+    pub(super) fn reset(&mut self, base_length: Option<u64>) {
+        let order = if self.is_unlinked() { Order::Unlinked } else { Order::Ascending { end: 0 } };
+        *self = Self { order, step: core::mem::take(&mut self.step), ..Self::clean(base_length) };
+    }
+
+    /// As [`State::reset`], after a failure.
+    pub(super) fn revert(&mut self, base_length: Option<u64>) {
+        self.step = Step::Idle;
+        self.reset(base_length);
+    }
+
+    /// The file is deleted, and lives on in the spool.
+    pub(super) fn unlink(&mut self) -> Result<(), Refusal> {
+        let was_spooled = self.is_spooled();
+        self.order = Order::Unlinked;
+        if was_spooled { Ok(()) } else { Err(Refusal::NotSpooled) }
+    }
+
+    fn has_base(&self) -> bool {
+        matches!(self.origin, Origin::Joined | Origin::Existing)
+    }
+
+    fn advance(&mut self, phase: Phase) {
+        self.phase = if self.phase == Phase::Emptied { Phase::Replacing } else { self.phase.max(phase) };
+    }
+
+    /// Whether a change from `offset` on needs a new writer.
+    fn must_rewind(&self, offset: u64, streamed: u64) -> Result<bool, Refusal> {
+        if offset < streamed && !self.is_spooled() { Err(Refusal::NotSpooled) } else { Ok(offset < streamed) }
+    }
+
+    fn validate(&self) {
+        assert!(self.intact <= self.kept && self.kept <= self.length, "{self:?}");
+        assert!(self.has_base() || self.kept == 0, "{self:?}");
+        assert!(self.phase > Phase::Appending || self.intact == self.kept, "{self:?}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOTHING_STREAMED: Progress = Progress { streamed: 0, spooled_bytes: 0 };
+
+    #[derive(Clone, Copy, Debug)]
+    enum Change {
+        Write(Option<u64>),
+        Resize(u64),
+    }
+
+    /// Applies a change to the state, and to a model that says of each byte whether it is still that of the base.
+    fn apply(state: &mut State, is_of_base: &mut Vec<bool>, change: Change) {
+        state.begin(Step::Changing).unwrap();
+        match change {
+            Change::Write(offset) => {
+                let start = offset.unwrap_or(state.length());
+                state.write(offset, 1, NOTHING_STREAMED).unwrap();
+                state.written(start..start + 1);
+                is_of_base.resize(is_of_base.len().max(start as usize + 1), false);
+                is_of_base[start as usize] = false;
+            }
+            Change::Resize(length) => {
+                state.resize(length, 0).unwrap();
+                is_of_base.resize(length as usize, false);
+            }
+        }
+        state.finish();
+    }
+
+    /// Every sequence of three changes of a file of two bytes.
+    #[test]
+    fn another_version_is_dropped_only_by_a_draft_that_was_emptied() {
+        let writes = [None, Some(0), Some(1), Some(2), Some(3)].map(Change::Write);
+        let all: Vec<_> = writes.into_iter().chain((0..4).map(Change::Resize)).collect();
+        for sequence in 0..all.len().pow(3) {
+            let mut state = State::clean(Some(2));
+            let mut is_of_base = vec![true; 2];
+            let mut expected = Verdict::Rebase;
+            for change in (0..3).map(|step| all[sequence / all.len().pow(step) % all.len()]) {
+                expected = match change {
+                    _ if expected == Verdict::Proceed => Verdict::Proceed,
+                    Change::Resize(0) => Verdict::Proceed,
+                    Change::Resize(length) if length == state.length() => expected,
+                    Change::Write(None) => expected,
+                    Change::Resize(_) | Change::Write(Some(_)) => Verdict::Conflict,
+                };
+                apply(&mut state, &mut is_of_base, change);
+                assert_eq!(state.length(), is_of_base.len() as u64);
+                assert_eq!(state.extends(2), is_of_base.starts_with(&[true; 2]), "{state:?}");
+                assert_eq!(state.meet(Found::OtherVersion { length: 5 }, true), expected, "{state:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn appended_bytes_make_a_new_file_only_if_the_draft_stands_for_its_name() {
+        let mut state = State::clean(Some(2));
+        apply(&mut state, &mut vec![true; 2], Change::Write(None));
+        assert_eq!(state.meet(Found::Nothing, false), Verdict::Conflict);
+        state.stand_for_name();
+        assert_eq!(state.meet(Found::Nothing, true), Verdict::Conflict);
+        assert_eq!(state.meet(Found::Nothing, false), Verdict::Rebase);
+        assert_eq!(state.rebase(None), 2..3);
+        assert_eq!((state.length(), state.phase(), state.is_dirty()), (1, Phase::Appending, true));
+    }
+
+    #[test]
+    fn going_back_over_streamed_bytes_needs_their_spare_copy() {
+        let long = UNSTREAMED_BYTES_MAX + 1;
+        let progress = Progress { streamed: long, spooled_bytes: 0 };
+        let mut state = State::created(true);
+        assert_eq!(state.write(Some(0), long, NOTHING_STREAMED), Ok(Route::Stream));
+        state.written(0..long);
+        assert_eq!(state.clone().write(Some(0), 1, progress), Ok(Route::RewindAndSpool));
+        state.lose_spare_copy();
+        assert_eq!(state.write(Some(0), 1, progress), Err(Refusal::NotSpooled));
+        assert_eq!(state.resize(1, long), Err(Refusal::NotSpooled));
+        assert_eq!(state.write(None, 1, progress), Ok(Route::Stream));
+        assert_eq!(state.resize(0, long), Ok(Resize::RewindAndCutSpool));
+    }
+
+    #[test]
+    fn a_call_that_never_ends_is_a_failure_until_the_draft_is_reverted() {
+        let mut state = State::clean(Some(2));
+        state.begin(Step::Publishing).unwrap();
+        assert_eq!(state.begin(Step::Changing).unwrap_err().status(), Status::Aborted);
+        state.revert(Some(2));
+        assert!(state.check().is_ok() && !state.is_dirty());
+    }
+}

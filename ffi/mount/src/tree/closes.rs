@@ -1,0 +1,196 @@
+//! When a draft is published: by fsync, by the close of a process that has written to it, by its last writable handle,
+//! and before it gets another name or loses a lock. Shells and child processes close a file in passing, which publishes
+//! nothing.
+//!
+//! No program waits for the release of a handle, so two cases would otherwise reach other hosts too late:
+//! - A file that was only created or emptied is published when its opener closes its last descriptor.
+//! - Pages of a mapping that outlives its descriptor may be the last ones. The mount announces the close before it
+//!   answers their write, and the opens of other hosts wait.
+
+use super::editor::Editor;
+use super::nodes::Node;
+use super::path_locks::Access;
+use super::saved::Record;
+use super::{Call, Handle, NodeId, Vfs};
+use crate::error::{Error, Result};
+use citius_client::AsyncClient;
+use citius_rpc::race;
+use citius_wire::CLOSE_NOTICE;
+use core::time::Duration;
+
+const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
+
+/// What a close means for a file that nobody has written to; see [`Vfs::opener_of_unwritten`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Close {
+    /// The process that has opened the file has no descriptor of it left.
+    Last,
+    /// It has one left, or this is another process.
+    InPassing,
+    /// That cannot be told. A new file is published then, because that replaces nothing.
+    Unknown,
+}
+
+impl Vfs {
+    /// The thread that has created or emptied a file, if that is unpublished and nothing was written since.
+    pub fn opener_of_unwritten(&self, id: NodeId) -> Option<u32> {
+        self.nodes.lock().get(id).ok().filter(|node| node.authors.is_empty())?.opener
+    }
+
+    /// A process closes a descriptor: publishes what it has written, and ends its `fcntl` locks.
+    pub async fn flush(&self, id: NodeId, handle: Handle, owner: u64, close: Close) -> Result<()> {
+        if !handle.can_write() && !self.nodes.lock().get(id)?.record.uses_locks {
+            return Ok(());
+        }
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let mut result = file.check(handle);
+        if result.is_ok() && handle.can_write() {
+            let must_publish = self.nodes.lock().update(id, |node| {
+                node.expects_close = false;
+                node.is_published_by(owner, close)
+            })?;
+            if must_publish {
+                result = file.publish().await;
+            }
+        }
+        result.and(file.unlock_all(|lock| !lock.is_flock && lock.owner == owner).await)
+    }
+
+    /// Publishes a file. Fails also for a reader's handle if the last draft was lost.
+    pub async fn sync(&self, id: NodeId, handle: Handle) -> Result<()> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        file.check(handle)?;
+        if file.record()?.has_failed {
+            return Err(Error::lost("an earlier write of this file has failed: write it again"));
+        }
+        file.publish().await?;
+        // Other hosts can rename it from now on, and it stays open.
+        if let Some(open) = file.open.as_mut().filter(|_| handle.can_write()) {
+            open.tracked_mut().identify().await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a handle, after its last descriptor and mapping. `flock_owner` is the owner of its `flock`, if it had one.
+    pub async fn release(&self, id: NodeId, handle: Handle, flock_owner: Option<u64>, call: Call) -> Result<()> {
+        let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
+        let mut file = self.edit(id).await?;
+        let before = file.record()?;
+        if before.released_by == call.id {
+            return Ok(());
+        }
+        let handles = before.handles.saturating_sub(1);
+        let writers = before.writers.saturating_sub(handle.can_write().into());
+        // The bytes of another process wait for its own close.
+        let (must_publish, owners) = self.nodes.lock().update(id, |node| {
+            node.is_closing = writers == 0 || handle.has_truncated() && node.authors.is_empty();
+            let lockers = node.read_lockers.extract_if(|_, used| *used == handle).map(|(owner, _)| owner);
+            (node.is_closing, lockers.chain(flock_owner).collect::<Vec<_>>())
+        })?;
+        let mut published = Ok(());
+        if must_publish {
+            file.announce_close().await?;
+            published = file.publish().await;
+        }
+        let unlocked = file.unlock_all(|lock| handles == 0 || owners.contains(&lock.owner)).await;
+        self.nodes.lock().update(id, |Node { record, .. }| {
+            record.handles = handles;
+            record.writers = writers;
+            record.has_editors &= writers > 0;
+            record.uses_locks &= handles > 0;
+            record.has_locks &= handles > 0;
+            record.released_by = call.id;
+        })?;
+        published.and(unlocked)
+    }
+
+    /// Publishes the new, empty files that are left after an unmount. The kernel drops the releases that it has not
+    /// sent yet.
+    pub async fn finish(&self) -> Result<()> {
+        self.publish_where(|record| record.version.is_none() && record.metadata.length == 0).await
+    }
+
+    /// Publishes the drafts that are not saved, as `fsync` would.
+    pub async fn sync_unsaved(&self) -> Result<()> {
+        self.publish_where(Record::is_unsaved).await
+    }
+
+    async fn publish_where(&self, is_chosen: fn(&Record) -> bool) -> Result<()> {
+        let chosen = |Node { record, .. }: &Node| (record.is_private && is_chosen(record)).then_some(record.id);
+        let left: Vec<_> = self.nodes.lock().open().filter_map(chosen).collect();
+        let publish = |id| async move { self.edit(id).await?.publish().await };
+        futures::future::join_all(left.into_iter().map(publish)).await.into_iter().collect()
+    }
+}
+
+impl Node {
+    fn is_published_by(&self, owner: u64, close: Close) -> bool {
+        match close {
+            _ if !self.authors.is_empty() => self.authors.contains(&None) || self.authors.contains(&Some(owner)),
+            Close::Last => true,
+            Close::InPassing => false,
+            Close::Unknown => self.record.version.is_none(),
+        }
+    }
+}
+
+impl Editor<'_> {
+    /// Publishes the draft, if there is one. An announced close lasts until that has ended.
+    pub(super) async fn publish(&mut self) -> Result<()> {
+        let is_announced = self.vfs.nodes.lock().update(self.id, |node| node.announced_at.take().is_some())?;
+        let Some((client, path)) = self.place_to_announce().filter(|_| is_announced) else {
+            return self.publish_draft().await;
+        };
+        let keep_announcing = async {
+            loop {
+                client.config().runtime.sleep(ANNOUNCEMENT_INTERVAL).await;
+                announce(&client, &path, true).await;
+            }
+        };
+        let published = Box::pin(race(self.publish_draft(), keep_announcing)).await;
+        announce(&client, &path, false).await;
+        published
+    }
+
+    /// Has other hosts wait for the changes of the draft, unless they have just been told to.
+    pub(super) async fn announce_close(&mut self) -> Result<()> {
+        let vfs = self.vfs;
+        let announced_at = vfs.nodes.lock().get(self.id)?.announced_at;
+        let is_due = announced_at.is_none_or(|time| vfs.age(time) >= ANNOUNCEMENT_INTERVAL);
+        let Some((client, path)) = self.place_to_announce().filter(|_| is_due) else { return Ok(()) };
+        announce(&client, &path, true).await;
+        vfs.nodes.lock().update(self.id, |node| node.announced_at = Some(vfs.now()))
+    }
+
+    /// `None` unless the file has something to publish.
+    fn place_to_announce(&self) -> Option<(AsyncClient, String)> {
+        let file = self.open.as_ref().filter(|open| open.is_dirty())?.tracked();
+        Some((file.client().clone(), file.path()?.to_owned()))
+    }
+
+    async fn publish_draft(&mut self) -> Result<()> {
+        let vfs = self.vfs;
+        let id = self.id;
+        let is_dirty = self.draft_if_any().is_some_and(|draft| draft.is_dirty());
+        if is_dirty {
+            Box::pin(self.confirm_locks()).await?;
+        }
+        let Some(draft) = self.draft_if_any() else { return Ok(()) };
+        let published =
+            draft.publish_with(|write, length| vfs.note_publication(id, write, length)).await.map_err(Error::of_draft);
+        if is_dirty {
+            // The call may go on to give up locks. The next process must not find a failed draft then, and try it again.
+            self.update_node();
+        }
+        published
+    }
+}
+
+/// A failure costs no content, so it must not fail a write.
+async fn announce(client: &AsyncClient, path: &str, is_closing: bool) {
+    if let Err(error) = Box::pin(client.announce_close(path, is_closing)).await {
+        tracing::warn!(path, %error, "other hosts do not wait for a file that is being closed");
+    }
+}

@@ -1,0 +1,168 @@
+//! Exclusive access to the open file of a node, and how the node's record follows it.
+
+use super::locks::LockState;
+use super::nodes::{Node, Nodes};
+use super::open_file::OpenFile;
+use super::reads::Preread;
+use super::saved::Record;
+use super::{Handle, NodeId, Vfs};
+use crate::error::{Error, Result};
+use citius_client::{Draft, TrackedFile};
+use std::sync::Arc;
+use tokio::sync::{Mutex, OwnedRwLockWriteGuard, RwLock};
+
+/// The state that the handles of a node share.
+#[derive(Default)]
+pub(super) struct Content {
+    /// There while the node is open, but not before its first use by this process.
+    pub(super) file: Arc<RwLock<Option<OpenFile>>>,
+    pub(super) locks: Mutex<LockState>,
+    pub(super) preread: parking_lot::Mutex<Option<Preread>>,
+    /// Held while the kernel's pages are dropped.
+    pub(super) refreshing: Mutex<()>,
+}
+
+/// Dropping it brings the node up to date, also if the call was cancelled.
+pub(super) struct Editor<'a> {
+    pub(super) vfs: &'a Vfs,
+    pub(super) id: NodeId,
+    pub(super) content: Arc<Content>,
+    pub(super) open: OwnedRwLockWriteGuard<Option<OpenFile>>,
+}
+
+impl Vfs {
+    /// The caller has locked the path of the node.
+    pub(super) async fn edit(&self, id: NodeId) -> Result<Editor<'_>> {
+        let content = Arc::clone(&self.nodes.lock().get(id)?.content);
+        let mut file = Editor { vfs: self, id, open: Arc::clone(&content.file).write_owned().await, content };
+        if file.open.is_none() {
+            file.resume().await?;
+        }
+        Ok(file)
+    }
+}
+
+impl Editor<'_> {
+    pub(super) fn opened(&mut self) -> Result<&mut OpenFile> {
+        self.open.as_mut().ok_or_else(|| Error::lost("the content of this open file is lost: open it again"))
+    }
+
+    pub(super) fn tracked(&mut self) -> Result<&mut TrackedFile> {
+        self.opened().map(OpenFile::tracked_mut)
+    }
+
+    pub(super) fn draft_if_any(&mut self) -> Option<&mut Draft> {
+        self.open.as_mut()?.draft_mut()
+    }
+
+    /// The draft of the open file. A file that was only read gets one.
+    pub(super) fn draft(&mut self) -> Result<&mut Draft> {
+        *self.open = match self.open.take() {
+            Some(OpenFile::Reading(file)) => Some(OpenFile::Drafting(Box::new(self.vfs.new_draft(file)))),
+            other => other,
+        };
+        self.opened()?.draft_mut().ok_or_else(super::passthrough::refusal_of_change)
+    }
+
+    /// Whether the file is open, and has never been published.
+    pub(super) fn is_new(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.tracked().version().is_none())
+    }
+
+    /// The record of the node, without its places.
+    pub(super) fn record(&self) -> Result<Record> {
+        Ok(self.vfs.nodes.lock().get(self.id)?.record.without_places())
+    }
+
+    pub(super) fn check(&self, handle: Handle) -> Result<()> {
+        handle.check(self.vfs.nodes.lock().get(self.id)?)
+    }
+
+    /// Gives the node its open file, which acts for `user`.
+    pub(super) fn begin(&mut self, user: &Vfs, open: OpenFile) {
+        *self.open = Some(open);
+        drop(user.nodes.lock().update(self.id, |node| node.record.file_uid = user.caller.uid));
+    }
+
+    /// Saves the draft, and copies the state of the open file to the node.
+    pub(super) fn update_node(&mut self) {
+        let saved_as = self.save();
+        let Some(open) = &mut *self.open else { return };
+        let mut nodes = self.vfs.nodes.lock();
+        detach_if_moved(open.tracked_mut(), &mut nodes, self.id);
+        let before = nodes.get(self.id).map(|node| node.record.without_places()).unwrap_or_default();
+        let is_changed = before.is_private || open.is_private();
+        let describe = |node: &mut Node| describe(open, saved_as, node);
+        let has_content = if is_changed { nodes.change(self.id, describe) } else { nodes.update(self.id, describe) };
+        if !has_content.unwrap_or(false) {
+            nodes.relocate(self.id, None);
+            *self.open = None;
+        }
+        drop(nodes);
+        if let Some(number) = before.saved_as.filter(|_| before.saved_as != saved_as) {
+            self.vfs.config.spool.remove_saved(number);
+        }
+    }
+}
+
+impl Drop for Editor<'_> {
+    fn drop(&mut self) {
+        self.update_node();
+        let mut nodes = self.vfs.nodes.lock();
+        let record = nodes.get(self.id).map(|node| node.record.without_places()).unwrap_or_default();
+        if record.handles == 0 {
+            self.vfs.close_unused_backing(&mut nodes, self.id);
+            nodes.forget(self.id, 0);
+            drop(nodes);
+            *self.content.preread.lock() = None;
+            *self.open = None;
+        } else if record.writers == 0 && !record.is_private && record.saved_as.is_none() {
+            drop(nodes);
+            *self.open = match self.open.take() {
+                Some(OpenFile::Drafting(draft)) => Some(OpenFile::Reading(draft.into_file())),
+                other => other,
+            };
+        }
+    }
+}
+
+/// Takes the name from a node whose file another host has moved or deleted. Returns whether it has.
+pub(super) fn detach_if_moved(file: &mut TrackedFile, nodes: &mut Nodes, id: NodeId) -> bool {
+    let is_moved = file.take_moved();
+    if is_moved {
+        nodes.relocate(id, None);
+        nodes.set_former_place(id, None);
+        drop(nodes.update(id, |node| node.moved_to = file.path().map(str::to_owned)));
+    }
+    is_moved
+}
+
+/// Copies the state of an open file to its node. Returns false if its draft is lost, and there is no version to go
+/// back to.
+fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool {
+    node.is_closing = false;
+    node.record.saved_as = saved_as;
+    node.record.unanswered = None;
+    node.record.stable_id = open.tracked().stable_id();
+    node.record.version = open.tracked().version();
+    if let Some(draft) = open.draft_mut() {
+        node.record.has_stale_pages |= draft.take_rebased();
+        if let Err(error) = draft.check() {
+            draft.revert();
+            node.fail(Error::of_draft(error));
+            if node.record.version.is_none() {
+                return false;
+            }
+        }
+    }
+    if !open.is_dirty() {
+        node.authors.clear();
+        node.opener = None;
+        node.record.written_by = node.written_by;
+        // From its publication on, a file has the time that other hosts see.
+        node.source_of_times.take_if(|_| node.record.is_private);
+    }
+    node.record.is_private = open.is_private() && node.record.handles > 0;
+    node.record.metadata.length = open.length();
+    true
+}

@@ -1,0 +1,90 @@
+//! The content that all handles of a node share.
+//!
+//! ```text
+//!                 its first reader finds it large and cached
+//!  an open ──▶ Reading ──────────────────────────────────────▶ PassedThrough
+//!               │   ▲
+//!      a change ▼   │ all is published, and the last writer has gone
+//!              Drafting ◀── a create
+//! ```
+
+use crate::error::Result;
+use citius_client::{AsyncFile, Draft, Error, TrackedFile};
+
+pub(super) enum OpenFile {
+    Reading(TrackedFile),
+    /// The kernel reads it from a backing file, which never changes.
+    PassedThrough(TrackedFile),
+    Drafting(Box<Draft>),
+}
+
+impl OpenFile {
+    pub(super) fn tracked(&self) -> &TrackedFile {
+        match self {
+            Self::Reading(file) | Self::PassedThrough(file) => file,
+            Self::Drafting(draft) => draft.file(),
+        }
+    }
+
+    pub(super) fn tracked_mut(&mut self) -> &mut TrackedFile {
+        match self {
+            Self::Reading(file) | Self::PassedThrough(file) => file,
+            Self::Drafting(draft) => draft.file_mut(),
+        }
+    }
+
+    pub(super) fn draft(&self) -> Option<&Draft> {
+        if let Self::Drafting(draft) = self { Some(draft) } else { None }
+    }
+
+    pub(super) fn draft_mut(&mut self) -> Option<&mut Draft> {
+        if let Self::Drafting(draft) = self { Some(draft) } else { None }
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        self.draft().map_or_else(|| self.tracked().version().map_or(0, |version| version.length), Draft::length)
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.draft().is_some_and(Draft::is_dirty)
+    }
+
+    pub(super) fn is_private(&self) -> bool {
+        self.draft().is_some_and(Draft::is_private)
+    }
+
+    pub(super) fn has_only_appended(&self) -> bool {
+        self.draft().is_some_and(Draft::has_only_appended)
+    }
+
+    /// The published file, if that is all of its content.
+    pub(super) async fn published(&self) -> Result<Option<&AsyncFile>> {
+        if self.is_private() { Ok(None) } else { Ok(self.tracked().content().await?) }
+    }
+
+    /// The version at its path, if another client has published it and no changes are in the way.
+    pub(super) async fn newer_version(&mut self) -> core::result::Result<Option<AsyncFile>, Error> {
+        match self {
+            Self::Reading(file) | Self::PassedThrough(file) => file.newer_version().await,
+            Self::Drafting(draft) => draft.newer_version().await,
+        }
+    }
+
+    /// Goes on with such a version.
+    pub(super) fn switch_to(&mut self, newer: AsyncFile) -> Result<()> {
+        match self {
+            Self::Reading(file) => file.read_through(newer),
+            Self::PassedThrough(_) => unreachable!("a backing file never changes"),
+            Self::Drafting(draft) => draft.switch_to(newer)?,
+        }
+        Ok(())
+    }
+
+    /// Notes that this mount has deleted it.
+    pub(super) async fn unlink(&mut self) {
+        match self {
+            Self::Reading(file) | Self::PassedThrough(file) => file.forget_path(),
+            Self::Drafting(draft) => draft.unlink().await,
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! What an open file does when another host has published a new version.
+//!
+//! The kernel keeps one set of pages for each node, so all its handles have one version. They follow appends, and locks
+//! bring them to the newest version. After any other change they keep theirs, and the name goes to a new node with the
+//! same inode number.
+//!
+//! Budget: while a program watches an open file, a `stat` for each attribute timeout; none under a lease.
+
+use super::editor::{Editor, detach_if_moved};
+use super::nodes::Node;
+use super::open_file::OpenFile;
+use super::saved::Record;
+use super::{Entry, Metadata, NodeId, OpenFlags, Vfs};
+use crate::error::{Error, Result};
+use citius_client::{AsyncFile, Status, TrackedFile};
+use citius_rpc::Deadline;
+use core::time::Duration;
+use rustix::fs::FileType;
+use rustix::io::Errno;
+use std::sync::Arc;
+
+/// The longest wait of `fstat`, or of a read at the end of a file, for news. Cached files stay readable without a master.
+const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Within this time after an open, `fstat` only asks for the length of what the program is about to read.
+const FIRST_STAT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Who wants the metadata of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StatPurpose {
+    /// A program, which may be watching the file for changes.
+    Inquiry,
+    /// The kernel, which needs the length for a read or a seek.
+    Length,
+}
+
+/// Why a file is compared with the newest version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    Stat,
+    Open,
+    Lock,
+}
+
+/// The result of that comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// The node still stands for the file at its path.
+    Current,
+    /// It keeps an older version, and its name has gone to another node.
+    Replaced,
+    Gone,
+}
+
+/// What the handles of a node do about a newer version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Response {
+    Follow,
+    /// They keep their version and the name, until an open, a lock or a publication decides.
+    Wait,
+    GiveWay,
+}
+
+/// How a newer version relates to an open file.
+#[derive(Clone, Copy)]
+struct News {
+    /// Whether the newer version begins with the open one.
+    is_longer_version: bool,
+    /// Whether the open file has unpublished changes, which are all appends.
+    has_only_appended: bool,
+}
+
+impl Response {
+    fn to(news: News, record: &Record, occasion: Occasion) -> Self {
+        match occasion {
+            _ if record.backing.is_some() => Self::GiveWay,
+            Occasion::Lock => Self::Follow,
+            // An edit that was prepared on the shorter version would overwrite the added bytes unnoticed.
+            _ if news.is_longer_version && !record.has_editors => Self::Follow,
+            Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
+            // Between its locks, a program expects the content to change.
+            Occasion::Open if news.has_only_appended || record.uses_locks && !record.has_locks => Self::Follow,
+            Occasion::Stat | Occasion::Open => Self::GiveWay,
+        }
+    }
+}
+
+impl Vfs {
+    /// Runs `refresh` if the kernel may have cached pages of another version of a file. Other callers wait for it.
+    pub async fn if_pages_are_stale(&self, id: NodeId, refresh: impl Future<Output = ()>) {
+        let stale = |node: &Node| node.record.has_stale_pages.then_some((node.record.version, node.record.epoch));
+        let stale_now =
+            || self.nodes.lock().get(id).ok().and_then(|node| Some((stale(node)?, Arc::clone(&node.content))));
+        let Some((_, content)) = stale_now() else { return };
+        // A second refresh would make the kernel ignore the length that the first caller is asking for by then.
+        let _turn = content.refreshing.lock().await;
+        let Some((before, _)) = stale_now() else { return };
+        refresh.await;
+        drop(self.nodes.lock().update(id, |node| node.record.has_stale_pages &= stale(node) != Some(before)));
+    }
+
+    /// The offset and the value of the last byte of a file that uses locks.
+    pub async fn last_locked_byte(&self, id: NodeId) -> Option<(u64, u8)> {
+        let record = self.nodes.lock().get(id).ok()?.record.without_places();
+        let offset = record.metadata.length.checked_sub(1).filter(|_| record.follows_locks())?;
+        Some((offset, *self.read(id, offset, 1).await.ok()?.as_ref().first()?))
+    }
+
+    /// The metadata of a file that is open, and that nobody edits. It follows appends. After a replacement an inquiry
+    /// gets `ESTALE`, because the old metadata would tell `tail -F` for ever that nothing has changed.
+    pub(super) async fn watch(&self, id: NodeId, purpose: StatPurpose) -> Result<Entry> {
+        let is_recent = |time: Option<_>, age_max| time.is_some_and(|time| self.age(time) < age_max);
+        let is_due = !is_recent(self.nodes.lock().get(id)?.compared_at, self.config.attribute_timeout);
+        if let Some(path) = self.last_path(id).filter(|_| is_due) {
+            let deadline = Deadline::on(self.client().config().runtime, NEWS_TIMEOUT);
+            let standing = deadline.timeout(Box::pin(self.compare_with_newest(id, &path))).await;
+            let mut nodes = self.nodes.lock();
+            let node = nodes.get(id)?;
+            if !matches!(standing, Some(Ok(Standing::Replaced))) {
+                nodes.update(id, |node| node.compared_at = Some(self.now()))?;
+            } else if purpose == StatPurpose::Inquiry && !is_recent(node.opened_at, FIRST_STAT_TIMEOUT) {
+                return Err(Error::Explained(Errno::STALE, format!("{path} was replaced while it was open")));
+            }
+        }
+        self.nodes.lock().get(id).map(Node::entry)
+    }
+
+    async fn compare_with_newest(&self, id: NodeId, path: &str) -> Result<Standing> {
+        let asked_at = self.nodes.lock().stamp;
+        let found = self.stat_if_there(path).await?;
+        let version = self.nodes.lock().get(id)?.record.version;
+        let Some(info) = found.filter(|info| version.is_some_and(|version| version.key == info.version)) else {
+            return self.edit(id).await?.revalidate(Occasion::Stat).await;
+        };
+        let metadata = Metadata::of(&info, &self.config);
+        self.nodes.lock().update(id, |node| {
+            if node.changed_at <= asked_at {
+                self.observe(node, &info, metadata, asked_at);
+            }
+            Standing::Current
+        })
+    }
+}
+
+impl Editor<'_> {
+    /// Returns true if another host has just moved or deleted the open file. The node has no name then.
+    pub(super) async fn has_left(&mut self) -> Result<bool> {
+        let Some(open) = &mut *self.open else { return Ok(false) };
+        Box::pin(open.tracked_mut().follow_stable_id()).await?;
+        Ok(detach_if_moved(open.tracked_mut(), &mut self.vfs.nodes.lock(), self.id))
+    }
+
+    /// As [`Editor::revalidate`]. The first open of a version also makes sure that it can still be read.
+    pub(super) async fn open_newest(&mut self, flags: OpenFlags) -> Result<Standing> {
+        let known = self.record()?;
+        let standing = self.revalidate(Occasion::Open).await?;
+        if standing != Standing::Current || known.handles > 0 || flags.truncates {
+            return Ok(standing);
+        }
+        if self.tracked()?.version() != known.version && Box::pin(self.is_replaced_in_store()).await? {
+            *self.open = None;
+            // The kernel has the time of the old version.
+            self.vfs.nodes.lock().update(self.id, |node| node.record.has_stale_pages = true)?;
+            return Box::pin(self.switch_to_newest(Occasion::Open)).await;
+        }
+        Ok(standing)
+    }
+
+    /// Compares the node with the file that has its name.
+    pub(super) async fn revalidate(&mut self, occasion: Occasion) -> Result<Standing> {
+        if self.has_left().await? { Ok(Standing::Gone) } else { self.switch_to_newest(occasion).await }
+    }
+
+    /// Opens the newest version, or has the open file [respond](Response) to it.
+    pub(super) async fn switch_to_newest(&mut self, occasion: Occasion) -> Result<Standing> {
+        let vfs = self.vfs;
+        let Some(path) = vfs.last_path(self.id) else { return Ok(Standing::Gone) };
+        let newer = match &mut *self.open {
+            Some(open) => open.newer_version().await,
+            None => Box::pin(vfs.client().open(&path)).await.map(Some),
+        };
+        let newer = match newer {
+            Ok(None) => return Ok(Standing::Current),
+            Err(error) if matches!(error.status(), Status::NotFound | Status::IsADirectory) => None,
+            newer => newer?.map(|file| (Metadata::of(&file.info(), &vfs.config), file)),
+        };
+        let Some((metadata, file)) = newer.filter(|(metadata, _)| metadata.kind() == FileType::RegularFile) else {
+            vfs.nodes.lock().note_missing(self.id);
+            return Ok(Standing::Gone);
+        };
+        match self.response_to(&file, occasion).await? {
+            Response::Follow => self.follow(&path, file, metadata).map(|()| Standing::Current),
+            Response::Wait => Ok(Standing::Current),
+            Response::GiveWay => {
+                vfs.nodes.lock().displace(self.id, metadata);
+                Ok(Standing::Replaced)
+            }
+        }
+    }
+
+    async fn response_to(&self, newer: &AsyncFile, occasion: Occasion) -> Result<Response> {
+        let Some(open) = &*self.open else { return Ok(Response::Follow) };
+        let is_longer_version = match open.tracked().version() {
+            Some(version) => version.is_start_of(newer).await,
+            None => true,
+        };
+        let news = News { is_longer_version, has_only_appended: open.has_only_appended() };
+        Ok(Response::to(news, &self.record()?, occasion))
+    }
+
+    fn follow(&mut self, path: &str, file: AsyncFile, metadata: Metadata) -> Result<()> {
+        let vfs = self.vfs;
+        let info = file.info();
+        vfs.nodes.lock().update(self.id, |node| {
+            let is_other_version = node.record.version.is_some_and(|version| version.key != info.version);
+            node.record.has_stale_pages |= is_other_version || node.record.metadata.length != info.length;
+            node.observe(&info, metadata);
+        })?;
+        match &mut *self.open {
+            Some(open) => open.switch_to(file)?,
+            None => self.begin(vfs, OpenFile::Reading(TrackedFile::opened(vfs.client(), path, file))),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+"""When a write, a close or a program has ended, its bytes are in the under-store, or other hosts wait for them."""
+
+import concurrent.futures
+import dataclasses
+import http.client
+import http.server
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+from conftest import NUMBERS, TIMEOUT, on_a_folder, shell
+
+MIB = 1 << 20
+on_s3 = pytest.mark.parametrize("store", ["s3"])
+
+
+class Gate(http.server.ThreadingHTTPServer):
+    """A proxy in front of the bucket. Each request first calls `before_request` with its method, and is throttled if that returns true."""
+
+    daemon_threads = True
+
+    def __init__(self, bucket):
+        super().__init__(("127.0.0.1", 0), GateRequest)
+        self.bucket, self.name, self.before_request = bucket, f"gate-{os.getpid()}-{next(NUMBERS)}", lambda _: False
+
+    def stored(self, name):
+        return self.bucket.Object(f"{self.name}/{name}").get()["Body"].read()
+
+
+class GateRequest(http.server.BaseHTTPRequestHandler):
+    def forward(self):
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        if self.server.before_request(self.command):
+            refusal = b"<Error><Code>SlowDown</Code></Error>"
+            return self.answer(503, [("content-length", len(refusal))], refusal)
+        store = http.client.HTTPConnection(self.server.bucket.direct.endpoint.removeprefix("http://"))
+        store.request(self.command, self.path, body, dict(self.headers))
+        response = store.getresponse()
+        self.answer(response.status, [header for header in response.getheaders() if header[0].lower() != "transfer-encoding"], response.read())
+
+    def answer(self, status, headers, body):
+        self.send_response_only(status)
+        for header in headers:
+            self.send_header(*header)
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = forward
+
+
+@pytest.fixture
+def gate(bucket, cluster, directory, fuse):
+    """The gate, with `here` and `there`: a directory behind it on two hosts."""
+    with Gate(bucket) as gate:
+        threading.Thread(target=gate.serve_forever, daemon=True).start()
+        cluster.mount(f"{directory}/gate", dataclasses.replace(bucket.direct, endpoint=f"http://127.0.0.1:{gate.server_port}"), sync_interval=None)
+        gate.here, gate.there = [fuse() / "gate" / gate.name for _ in range(2)]
+        gate.here.mkdir()
+        yield gate
+        cluster.run("mount", "rm", f"{directory}/gate")
+        gate.shutdown()
+
+
+@on_a_folder
+@pytest.mark.parametrize(
+    ("flags", "flags_of_write"),
+    [(os.O_WRONLY | os.O_DSYNC, 0), (os.O_WRONLY | os.O_SYNC | os.O_APPEND, 0), (os.O_RDWR | os.O_DSYNC, 0), (os.O_WRONLY, os.RWF_DSYNC)],
+)
+def test_a_synchronous_write_is_stored_when_it_returns(here, stored, flags, flags_of_write):
+    with open(os.open(here / "f", flags | os.O_CREAT), "wb", buffering=0) as file:
+        os.pwritev(file.fileno(), [b"new"], 0, flags_of_write)
+        assert (stored() / "f").read_bytes() == b"new"
+
+
+@on_s3
+def test_an_empty_file_is_stored_when_its_close_returns(gate):
+    shell("echo old | tee emptied cut", gate.here)
+    gate.before_request = lambda method: method == "PUT" and time.sleep(0.3)
+    open(gate.here / "marker", "w").close()
+    assert gate.stored("marker") == b""
+    open(gate.here / "emptied", "w").close()
+    assert gate.stored("emptied") == b""
+    for name in "redirected", "cut":
+        shell(f"/bin/true >{name}; :", gate.here)
+        assert gate.stored(name) == b""
+
+
+@on_a_folder
+def test_a_redirection_publishes_nothing_before_its_program_ends(here, stored):
+    (here / "old").write_text("old")
+    assert shell(f"(ls {stored()} >&3; cat {stored()}/old >&3) 3>&1 >new 2>old", here.path).split() == ["old", "old"]
+
+
+@on_s3
+def test_other_hosts_wait_for_a_mapping_whose_program_has_ended(gate):
+    # Python's own mmap keeps a descriptor.
+    script = f"""import ctypes, os
+libc = ctypes.CDLL(None); libc.mmap.restype = ctypes.c_void_p
+file = os.open("index", os.O_RDWR)
+memory = libc.mmap(None, ctypes.c_size_t({MIB}), 3, 1, file, ctypes.c_long(0))
+os.close(file); ctypes.memset(memory, 7, {MIB})"""
+    (gate.here / "index").write_bytes(bytes(MIB))
+    assert set((gate.there / "index").read_bytes()) == {0}
+    # Longer than one announcement lasts.
+    gate.before_request = lambda method: method == "PUT" and time.sleep(3)
+    subprocess.run([sys.executable, "-c", script], cwd=gate.here, check=True)
+    assert set((gate.there / "index").read_bytes()) == {7}
+
+
+@on_s3
+def test_throttling_only_delays_a_close_and_an_fsync(gate):
+    (gate.here / "log").write_bytes(b"1")
+    with open(gate.here / "result", "xb", buffering=0) as result, open(gate.here / "log", "ab", buffering=0) as log:
+        result.write(b"x"), log.write(b"2")
+        # Longer than a worker repeats one request.
+        end = time.monotonic() + 10
+        gate.before_request = lambda method: method == "PUT" and time.monotonic() < end
+        with concurrent.futures.ThreadPoolExecutor() as threads:
+            [call.result() for call in [threads.submit(result.close), threads.submit(os.fsync, log)]]
+        log.write(b"3")
+    assert (gate.stored("result"), gate.stored("log")) == (b"x", b"123")
+
+
+@on_s3
+def test_a_program_that_handles_ctrl_c_finishes_its_file(gate):
+    """The mount cancelled the write that was waiting for the bucket, and that ended the draft."""
+    script = f"""import signal
+signal.signal(signal.SIGINT, lambda *_: print("handled"))
+with open("checkpoint", "wb") as file:
+    print("open", flush=True); input()
+    for _ in range(6):
+        file.write(bytes({MIB}))"""
+    (gate.here / "checkpoint").write_bytes(b"old")
+    asked, interrupted = threading.Event(), threading.Event()
+    with subprocess.Popen([sys.executable, "-c", script], cwd=gate.here, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+        program.stdout.readline()
+        gate.before_request = lambda _: asked.set() or not interrupted.wait(TIMEOUT)
+        print(file=program.stdin, flush=True)
+        assert asked.wait(TIMEOUT)
+        program.send_signal(signal.SIGINT)
+        # The mount looks at a caller with a signal twice a second.
+        time.sleep(1.5)
+        interrupted.set()
+        assert (program.communicate()[0], program.returncode) == ("handled\n", 0)
+    assert gate.stored("checkpoint") == bytes(6 * MIB)
