@@ -1,4 +1,4 @@
-//! What the master must know of the files that programs have open on a mount, before their content is published.
+//! Tells the master of the files that programs have open on a mount, before their content is published.
 
 use crate::capability::WriteType;
 use crate::ids::ClientId;

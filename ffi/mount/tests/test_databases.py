@@ -18,7 +18,7 @@ with lmdb.open("db", map_size=1 << 26) as database, database.begin(write=True) a
     for _ in range({}):
         change.put(b"%d" % change.stat()["entries"], bytes(10_000))"""
     count = """import lmdb, sys
-database = lmdb.open("db", readonly=True)
+database = lmdb.open("db", readonly=True, map_size=1 << 26)
 for _ in sys.stdin:
     with database.begin() as view:
         print(sum(value == bytes(10_000) for _, value in view.cursor()), flush=True)"""

@@ -7,7 +7,7 @@ import os
 import struct
 
 import pytest
-from conftest import raises, shell
+from conftest import on_a_folder, raises, shell
 
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 ROTATE = "mv f f.1; printf NEW >f"
@@ -91,6 +91,7 @@ def test_a_query_finds_the_lock_on_the_old_file(here, there):
         assert struct.unpack_from("h", found) == (fcntl.F_WRLCK,)
 
 
+@on_a_folder
 @pytest.mark.parametrize("attribute_timeout", ["0s", "1s"])
 def test_no_open_for_appending_fails_while_the_log_is_rotated(fuse, there, stored, attribute_timeout):
     """The kernel repeats an open only once, so two renames in a row made it fail."""

@@ -109,7 +109,7 @@ pub(super) enum Refusal {
     NotSpooled,
 }
 
-/// What is at the path when a writer has taken it.
+/// The file at the path when a writer has taken it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
@@ -117,11 +117,11 @@ pub(super) enum Found {
     OtherVersion { length: u64 },
 }
 
-/// How a draft goes on after that.
+/// How a draft goes on with that file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
-    /// What was found becomes the base, and the appended bytes move to its end.
+    /// The found file becomes the base, and the appended bytes move to its end.
     Rebase,
     Conflict,
 }

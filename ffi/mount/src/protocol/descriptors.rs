@@ -9,7 +9,7 @@ use std::path::Path;
 /// A process that closes files in `execve` may hold a lock that `/proc` needs, until this close is answered.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a close by the thread `closer` means for a file that the thread `opener` has opened.
+/// Classifies a close by the thread `closer`, of a file that the thread `opener` has opened.
 pub(super) async fn classify_close(node: NodeId, opener: u32, closer: u32) -> Close {
     let inspection = tokio::task::spawn_blocking(move || inspect(node, opener, closer));
     match tokio::time::timeout(INSPECTION_TIMEOUT, inspection).await {

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 /// The kernel reports only the first signal, so the caller is looked at again and again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What happens to a call whose caller gets a signal.
+/// The fate of a call whose caller gets a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnSignal {
     /// It is cancelled by Ctrl-C, and by a fatal signal.

@@ -20,7 +20,7 @@ use core::time::Duration;
 
 const ANNOUNCEMENT_INTERVAL: Duration = CLOSE_NOTICE.checked_div(4).expect("it is not 0");
 
-/// What a close means for a file that nobody has written to; see [`Vfs::opener_of_unwritten`].
+/// The kind of a close of a file that nobody has written to; see [`Vfs::opener_of_unwritten`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
     /// The process that has opened the file has no descriptor of it left.

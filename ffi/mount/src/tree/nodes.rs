@@ -1,7 +1,8 @@
 //! The table of the files and directories that the kernel knows.
 //!
 //! Invariants:
-//! - A node stays while the kernel counts a lookup of it, while it is open or its draft is saved, and while it has a child.
+//! - A node stays while the kernel counts a lookup of it, while it is open or its draft is saved, while it has a child,
+//!   and while it has the name of an older version that stays.
 //! - A node is a child of the directory in its `place`, and of no other.
 //! - Nodes share an inode number only if they are versions of one file.
 
@@ -335,11 +336,7 @@ impl Nodes {
     /// Takes lookups back, and removes the nodes that nothing keeps any more.
     pub(super) fn forget(&mut self, mut id: NodeId, count: u64) {
         drop(self.update(id, |node| node.record.lookups = node.record.lookups.saturating_sub(count)));
-        let is_unused = |it: &Node| {
-            it.record.lookups == 0 && it.record.handles == 0 && it.record.saved_as.is_none() && it.children.is_empty()
-        };
-        while id != NodeId::ROOT
-            && self.by_id.get(&id).is_some_and(is_unused)
+        while self.is_unused(id)
             && let Some(node) = self.by_id.remove(&id)
         {
             self.saved.free(node.slot);
@@ -355,6 +352,25 @@ impl Nodes {
         }
     }
 
+    fn is_unused(&self, id: NodeId) -> bool {
+        let Some(Node { record, children, .. }) = self.by_id.get(&id).filter(|_| id != NodeId::ROOT) else {
+            return false;
+        };
+        // The kernel forgets a successor once as it learns of it, and the name must not lose its inode number then.
+        let is_successor = || record.place.is_some() && self.with_number(id.inode_number()).any(|other| other != id);
+        record.lookups == 0
+            && record.handles == 0
+            && record.saved_as.is_none()
+            && children.is_empty()
+            && !is_successor()
+    }
+
+    fn with_number(&self, inode_number: u64) -> impl Iterator<Item = NodeId> {
+        let first = Some(NodeId(inode_number)).filter(|id| self.by_id.contains_key(id));
+        let later = self.later_versions.range((inode_number, NodeId(0))..(inode_number + 1, NodeId(0)));
+        first.into_iter().chain(later.map(|(_, id)| *id))
+    }
+
     fn successor(&self, id: NodeId) -> Option<NodeId> {
         self.successor_of(&self.by_id.get(&id)?.record)
     }
@@ -366,12 +382,8 @@ impl Nodes {
 
     /// An id whose inode number no node has: `wanted`, or else one that follows from it.
     fn unused_number(&self, wanted: NodeId) -> NodeId {
-        let is_used = |id: NodeId| {
-            let mut later = self.later_versions.range((id.0, NodeId(0))..);
-            self.by_id.contains_key(&id) || later.next().is_some_and(|(number, _)| *number == id.0)
-        };
         let mut id = wanted;
-        while is_used(id) {
+        while self.with_number(id.inode_number()).next().is_some() {
             id = id.of_child("");
         }
         id
@@ -437,7 +449,8 @@ mod tests {
 
         let mut nodes = take_over(&file);
         let new = nodes.successor(old).unwrap();
-        assert!(new != old && new.inode_number() == old.inode_number());
+        nodes.forget(new, 0);
+        assert!(nodes.get(new).is_ok() && new != old && new.inode_number() == old.inode_number());
         nodes.update(new, |node| node.record.lookups = 1).unwrap();
         nodes.relocate(new, Some((NodeId::ROOT, "g".into())));
         nodes.forget(old, 1);

@@ -1,4 +1,4 @@
-//! What an open file does when another host has published a new version.
+//! Decides how an open file goes on when another host has published a new version.
 //!
 //! The kernel keeps one set of pages for each node, so all its handles have one version. They follow appends, and locks
 //! bring them to the newest version. After any other change they keep theirs, and the name goes to a new node with the
@@ -24,7 +24,7 @@ const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Within this time after an open, `fstat` only asks for the length of what the program is about to read.
 const FIRST_STAT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who wants the metadata of a node.
+/// The reason for asking for the metadata of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatPurpose {
     /// A program, which may be watching the file for changes.
@@ -51,7 +51,7 @@ pub(super) enum Standing {
     Gone,
 }
 
-/// What the handles of a node do about a newer version.
+/// The response of the handles of a node to a newer version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Response {
     Follow,
