@@ -2,6 +2,8 @@
 
 use parking_lot::Mutex;
 
+use crate::trap::Traps;
+
 #[derive(Clone, Copy)]
 pub(crate) enum Cue {
     /// Write pending files into the bucket, and delete or replace them.
@@ -10,17 +12,35 @@ pub(crate) enum Cue {
     Success,
     /// Delete a directory of the bucket, and write it again.
     Rewrite,
+    /// Pass the lock of a file from one mount to another.
+    Handover,
+    /// Compete for a file with `O_EXCL`.
+    LockFile,
+}
+
+/// A point in the work of a program at which a fault of its mount can begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// The program has the lock of a file that another host has just changed, and reads the file next.
+    LockHandedOver,
+    /// The program has written, and publishes its draft next.
+    Written,
+    /// The program keeps a file open that it has created with `O_EXCL`.
+    CreatedExclusively,
 }
 
 #[derive(Default)]
-pub(crate) struct Cues(Mutex<Vec<Cue>>);
+pub(crate) struct Cues {
+    pub(crate) moments: Traps<Moment>,
+    given: Mutex<Vec<Cue>>,
+}
 
 impl Cues {
     pub(crate) fn give(&self, cue: Cue, times: usize) {
-        self.0.lock().extend(std::iter::repeat_n(cue, times));
+        self.given.lock().extend(std::iter::repeat_n(cue, times));
     }
 
     pub(crate) fn take(&self) -> Vec<Cue> {
-        std::mem::take(&mut self.0.lock())
+        std::mem::take(&mut self.given.lock())
     }
 }

@@ -13,6 +13,18 @@ pub(crate) const SUCCESS: Name = 3;
 pub(crate) type Name = usize;
 /// Identifies the bytes of one write. No two writes of a history have the same.
 pub(crate) type ContentId = u8;
+/// Identifies a line, a row or a commit that a program adds. No two additions of a history have the same.
+pub(crate) type Entry = u32;
+
+/// The state that a put demands of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    None,
+    /// `If-None-Match: *`.
+    Absent,
+    /// `If-Match`, with the ETag of this content.
+    Is(ContentId),
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -47,18 +59,64 @@ pub(crate) enum Operation {
     },
     /// A final read of the files whose names no client chose: Citius keeps the loser of a conflict under such a name.
     FinalReadOfOther,
+
+    /// A put through an S3 endpoint, or the completion of a multipart upload.
+    Put {
+        name: Name,
+        content: ContentId,
+        condition: Condition,
+        is_multipart: bool,
+    },
+    /// The start or the abort of a multipart upload, or the upload of a part.
+    UploadStep,
+    DeleteObject(Name),
+    Get(Name),
+    Head(Name),
+
+    /// A system call on a mount, or a whole run of a tool there, with its row of the scoreboard.
+    SystemCall(&'static str),
+    /// The system calls with which a program adds an entry to the list in its directory, up to the publication.
+    Add {
+        entry: Entry,
+        /// The length that the list had under the program's lock, or 0 after its exclusive create.
+        position: Option<usize>,
+        write_type: WriteType,
+    },
+    /// The system calls with which a program reads that list, from the open or the lock on.
+    ReadEntries,
+    /// A read of the list through a mount at the end of the run.
+    FinalEntries,
+    /// A read of the list directly from the under-store at that time.
+    FinalStoreEntries,
 }
 
 impl Operation {
     pub(crate) fn is_change(self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Rename { .. } | Self::Delete(_) | Self::DeleteTree)
+        matches!(
+            self,
+            Self::Write { .. }
+                | Self::Rename { .. }
+                | Self::Delete(_)
+                | Self::DeleteTree
+                | Self::Put { .. }
+                | Self::DeleteObject(_)
+                | Self::Add { .. }
+        )
     }
 
     pub(crate) fn is_final(self) -> bool {
-        matches!(self, Self::FinalRead(_) | Self::FinalStoreRead(_) | Self::FinalReadOfOther)
+        matches!(
+            self,
+            Self::FinalRead(_)
+                | Self::FinalStoreRead(_)
+                | Self::FinalReadOfOther
+                | Self::FinalEntries
+                | Self::FinalStoreEntries
+        )
     }
 
-    /// The row of the scoreboard that counts this operation; `None` for those that are not the work of clients.
+    /// The row of the scoreboard that counts this operation; `None` for those that are not the work of clients, and
+    /// for those whose system calls are counted.
     pub(crate) fn label(self) -> Option<&'static str> {
         match self {
             Self::Write { write_type: WriteType::CacheThrough, .. } => Some("write, `cache-through`"),
@@ -71,6 +129,15 @@ impl Operation {
             Self::Read(_) => Some("read"),
             Self::Stat(_) => Some("stat"),
             Self::List => Some("list"),
+            Self::Put { is_multipart: true, .. } => Some("S3: complete an upload"),
+            Self::Put { condition: Condition::None, .. } => Some("S3: put"),
+            Self::Put { condition: Condition::Absent, .. } => Some("S3: put, `If-None-Match`"),
+            Self::Put { condition: Condition::Is(_), .. } => Some("S3: put, `If-Match`"),
+            Self::UploadStep => Some("S3: other requests of an upload"),
+            Self::DeleteObject(_) => Some("S3: delete"),
+            Self::Get(_) => Some("S3: get"),
+            Self::Head(_) => Some("S3: head"),
+            Self::SystemCall(label) => Some(label),
             _ => None,
         }
     }
@@ -93,7 +160,8 @@ pub(crate) enum Outcome {
     Done,
     Saw(Seen),
     Listed([Seen; NAMES.len()]),
-    /// Refused because the target exists.
+    Entries(Vec<Entry>),
+    /// Refused because the target exists, or is not the version that a condition names.
     Exists,
     /// Refused because the source does not exist.
     Missing,
@@ -101,6 +169,8 @@ pub(crate) enum Outcome {
     Refused(String),
     /// Failed with this error. The change may have happened, or may still happen.
     Unknown(String),
+    /// A system call has not returned.
+    Hung,
 }
 
 #[derive(Clone, Debug)]
@@ -124,8 +194,14 @@ pub(crate) struct History {
 impl Call {
     /// Whether this call shows that a master, a worker and the under-store work together.
     pub(crate) fn is_persisted_write(&self) -> bool {
-        self.outcome == Outcome::Done
-            && matches!(self.operation, Operation::Write { write_type, .. } if write_type.is_persisted_at_close())
+        let is_persisted = match self.operation {
+            Operation::Write { write_type, .. } | Operation::Add { write_type, .. } => {
+                write_type.is_persisted_at_close()
+            }
+            Operation::Put { .. } => true,
+            _ => false,
+        };
+        is_persisted && self.outcome == Outcome::Done
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
-use citius_nemesis::{Options, Scoreboard, run};
+use citius_nemesis::{Options, SERVE_ARGUMENT, Scoreboard, run, serve_system_calls};
 use clap::Parser;
 
 /// Inject random faults into a cluster of Citius, and check what its clients saw. Needs root
@@ -24,6 +24,9 @@ struct Arguments {
 }
 
 fn main() -> Result<ExitCode> {
+    if env::args_os().nth(1).is_some_and(|argument| argument == SERVE_ARGUMENT) {
+        return serve_system_calls().map(|()| ExitCode::SUCCESS);
+    }
     let arguments = Arguments::parse();
     if !arguments.isolated {
         // The kernel removes all processes, mounts and networks of a run when it ends, in whatever way.

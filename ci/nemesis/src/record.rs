@@ -7,12 +7,15 @@ use serde::{Deserialize, Serialize};
 use crate::checker;
 use crate::faults::{self, Fault};
 use crate::history::{Call, History, Operation, Outcome, Seen};
+use crate::interface::Interface;
 
 /// The figures of one run, as a line of `ci/record/nemesis.jsonl` has them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Record {
     pub(crate) date: String,
     pub(crate) commit: String,
+    #[serde(default = "only_clients")]
+    pub(crate) interfaces: Vec<Interface>,
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
     pub(crate) cores: usize,
@@ -44,9 +47,9 @@ pub(crate) struct Times {
 impl Counts {
     pub(crate) fn add(&mut self, call: &Call) {
         match call.outcome {
-            Outcome::Done | Outcome::Saw(_) | Outcome::Listed(_) => self.acknowledged += 1,
+            Outcome::Done | Outcome::Saw(_) | Outcome::Listed(_) | Outcome::Entries(_) => self.acknowledged += 1,
             Outcome::Exists | Outcome::Missing | Outcome::Refused(_) => self.refused += 1,
-            Outcome::Unknown(_) => self.unknown += 1,
+            Outcome::Unknown(_) | Outcome::Hung => self.unknown += 1,
         }
     }
 }
@@ -69,7 +72,7 @@ impl Record {
                 self.operations.entry(label.to_owned()).or_default().add(call);
             }
             match (call.operation, &call.outcome) {
-                (Operation::FinalStoreRead(_), _) => self.names_compared += 1,
+                (Operation::FinalStoreRead(_) | Operation::FinalStoreEntries, _) => self.names_compared += 1,
                 (Operation::FinalRead(_), Outcome::Saw(Seen::Lost(_))) => self.reported_lost += 1,
                 (operation, Outcome::Done) if operation.is_change() => changes_us.push(call.ended_us),
                 _ => {}
@@ -88,6 +91,11 @@ impl Record {
             times.recovery_ms.push((recovered_us - ended_us) / 1000);
         }
     }
+}
+
+/// The first runs had no mounts and no endpoints.
+fn only_clients() -> Vec<Interface> {
+    vec![Interface::Clients]
 }
 
 /// The longest part of `from..to` that contains none of the sorted `times`.

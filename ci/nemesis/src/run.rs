@@ -11,9 +11,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 
 use crate::checker::{self, Kind, Violation};
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::{Cluster, Host, wait_until};
 use crate::faults::{self, Fault, Faults, RECOVERY_TIMEOUT};
 use crate::history::History;
+use crate::interface::Interface;
 use crate::random::Random;
 use crate::record::Record;
 use crate::workload::{self, Directory, Workload};
@@ -23,6 +24,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(90);
 /// Violations of each kind that are printed. The folder of the run has all.
 const PRINTED_MAX: u64 = 5;
+/// Only the servers of mounts are disturbed until a run has reached its minimums divided by this number.
+const CALM_DIVISOR: u32 = 3;
 
 /// The parameters of a run. It lasts until it has reached all three minimums.
 #[derive(Clone, Debug, clap::Args)]
@@ -33,11 +36,17 @@ pub struct Options {
     /// The binary of SeaweedFS, as ci/servers/install unpacks it
     #[arg(long, value_name = "FILE")]
     weed: PathBuf,
+    /// The interfaces that the workload uses, with commas between them
+    #[arg(long, value_delimiter = ',', default_value = "clients,mounts,endpoints", value_name = "LIST")]
+    through: Vec<Interface>,
+    /// Disturb only the servers of mounts, so that every error of a program is a violation
+    #[arg(long)]
+    calm: bool,
     /// The seed of all choices [default: from the clock]
     #[arg(long)]
     seed: Option<u64>,
     /// Inject faults for at least this many seconds
-    #[arg(long, default_value_t = 150)]
+    #[arg(long, default_value_t = 210)]
     seconds: u64,
     /// Inject at least this many faults
     #[arg(long, default_value_t = 10)]
@@ -55,11 +64,14 @@ pub struct Options {
 /// # Errors
 /// If the run could not be made. Violations are no errors; they are in the record.
 pub fn run(options: &Options) -> Result<Record> {
+    let has_mounts = options.through.contains(&Interface::Mounts);
+    ensure!(has_mounts || !options.calm, "--calm needs `mounts` in --through");
     let now = SystemTime::now();
     let seed = options.seed.unwrap_or(now.duration_since(SystemTime::UNIX_EPOCH)?.as_secs());
     let mut record = Record {
         date: humantime::format_rfc3339(now).to_string()[..10].to_owned(),
         commit: commit(),
+        interfaces: options.through.clone(),
         seed,
         cores: thread::available_parallelism()?.get(),
         ..Record::default()
@@ -78,12 +90,14 @@ pub fn run(options: &Options) -> Result<Record> {
     let mut random = Random::new(seed);
     let cluster = Cluster::start(&find(&options.citius)?, &find(&options.weed)?, &folder, &mut random)?;
 
-    let (workload, faults) = (Workload::connect(&cluster)?, Faults::default());
+    let faults = Faults::new(&options.through);
+    let workload = Workload::connect(&cluster, &options.through, &faults.cues)?;
     let disturbed = disturb(options, &cluster, &workload, &faults, &mut random);
-    let (mut ended, mut violations) = (faults.ended.into_inner(), faults.violations.into_inner());
+    let directories = workload.directories.into_inner();
+    let mut ended = faults.ended.into_inner();
+    let mut violations = faults.violations.into_inner();
     ended.sort_by_key(|fault| fault.began);
     fs::write(folder.join("faults.txt"), ended.iter().map(describe).collect::<String>())?;
-    let directories = workload.directories.into_inner();
     let audited =
         disturbed.and_then(|()| settle(&cluster, &ended)).and_then(|()| workload::audit(&cluster, &directories));
     let histories: Vec<History> = directories.iter().map(Directory::history).collect();
@@ -91,8 +105,10 @@ pub fn run(options: &Options) -> Result<Record> {
     violations.extend(crashes(&cluster)?);
     audited.with_context(|| format!("the run with seed {seed} ended early, after these violations: {violations:?}"))?;
 
+    let first_of_cluster = ended.iter().find(|fault| !fault.kind.is_of_mount());
+    let calm_until_us = first_of_cluster.map_or(u64::MAX, |fault| fault.began.as_micros() as u64);
     violations.extend(histories.iter().filter_map(|history| {
-        let Violation { kind, evidence } = checker::check(history).err()?;
+        let Violation { kind, evidence } = checker::check(history, calm_until_us).err()?;
         Some(Violation { kind, evidence: format!("{}: {}\n{history}", history.directory, evidence.trim_start()) })
     }));
     record.seconds = cluster.now().as_secs();
@@ -111,18 +127,23 @@ fn disturb(
 ) -> Result<()> {
     let (are_faults_over, is_work_over) = (AtomicBool::new(false), AtomicBool::new(false));
     let (mut for_workload, mut for_faults) = (random.fork(), random.fork());
-    let until = cluster.now() + Duration::from_secs(options.seconds);
+    let began = cluster.now();
     let progress = || (faults.ended.lock().len(), workload.acknowledged.load(Ordering::Relaxed));
-    let is_enough = || {
+    let has_reached = |divisor: u32| {
         let (faults, operations) = progress();
-        cluster.now() >= until && faults >= options.faults && operations >= options.operations
+        cluster.now() - began >= Duration::from_secs(options.seconds) / divisor
+            && faults >= options.faults / divisor as usize
+            && operations >= options.operations / u64::from(divisor)
     };
     let is_stuck = || cluster.now() > workload.last_served() + RECOVERY_TIMEOUT;
     thread::scope(|scope| {
-        let clients = scope.spawn(|| workload.run(&faults.cues, &mut for_workload, &is_work_over));
+        let clients = scope.spawn(|| workload.run(&mut for_workload, &is_work_over));
         let injector = scope.spawn(|| faults.run(cluster, &mut for_faults, &are_faults_over));
         while wait_until(PROGRESS_INTERVAL, || {
-            is_enough() || is_stuck() || injector.is_finished() || clients.is_finished()
+            if !options.calm && has_reached(CALM_DIVISOR) {
+                faults.end_calm();
+            }
+            has_reached(1) || is_stuck() || injector.is_finished() || clients.is_finished()
         })
         .is_err()
         {
@@ -133,7 +154,9 @@ fn disturb(
         let injected = injector.join();
         let (was_stuck, healed) = (is_stuck(), cluster.now());
         if wait_until(RECOVERY_TIMEOUT, || workload.last_served() > healed).is_err() || was_stuck {
-            let evidence = format!("a mount persisted no file for {RECOVERY_TIMEOUT:?}, around {healed:.0?}");
+            let evidence = format!(
+                "an under-store or an interface persisted no file for {RECOVERY_TIMEOUT:?}, around {healed:.0?}"
+            );
             faults.violations.lock().push(Violation { kind: Kind::NoRecovery, evidence });
         }
         is_work_over.store(true, Ordering::Relaxed);
@@ -158,13 +181,19 @@ fn crashes(cluster: &Cluster) -> Result<Vec<Violation>> {
     let mut evidence = Vec::new();
     for server in cluster.servers() {
         evidence.extend(server.exit_status().map(|status| format!("{} ended by itself with {status}", server.host)));
-        let log = fs::read(&server.log)?;
-        let log = String::from_utf8_lossy(&log);
-        evidence.extend(
-            log.lines().filter(|line| line.contains("panicked at")).map(|line| format!("{}: {line}", server.host)),
-        );
+        evidence.extend(panics(server.host, &server.log)?);
+    }
+    for fuse in cluster.fuses() {
+        evidence.extend(fuse.take_crash());
+        evidence.extend(panics(fuse.host, &fuse.log)?);
     }
     Ok(evidence.into_iter().map(|evidence| Violation { kind: Kind::Crash, evidence }).collect())
+}
+
+fn panics(host: Host, log: &Path) -> Result<Vec<String>> {
+    let log = fs::read(log)?;
+    let log = String::from_utf8_lossy(&log);
+    Ok(log.lines().filter(|line| line.contains("panicked at")).map(|line| format!("{host}: {line}")).collect())
 }
 
 /// Counts and prints the violations. Removes the folder of a run that has none.

@@ -16,15 +16,29 @@ const PAGE: &str = "docs/faults.md";
 const BEGIN: &str = "<!-- Generated from ci/record/nemesis.jsonl. -->\n";
 const END: &str = "<!-- End of the generated part. -->\n";
 
-const VIOLATIONS: [(Kind, &str, &str); 9] = [
-    (Kind::Lost, "lost", "an acknowledged file is missing, unreadable or replaced by an older one"),
+const VIOLATIONS: [(Kind, &str, &str); 11] = [
+    (Kind::Lost, "lost", "an acknowledged file, line, row or commit is missing, damaged or replaced by an older one"),
     (Kind::Resurrected, "resurrected", "a file is there that was deleted, renamed or refused"),
     (Kind::WrongBytes, "wrong bytes", "a file has a length or a byte that no write had"),
     (Kind::TwoWinners, "two winners", "two changes were acknowledged that exclude each other"),
     (Kind::StaleRead, "stale read", "an answer fits no order of the calls, although the final state does"),
-    (Kind::OutOfOrder, "out of order", "`_SUCCESS` reached the under-store before the output"),
-    (Kind::Crash, "crash", "a master or a worker panicked or ended by itself"),
-    (Kind::NoRecovery, "no recovery", "a process did not stop, or the cluster did not work again"),
+    (
+        Kind::OutOfOrder,
+        "out of order",
+        "`_SUCCESS` reached the under-store before the output, or a line is before an earlier one",
+    ),
+    (Kind::Repeated, "repeated", "a line that was appended once is there twice"),
+    (
+        Kind::NeedlessError,
+        "needless error",
+        "a program got an error although only the servers of mounts were disturbed",
+    ),
+    (Kind::Crash, "crash", "a master, a worker or a mount panicked or ended by itself"),
+    (
+        Kind::NoRecovery,
+        "no recovery",
+        "a process did not stop, a system call did not return, or the cluster did not work again",
+    ),
     (Kind::Undecided, "undecided", "a history had too many possible orders to check"),
 ];
 
@@ -120,12 +134,13 @@ impl Scoreboard {
     }
 
     fn write_runs(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "\n| run | commit | seed | seconds | cores | faults | acknowledged | violations |")?;
-        writeln!(f, "|---|---|--:|--:|--:|--:|--:|--:|")?;
+        writeln!(f, "\n| run | commit | through | seed | seconds | cores | faults | acknowledged | violations |")?;
+        writeln!(f, "|---|---|---|--:|--:|--:|--:|--:|--:|")?;
         for run in &self.runs {
             let Record { date, commit, seed, seconds, cores, .. } = run;
             let figures = [faults(run), acknowledged(run), run.violations.values().sum()].map(grouped).join(" | ");
-            writeln!(f, "| {date} | {commit} | {seed} | {seconds} | {cores} | {figures} |")?;
+            let through = run.interfaces.iter().map(|interface| interface.name()).collect::<Vec<_>>().join(", ");
+            writeln!(f, "| {date} | {commit} | {through} | {seed} | {seconds} | {cores} | {figures} |")?;
         }
         Ok(())
     }

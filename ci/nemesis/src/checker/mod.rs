@@ -1,5 +1,7 @@
-//! Checks a history against docs/guarantees.md, using only what clients saw, and names the kind of a violation.
+//! Checks a history against docs/guarantees.md, docs/mount.md and docs/s3.md, using only what clients saw, and names the
+//! kind of a violation.
 
+mod entries;
 mod model;
 mod search;
 #[cfg(test)]
@@ -21,6 +23,9 @@ pub(crate) enum Kind {
     TwoWinners,
     StaleRead,
     OutOfOrder,
+    Repeated,
+    /// A program got an error although only the servers of mounts were disturbed.
+    NeedlessError,
     /// A process ended or panicked by itself.
     Crash,
     NoRecovery,
@@ -38,11 +43,18 @@ impl Violation {
     fn at(kind: Kind, call: &Call) -> Self {
         Self { kind, evidence: call.to_string() }
     }
+
+    fn between(kind: Kind, call: &Call, other: &Call) -> Self {
+        Self { kind, evidence: format!("{call} contradicts {}", other.to_string().trim_start()) }
+    }
 }
 
-/// Returns the first violation of a history.
-pub(crate) fn check(history: &History) -> Result<(), Violation> {
+/// Returns the first violation of a history. The first fault of the cluster began at `calm_until_us`.
+pub(crate) fn check(history: &History, calm_until_us: u64) -> Result<(), Violation> {
     check_contents(history)?;
+    if history.calls.iter().any(|call| matches!(call.operation, Operation::SystemCall(_))) {
+        return entries::check(history, calm_until_us);
+    }
     check_order(history)?;
     // The model knows one namespace. With another program, the under-store is a second one until the file is persisted.
     if history.calls.iter().any(|call| matches!(call.operation, Operation::StoreCreate { .. })) {
@@ -55,7 +67,9 @@ pub(crate) fn check(history: &History) -> Result<(), Violation> {
 fn check_contents(history: &History) -> Result<(), Violation> {
     let is_written = |id: ContentId| {
         history.calls.iter().any(|call| match call.operation {
-            Operation::Write { content, .. } | Operation::StoreCreate { content, .. } => content == id,
+            Operation::Write { content, .. }
+            | Operation::StoreCreate { content, .. }
+            | Operation::Put { content, .. } => content == id,
             _ => false,
         })
     };

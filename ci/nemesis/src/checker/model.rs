@@ -3,12 +3,13 @@
 //! - An acknowledged change takes effect at one moment of its call. A refused one never does.
 //! - A change with an unknown outcome may take effect at any later time, since its request may still be on its way. An
 //!   unknown write ends earlier: with the next acknowledged change of its name, which waits for it or aborts it.
+//!   An unknown put does not, because its request may wait in an endpoint before its write begins.
 //! - `rm -r` and listings are atomic for each name, not for the directory.
 //! - A rename in an object store is a copy and a delete. Readers may see both names in between; changes wait.
 //! - A delete succeeds also without a file, because it may have aborted a write.
 
 use super::may_be_lost;
-use crate::history::{Call, ContentId, History, NAMES, Name, Operation, Outcome, Seen};
+use crate::history::{Call, Condition, ContentId, History, NAMES, Name, Operation, Outcome, Seen};
 
 pub(super) type Files = [Option<ContentId>; NAMES.len()];
 
@@ -25,6 +26,11 @@ pub(super) enum Effect {
         name: Name,
         content: ContentId,
         overwrite: bool,
+    },
+    Put {
+        name: Name,
+        content: ContentId,
+        condition: Condition,
     },
     Delete {
         name: Name,
@@ -55,6 +61,8 @@ pub(super) enum Effect {
 pub(super) enum Expected {
     Exactly(Option<ContentId>),
     AnyFile,
+    /// No file, or one with another content.
+    Not(ContentId),
     /// One of the contents whose bits are set.
     OneOf(u128),
 }
@@ -79,6 +87,7 @@ impl Step {
             |from: Name, to, overwrite| files[from].is_some() && can_set(from, true) && can_set(to, overwrite);
         match self.effect {
             Effect::Write { name, content, overwrite } if can_set(name, overwrite) => files[name] = Some(content),
+            Effect::Put { name, content, condition } if holds(condition, files[name]) => files[name] = Some(content),
             Effect::Delete { name } if can_set(name, true) => files[name] = None,
             Effect::Rename { from, to, overwrite } if can_move(from, to, overwrite) => files[to] = files[from].take(),
             Effect::Copy { from, to, overwrite } if can_move(from, to, overwrite) => {
@@ -99,7 +108,7 @@ impl Step {
     pub(super) fn fences(&self, other: &Self) -> bool {
         let Effect::Write { name: written, .. } = other.effect else { return false };
         let changed = match self.effect {
-            Effect::Write { name, .. } | Effect::Delete { name } => name,
+            Effect::Write { name, .. } | Effect::Put { name, .. } | Effect::Delete { name } => name,
             Effect::Rename { to, .. } | Effect::Copy { to, .. } => to,
             Effect::EndCopy { .. } | Effect::Expect { .. } => return false,
         };
@@ -112,8 +121,17 @@ impl Expected {
         match self {
             Self::Exactly(expected) => file == expected,
             Self::AnyFile => file.is_some(),
+            Self::Not(content) => file != Some(content),
             Self::OneOf(contents) => file.is_some_and(|id| contents >> id & 1 == 1),
         }
+    }
+}
+
+fn holds(condition: Condition, file: Option<ContentId>) -> bool {
+    match condition {
+        Condition::None => true,
+        Condition::Absent => file.is_none(),
+        Condition::Is(content) => file == Some(content),
     }
 }
 
@@ -156,18 +174,34 @@ fn effects(history: &History, call: &Call) -> Vec<Effect> {
         (Operation::Rename { from, to, overwrite }, Outcome::Done | Outcome::Unknown(_)) => {
             vec![Effect::Rename { from, to, overwrite }]
         }
-        (Operation::Delete(name), Outcome::Done | Outcome::Unknown(_)) => vec![Effect::Delete { name }],
+        (Operation::Put { name, content, condition, .. }, Outcome::Done | Outcome::Unknown(_)) => {
+            vec![Effect::Put { name, content, condition }]
+        }
+        (Operation::Delete(name) | Operation::DeleteObject(name), Outcome::Done | Outcome::Unknown(_)) => {
+            vec![Effect::Delete { name }]
+        }
         (Operation::DeleteTree, Outcome::Done | Outcome::Unknown(_)) => {
             names.map(|name| Effect::Delete { name }).collect()
         }
-        (Operation::Write { name, .. } | Operation::Rename { to: name, .. }, Outcome::Exists) => {
+        (Operation::Put { name, condition: Condition::Is(content), .. }, Outcome::Exists) => {
+            vec![expect(name, Expected::Not(content))]
+        }
+        (
+            Operation::Write { name, .. } | Operation::Put { name, .. } | Operation::Rename { to: name, .. },
+            Outcome::Exists,
+        ) => {
             vec![expect(name, Expected::AnyFile)]
         }
-        (Operation::Delete(name) | Operation::Rename { from: name, .. }, Outcome::Missing) => vec![absent(name)],
+        (
+            Operation::Delete(name) | Operation::Put { name, .. } | Operation::Rename { from: name, .. },
+            Outcome::Missing,
+        ) => vec![absent(name)],
         (Operation::DeleteTree, Outcome::Missing) => names.map(absent).collect(),
         (
             Operation::Read(name)
             | Operation::Stat(name)
+            | Operation::Get(name)
+            | Operation::Head(name)
             | Operation::FinalRead(name)
             | Operation::FinalStoreRead(name),
             Outcome::Saw(seen),

@@ -8,7 +8,7 @@ use super::{Kind, check};
 use crate::history::Operation::{self, *};
 use crate::history::Outcome::{self, Done, Exists, Listed, Missing, Saw};
 use crate::history::Seen::{Absent, File, Lost, WrongBytes};
-use crate::history::{Call, ContentId, History, Name, SUCCESS};
+use crate::history::{Call, Condition, ContentId, History, Name, SUCCESS};
 
 type Line = (Range<u64>, Operation, Outcome);
 
@@ -21,7 +21,7 @@ fn verdict_on(renames_by_copy: bool, lines: &[Line]) -> Option<Kind> {
         ended_us: time.end,
     };
     let calls = lines.iter().cloned().map(call).collect();
-    check(&History { directory: String::new(), renames_by_copy, calls }).err().map(|violation| violation.kind)
+    check(&History { directory: String::new(), renames_by_copy, calls }, 0).err().map(|violation| violation.kind)
 }
 
 fn verdict(lines: &[Line]) -> Option<Kind> {
@@ -34,6 +34,10 @@ fn create(name: Name, content: ContentId, write_type: WriteType) -> Operation {
 
 fn overwrite(name: Name, content: ContentId) -> Operation {
     Write { name, content, write_type: CacheThrough, overwrite: true }
+}
+
+fn put(content: ContentId, condition: Condition) -> Operation {
+    Put { name: 0, content, condition, is_multipart: false }
 }
 
 fn unknown() -> Outcome {
@@ -188,4 +192,45 @@ fn a_conflict_with_another_program_keeps_both_files() {
     assert_eq!(ends_with(File(2), File(1)), None);
     assert_eq!(ends_with(File(1), Absent), Some(Kind::Lost));
     assert_eq!(ends_with(File(2), Absent), Some(Kind::Lost));
+}
+
+#[test]
+fn of_two_puts_with_the_same_condition_one_wins() {
+    let creates =
+        |second| verdict(&[(0..3, put(1, Condition::Absent), Done), (1..2, put(2, Condition::Absent), second)]);
+    assert_eq!(creates(Exists), None);
+    assert_eq!(creates(Done), Some(Kind::TwoWinners));
+    let replacements = |second| {
+        verdict(&[
+            (0..1, put(1, Condition::None), Done),
+            (2..5, put(2, Condition::Is(1)), Done),
+            (3..4, put(3, Condition::Is(1)), second),
+        ])
+    };
+    assert_eq!(replacements(Exists), None);
+    assert_eq!(replacements(Done), Some(Kind::TwoWinners));
+}
+
+#[test]
+fn a_condition_that_holds_is_not_refused_and_a_refused_put_has_no_effect() {
+    let after_put = |lines: &[Line]| verdict(&[&[(0..1, put(1, Condition::None), Done)], lines].concat());
+    assert_eq!(after_put(&[(2..3, put(2, Condition::Is(1)), Exists)]), Some(Kind::StaleRead));
+    assert_eq!(after_put(&[(2..3, put(2, Condition::Is(1)), Missing)]), Some(Kind::StaleRead));
+    assert_eq!(after_put(&[(2..3, DeleteObject(0), Done), (4..5, put(2, Condition::Is(1)), Missing)]), None);
+    let refused = (2..3, put(2, Condition::Absent), Exists);
+    assert_eq!(after_put(&[refused.clone(), (4..5, Head(0), Saw(File(1)))]), None);
+    assert_eq!(after_put(&[refused, (4..5, Get(0), Saw(File(2)))]), Some(Kind::StaleRead));
+}
+
+#[test]
+fn an_unknown_put_may_arrive_after_a_later_one_but_only_if_its_condition_holds() {
+    let ends_with_first = |condition| {
+        verdict(&[
+            (0..1, put(1, condition), unknown()),
+            (2..3, put(2, Condition::None), Done),
+            (8..9, FinalRead(0), Saw(File(1))),
+        ])
+    };
+    assert_eq!(ends_with_first(Condition::None), None);
+    assert_eq!(ends_with_first(Condition::Absent), Some(Kind::Lost));
 }

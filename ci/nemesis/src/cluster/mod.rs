@@ -1,14 +1,19 @@
-//! Three masters, four workers and their under-stores, each on a host of its own.
+//! Three masters, four workers, their under-stores and three mounts, each on a host of its own.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `network` | the hosts, and the router between them that drops packets |
 //! | `server` | a master or a worker: its process and its clock |
+//! | `fuse` | the mount of a client's host, and its server |
+//! | `endpoint`, `http` | requests to the S3 endpoints of the workers |
 //! | `disk` | a small file system that can be filled |
 //! | `stores` | the under-stores, and direct access to them |
 //! | `proxy` | the front of the S3 server, which delays replies and catches requests |
 
 mod disk;
+mod endpoint;
+mod fuse;
+mod http;
 mod network;
 mod proxy;
 mod server;
@@ -21,8 +26,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use citius_client::{Client, Config, Endpoint, Token};
+use citius_client::{Client, Config, Endpoint, Token, WriteType};
 
+pub(crate) use self::endpoint::S3Request;
+pub(crate) use self::fuse::Fuse;
+pub(crate) use self::http::Reply;
 pub(crate) use self::network::{CLIENTS, HOSTS, Host, Loss, MASTERS, OPERATOR, STORE, WORKERS};
 pub(crate) use self::proxy::Request;
 pub(crate) use self::server::Server;
@@ -33,10 +41,14 @@ use crate::random::Random;
 const STATE: &str = "/run/nemesis";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// The write types of the mounts of [`CLIENTS`].
+const WRITE_TYPES: [WriteType; CLIENTS.len()] =
+    [WriteType::CacheThrough, WriteType::CacheThrough, WriteType::AsyncThrough];
 
 pub(crate) struct Cluster {
     pub(crate) stores: Stores,
     servers: Vec<Server>,
+    fuses: Vec<Fuse>,
     token: Token,
     started: Instant,
 }
@@ -63,8 +75,13 @@ impl Cluster {
                 .with_context(|| format!("{host} does not start: see its log in {}", logs.display()))?;
             servers.push(server);
         }
-        let cluster = Self { stores, servers, token, started };
-        cluster.stores.mount(&cluster.connect(START_TIMEOUT)?)?;
+        let mut cluster = Self { stores, servers, fuses: Vec::new(), token, started };
+        let client = cluster.connect(START_TIMEOUT)?;
+        cluster.stores.mount(&client)?;
+        endpoint::add_key(&client)?;
+        for (host, write_type) in CLIENTS.into_iter().zip(WRITE_TYPES) {
+            cluster.fuses.push(Fuse::start(host, write_type, citius, logs)?);
+        }
         Ok(cluster)
     }
 
@@ -79,6 +96,14 @@ impl Cluster {
 
     pub(crate) fn servers(&self) -> &[Server] {
         &self.servers
+    }
+
+    pub(crate) fn fuse(&self, host: Host) -> &Fuse {
+        self.fuses.iter().find(|fuse| fuse.host == host).expect("the host is one of the clients")
+    }
+
+    pub(crate) fn fuses(&self) -> &[Fuse] {
+        &self.fuses
     }
 
     /// A client whose calls give up after `timeout`. Its connections belong to the host of the thread that makes them.

@@ -57,7 +57,9 @@ impl Host {
     /// A command that runs `setup` in a shell on this host, and then becomes the program that the caller appends.
     pub(super) fn command(self, setup: &str) -> Command {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{self}")).args(["unshare", "--uts", "--mount", "sh", "-ec"]);
+        command.arg(format!("--net=/run/netns/{self}")).args(["unshare", "--uts"]);
+        // The programs of the nemesis must see the mounts of the clients' hosts.
+        command.args((!CLIENTS.contains(&self)).then_some("--mount")).args(["sh", "-ec"]);
         command.arg(format!("hostname {self}; {setup}; exec \"$@\"")).arg("sh");
         // The kernel hangs up on a group with a paused process when the shell that started it exits.
         command.process_group(0);

@@ -3,13 +3,13 @@
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::network::{Host, MASTERS};
+use super::network::{HOSTS, Host, MASTERS};
+use crate::trap::{Caught, Traps};
 
 /// Time for the server to complete a request whose sender has left. SeaweedFS would cancel it; Amazon S3 does not.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,22 +38,11 @@ impl Request {
     }
 }
 
-struct Trap {
-    senders: Vec<Host>,
-    request: Request,
-    caught: Sender<Caught>,
-}
-
-/// A request that reaches the server when this is dropped.
-pub(crate) struct Caught {
-    _release: Sender<()>,
-}
-
 #[derive(Default)]
 pub(crate) struct Proxy {
     /// The delay of replies to masters, and to workers.
     delays: Mutex<(Duration, Duration)>,
-    traps: Mutex<Vec<Trap>>,
+    traps: Traps<(Vec<Host>, Request)>,
 }
 
 impl Proxy {
@@ -76,9 +65,7 @@ impl Proxy {
 
     /// Waits for the next such request of one of these hosts, and holds it back.
     pub(crate) fn catch(&self, senders: &[Host], request: Request, timeout: Duration) -> Option<Caught> {
-        let (caught, receiver) = mpsc::channel();
-        self.traps.lock().push(Trap { senders: senders.to_vec(), request, caught });
-        receiver.recv_timeout(timeout).ok()
+        self.traps.catch((senders.to_vec(), request), timeout)
     }
 
     fn forward(&self, client: &TcpStream, server: SocketAddr) -> io::Result<()> {
@@ -103,15 +90,8 @@ impl Proxy {
     }
 
     fn hold_if_awaited(&self, peer: IpAddr, bytes: &[u8]) {
-        let mut traps = self.traps.lock();
-        let is_sprung =
-            |trap: &Trap| trap.senders.iter().any(|host| host.address() == peer) && trap.request.matches(bytes);
-        let Some(index) = traps.iter().position(is_sprung) else { return };
-        let (release, released) = mpsc::channel();
-        // If nobody waits any more, the message is dropped, which releases the request.
-        drop(traps.swap_remove(index).caught.send(Caught { _release: release }));
-        drop(traps);
-        let _ = released.recv();
+        let Some(sender) = HOSTS.into_iter().flatten().find(|host| host.address() == peer) else { return };
+        self.traps.pass(*sender, |(senders, request)| senders.contains(sender) && request.matches(bytes));
     }
 }
 

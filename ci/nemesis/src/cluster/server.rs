@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::disk::Disk;
 use super::network::{Host, MASTERS};
-use super::state;
+use super::{endpoint, state};
 
 pub(crate) struct Server {
     pub(crate) host: Host,
@@ -46,7 +46,7 @@ impl Server {
             }
         } else {
             command.args(["worker", "--data-listen", &format!("{address}:7701"), "--master", &master_addresses()]);
-            command.args(["--memory", "512MiB", "--shards", "1"]);
+            command.args(["--memory", "512MiB", "--shards", "1", "--s3-listen", &endpoint::ADDRESS.to_string()]);
         }
         command.arg("--home").arg(self.home()).arg("--token-file").arg(state("token"));
         command.env("FAKETIME_TIMESTAMP_FILE", self.clock_file()).envs([

@@ -1,8 +1,8 @@
 //! The under-stores, an S3 server and a folder, and access to them that bypasses Citius.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use citius_client::{Client, MountOptions};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::disk::Disk;
+use super::http::Request;
 use super::network::STORE;
 use super::proxy::Proxy;
 use super::{START_TIMEOUT, state, wait_until};
@@ -150,25 +151,14 @@ impl Stores {
     }
 
     /// Mounts have the names of their folders and of the bucket, so a path in the bucket is also that of its URL.
-    fn file_of(&self, path: &str) -> Option<PathBuf> {
+    pub(crate) fn file_of(&self, path: &str) -> Option<PathBuf> {
         (!path.starts_with("/bucket/")).then(|| self.disk.path().join(&path[1..]))
     }
 }
 
-/// Sends one request to the S3 server itself, and returns the status and the body. HTTP/1.0 has no chunks to decode.
-fn request(method: &str, path: &str, headers: &str, body: &[u8]) -> Result<(u16, Vec<u8>)> {
-    let mut stream = TcpStream::connect_timeout(&(STORE.address(), SERVER_PORT).into(), REQUEST_TIMEOUT)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    let head = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n{headers}\r\n",
-        STORE.address(),
-        body.len()
-    );
-    stream.write_all(&[head.as_bytes(), body].concat())?;
-    let mut reply = Vec::new();
-    stream.read_to_end(&mut reply)?;
-    let head_bytes = reply.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("the reply has no head")? + 4;
-    let body = reply.split_off(head_bytes);
-    let head = String::from_utf8_lossy(&reply);
-    Ok((head.split(' ').nth(1).context("the reply has no status")?.parse()?, body))
+/// Sends one request to the S3 server itself, and returns the status and the body.
+fn request(method: &str, target: &str, headers: &str, body: &[u8]) -> Result<(u16, Vec<u8>)> {
+    let server = SocketAddr::from((STORE.address(), SERVER_PORT));
+    let reply = Request { method, target, headers, body }.send(server, REQUEST_TIMEOUT)?;
+    Ok((reply.status, reply.body))
 }

@@ -14,7 +14,7 @@ use crate::cue::{Cue, Cues};
 use crate::random::Random;
 
 /// How long a fault waits for its moment.
-const MOMENT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const MOMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A process that takes longer to stop hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Wrong clocks differ by these seconds, in either direction: around each timeout of Citius and of S3, and far beyond.
@@ -24,8 +24,8 @@ const CLOCK_OFFSETS_S: [i64; 5] = [3, 45, 200, 3600, 8 * 86_400];
 pub(super) struct Injector<'a> {
     pub(super) operator: &'a Operator<'a>,
     pub(super) random: Random,
-    cluster: &'a Cluster,
-    cues: &'a Cues,
+    pub(super) cluster: &'a Cluster,
+    pub(super) cues: &'a Cues,
     /// When the current fault began.
     began: Duration,
     /// When a worker of this track last could not keep its copies of pending files.
@@ -39,6 +39,9 @@ impl<'a> Injector<'a> {
 
     /// Returns `None` if the moment for this kind did not come.
     pub(super) fn inject(&mut self, kind: Kind) -> Result<Option<Fault>> {
+        if kind.is_of_mount() {
+            return self.disturb_mount(kind).map(Some);
+        }
         let hosts = self.choose_hosts(kind)?;
         self.began = self.cluster.now();
         let Some(parameters) = self.disturb(kind, &hosts)? else { return Ok(None) };
@@ -146,10 +149,13 @@ impl<'a> Injector<'a> {
                 stores.disk.free()?;
                 String::new()
             }
+            Kind::MountPaused | Kind::MountUpgraded | Kind::MountKilled => {
+                unreachable!("`inject` has handled {kind:?}")
+            }
         }))
     }
 
-    fn last(&mut self, range_ms: std::ops::Range<usize>) {
+    pub(super) fn last(&mut self, range_ms: std::ops::Range<usize>) {
         sleep(self.random.millis(range_ms));
     }
 

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::interface::Interface;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -30,6 +32,9 @@ pub(crate) enum Kind {
     StoreSlow,
     StorePaused,
     FolderFull,
+    MountPaused,
+    MountUpgraded,
+    MountKilled,
 }
 
 /// A sequence of faults. Each begins when the processes of the one before are back; those of different tracks overlap.
@@ -42,7 +47,7 @@ pub(super) struct Track {
     pub(super) rest_ms: std::ops::Range<usize>,
 }
 
-pub(super) const TRACKS: [Track; 5] = [
+pub(super) const TRACKS: [Track; 6] = [
     Track {
         kinds: &[
             (3, Kind::MasterKilled),
@@ -74,9 +79,23 @@ pub(super) const TRACKS: [Track; 5] = [
     Track { kinds: &[(2, Kind::Partition), (3, Kind::OneWayLoss), (2, Kind::PacketLoss)], rest_ms: 500..3000 },
     Track { kinds: &[(6, Kind::StoreSlow), (1, Kind::StorePaused), (1, Kind::FolderFull)], rest_ms: 1000..6000 },
     Track { kinds: &[(1, Kind::UploadsHeldUp)], rest_ms: 10_000..120_000 },
+    Track { kinds: &[(2, Kind::MountPaused), (3, Kind::MountUpgraded), (3, Kind::MountKilled)], rest_ms: 200..1200 },
 ];
 
 impl Kind {
+    /// Whether the fault leaves the cluster alone, and disturbs only the server of a mount.
+    pub(crate) fn is_of_mount(self) -> bool {
+        matches!(self, Self::MountPaused | Self::MountUpgraded | Self::MountKilled)
+    }
+
+    /// The interface without whose work the fault has no point.
+    pub(super) fn interface(self) -> Option<Interface> {
+        match self {
+            Self::LeaderCutOffInDelete => Some(Interface::Clients),
+            _ => self.is_of_mount().then_some(Interface::Mounts),
+        }
+    }
+
     /// The row of the scoreboard.
     pub(crate) fn label(self) -> &'static str {
         match self {
@@ -105,6 +124,9 @@ impl Kind {
             Self::StoreSlow => "the S3 server is slow",
             Self::StorePaused => "the S3 server is paused",
             Self::FolderFull => "the disk of the folder is full",
+            Self::MountPaused => "the server of a mount is paused",
+            Self::MountUpgraded => "the server of a mount is upgraded",
+            Self::MountKilled => "the server of a mount is killed",
         }
     }
 }

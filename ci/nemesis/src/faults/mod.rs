@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `kinds` | the kinds of fault, and the tracks |
 //! | `inject` | how each kind begins and ends |
+//! | `mounts` | the same for the servers of mounts |
 //! | `operator` | what an operator sees: the leader, and the members |
 
 mod inject;
 mod kinds;
+mod mounts;
 mod operator;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +26,7 @@ use self::operator::Operator;
 use crate::checker::Violation;
 use crate::cluster::{Cluster, wait_until};
 use crate::cue::Cues;
+use crate::interface::Interface;
 use crate::random::Random;
 
 /// Far above every timeout of Citius that a fault can run into, also on a busy machine.
@@ -43,6 +46,9 @@ pub(crate) struct Fault {
 
 #[derive(Default)]
 pub(crate) struct Faults {
+    interfaces: Vec<Interface>,
+    /// While this is set, only the servers of mounts are disturbed, so that nothing excuses an error of a program.
+    is_calm: AtomicBool,
     pub(crate) cues: Cues,
     pub(crate) ended: Mutex<Vec<Fault>>,
     /// Crashes, and faults from which the cluster did not recover.
@@ -50,6 +56,16 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
+    pub(crate) fn new(interfaces: &[Interface]) -> Self {
+        let is_calm = interfaces.contains(&Interface::Mounts).into();
+        Self { interfaces: interfaces.to_vec(), is_calm, ..Self::default() }
+    }
+
+    /// Lets the faults of the cluster begin.
+    pub(crate) fn end_calm(&self) {
+        self.is_calm.store(false, Ordering::Relaxed);
+    }
+
     /// Injects faults until `is_over` is set, and returns when all are healed. Sets `is_over` itself if it cannot go on.
     pub(crate) fn run(&self, cluster: &Cluster, random: &mut Random, is_over: &AtomicBool) -> Result<()> {
         let operator = &Operator::connect(cluster, &self.violations)?;
@@ -71,6 +87,10 @@ impl Faults {
         let mut rest = Duration::from_millis(track.rest_ms.start as u64);
         while wait_until(rest, || is_over.load(Ordering::Relaxed)).is_err() {
             let kind = injector.random.weighted(track.kinds);
+            let is_due = kind.is_of_mount() || !self.is_calm.load(Ordering::Relaxed);
+            if !is_due || kind.interface().is_some_and(|needed| !self.interfaces.contains(&needed)) {
+                continue;
+            }
             let Some(fault) = injector.inject(kind)? else { continue };
             self.ended.lock().push(fault);
             if injector.operator.has_given_up() {

@@ -42,6 +42,11 @@ impl<'a> Operator<'a> {
         self.violations.lock().push(Violation { kind, evidence });
     }
 
+    pub(super) fn give_up(&self, evidence: &str) {
+        self.report(Kind::NoRecovery, evidence);
+        self.has_given_up.store(true, Ordering::Relaxed);
+    }
+
     /// Whether the cluster has failed to recover, so that further faults would show nothing.
     pub(super) fn has_given_up(&self) -> bool {
         self.has_given_up.load(Ordering::Relaxed)
@@ -67,8 +72,7 @@ impl<'a> Operator<'a> {
         });
         if rejoined.is_err() {
             let state = format!("the leader is {:?}, and absent are {absent:?}", self.leader());
-            self.report(Kind::NoRecovery, &format!("{RECOVERY_TIMEOUT:?} after \"{fault}\", {state}"));
-            self.has_given_up.store(true, Ordering::Relaxed);
+            self.give_up(&format!("{RECOVERY_TIMEOUT:?} after \"{fault}\", {state}"));
         }
     }
 

@@ -1,16 +1,21 @@
 //! Reads every name at the end of a run, through Citius and directly from the under-store.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use citius_client::{Client, Persistence};
+use citius_client::Persistence;
 
+use super::format::{self, FILE, Format};
+use super::program::Program;
 use super::session::{Directory, Session};
 use crate::checker::may_be_lost;
-use crate::cluster::{Cluster, OPERATOR, wait_until};
+use crate::cluster::{CLIENTS, Cluster, OPERATOR, wait_until};
+use crate::cue::Cues;
 use crate::history::{NAMES, Operation, Outcome, Seen};
+use crate::interface::Interface;
 use crate::random::Random;
 
 /// The time limit of a call. Nothing disturbs the cluster any more.
@@ -34,9 +39,15 @@ pub(crate) fn await_backlog(cluster: &Cluster) -> Result<()> {
 /// Adds the final reads to the history of each directory.
 pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> {
     let (client, next) = (cluster.connect(CALL_TIMEOUT)?, AtomicUsize::new(0));
+    let cues = &Cues::default();
     let work = || {
         while let Some(directory) = directories.get(next.fetch_add(1, Ordering::Relaxed)) {
-            audit_directory(cluster, &client, directory)?;
+            let session = Session { cluster, cues, directory, host: OPERATOR, client: &client, random: Random::new(0) };
+            match (directory.interface, directory.format.get()) {
+                (Interface::Mounts, Some(format)) => audit_list(Session { host: CLIENTS[0], ..session }, *format)?,
+                (Interface::Mounts, None) => {}
+                (Interface::Clients | Interface::Endpoints, _) => audit_names(&session)?,
+            }
         }
         Ok(())
     };
@@ -46,18 +57,54 @@ pub(crate) fn audit(cluster: &Cluster, directories: &[Directory]) -> Result<()> 
     })
 }
 
-fn audit_directory(cluster: &Cluster, client: &Client, directory: &Directory) -> Result<()> {
-    let session = Session { cluster, directory, host: OPERATOR, client, random: Random::new(0) };
+/// Reads the list of programs through a mount, which also lets SQLite roll a failed transaction back, and then in the
+/// under-store. SQLite and git cannot read a bucket.
+fn audit_list(session: Session<'_>, format: Format) -> Result<()> {
+    let stores = &session.cluster.stores;
+    let path = &session.directory.path;
+    let script = match format {
+        Format::Lines => format!("if ls | grep -qx {FILE}; then cat {FILE}; fi"),
+        Format::Of(tool) => tool.verify_and_list(),
+    };
+    let mut program = Program::start(session);
+    let mounted = program.directory.clone();
+    read_list(&mut program, Operation::FinalEntries, &mounted, &script);
+    match (stores.file_of(path), format) {
+        (Some(folder), _) => read_list(&mut program, Operation::FinalStoreEntries, &folder, &script),
+        (None, Format::Lines) => {
+            let began = program.session.cluster.now();
+            let bytes = stores.read(&format!("{path}/{FILE}"))?.unwrap_or_default();
+            let outcome = format::parse(&String::from_utf8_lossy(&bytes));
+            program.session.record_since(began, Operation::FinalStoreEntries, outcome);
+        }
+        (None, Format::Of(_)) => {}
+    }
+    Ok(())
+}
+
+/// A list that fails its check, or that a healthy cluster cannot read, is as good as lost.
+fn read_list(program: &mut Program<'_>, operation: Operation, directory: &Path, script: &str) {
+    let began = program.session.cluster.now();
+    let text = (0..ATTEMPTS_MAX).find_map(|_| {
+        let answer = program.inspect(directory, script);
+        answer.inspect_err(|failure| eprintln!("cannot read {}: {failure}", directory.display())).ok()
+    });
+    let outcome = text.map_or(Outcome::Saw(Seen::Lost(None)), |text| format::parse(&text));
+    program.session.record_since(began, operation, outcome);
+}
+
+fn audit_names(session: &Session<'_>) -> Result<()> {
+    let directory = session.directory;
     let (history, entries) = (directory.history(), session.entries()?);
     let was_used = |name| {
         history.calls.iter().any(|call| match call.operation {
             Operation::Write { name: used, .. } | Operation::Rename { to: used, .. } => used == name,
-            Operation::StoreCreate { name: used, .. } => used == name,
+            Operation::StoreCreate { name: used, .. } | Operation::Put { name: used, .. } => used == name,
             _ => false,
         })
     };
     for name in (0..NAMES.len()).filter(|name| was_used(*name)) {
-        let seen = session.record(Operation::FinalRead(name), || final_read(&session, &directory.path_of(name)));
+        let seen = session.record(Operation::FinalRead(name), || final_read(session, &directory.path_of(name)));
         // Below a `must-cache` file that was not persisted, the under-store may keep the file that it replaced.
         let is_in_memory =
             entries.iter().any(|entry| entry.path == NAMES[name] && entry.persistence != Persistence::Persisted);
@@ -75,7 +122,7 @@ fn audit_directory(cluster: &Cluster, client: &Client, directory: &Directory) ->
     }
     for entry in entries.iter().filter(|entry| !NAMES.contains(&entry.path.as_str())) {
         let path = format!("{}/{}", directory.path, entry.path);
-        session.record(Operation::FinalReadOfOther, || final_read(&session, &path));
+        session.record(Operation::FinalReadOfOther, || final_read(session, &path));
     }
     Ok(())
 }

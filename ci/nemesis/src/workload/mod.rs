@@ -2,13 +2,19 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `scenarios` | the work in one directory |
+//! | `scenarios` | the work of Rust clients in one directory |
+//! | `mounts`, `endpoints` | the same for programs on mounts, and for S3 clients |
 //! | `session` | the calls of one client, and their outcomes |
-//! | `content` | the bytes of files |
+//! | `program` | the same for the system calls of one program |
+//! | `content`, `format` | the bytes of files; the lists that programs keep |
 //! | `audit` | the reads at the end of a run |
 
 mod audit;
 mod content;
+mod endpoints;
+mod format;
+mod mounts;
+mod program;
 mod scenarios;
 mod session;
 
@@ -26,6 +32,7 @@ pub(crate) use self::session::Directory;
 use self::session::Session;
 use crate::cluster::{CLIENTS, Cluster, Host, Mount, OPERATOR};
 use crate::cue::Cues;
+use crate::interface::Interface;
 use crate::random::Random;
 use crate::record::Counts;
 
@@ -37,12 +44,41 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 const START_INTERVAL: Duration = Duration::from_millis(60);
 const PAUSE_PER_LATENCY: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Scenarios that may be busy at once. One that is older than [`BUSY_TIME`] waits for something, and does not count.
-const BUSY_MAX: usize = 4;
-const BUSY_TIME: Duration = Duration::from_millis(1500);
-/// Scenarios that may run in one mount, so that a stuck mount leaves threads and connections for the others.
-const RUNNING_IN_BUCKET_MAX: usize = 32;
-const RUNNING_IN_FOLDER_MAX: usize = 12;
+
+/// The load on one interface.
+struct Load {
+    /// Scenarios that may be busy at once.
+    busy_max: usize,
+    /// A scenario that is older waits for something, and does not count as busy.
+    busy_time: Duration,
+    /// Scenarios that may run in the bucket and in each folder, so that a stuck under-store leaves threads and
+    /// connections for the others, and a slow machine gets no further work.
+    in_bucket_max: usize,
+    in_folder_max: usize,
+}
+
+impl Load {
+    fn of(interface: Interface) -> Self {
+        match interface {
+            Interface::Clients => {
+                Self { busy_max: 4, busy_time: Duration::from_millis(1500), in_bucket_max: 32, in_folder_max: 12 }
+            }
+            Interface::Mounts => {
+                Self { busy_max: 3, busy_time: Duration::from_secs(8), in_bucket_max: 2, in_folder_max: 2 }
+            }
+            Interface::Endpoints => {
+                Self { busy_max: 1, busy_time: Duration::from_secs(10), in_bucket_max: 1, in_folder_max: 1 }
+            }
+        }
+    }
+}
+
+struct Running<'scope> {
+    mount: Mount,
+    interface: Interface,
+    began: Duration,
+    thread: ScopedJoinHandle<'scope, ()>,
+}
 
 /// The clients of one host.
 struct Clients {
@@ -53,6 +89,8 @@ struct Clients {
 
 pub(crate) struct Workload<'a> {
     cluster: &'a Cluster,
+    interfaces: &'a [Interface],
+    cues: &'a Cues,
     clients: Vec<Clients>,
     operator: Client,
     /// The directories whose scenarios have ended.
@@ -60,10 +98,12 @@ pub(crate) struct Workload<'a> {
     pub(crate) acknowledged: AtomicU64,
     /// For each mount, the beginning of the last write that it has persisted.
     written_us: [AtomicU64; Mount::ALL.len()],
+    /// The same for each interface.
+    written_through_us: [AtomicU64; Interface::ALL.len()],
 }
 
 impl<'a> Workload<'a> {
-    pub(crate) fn connect(cluster: &'a Cluster) -> Result<Self> {
+    pub(crate) fn connect(cluster: &'a Cluster, interfaces: &'a [Interface], cues: &'a Cues) -> Result<Self> {
         let mut clients = Vec::new();
         for host in CLIENTS {
             host.enter()?;
@@ -77,23 +117,28 @@ impl<'a> Workload<'a> {
         let operator = cluster.connect(SHORT_TIMEOUT)?;
         Ok(Self {
             cluster,
+            interfaces,
+            cues,
             clients,
             operator,
             directories: Mutex::default(),
             acknowledged: AtomicU64::new(0),
             written_us: Default::default(),
+            written_through_us: Default::default(),
         })
     }
 
-    /// The last time since which every mount has persisted a new file.
+    /// The last time since which every mount and every interface has persisted a new file.
     pub(crate) fn last_served(&self) -> Duration {
-        Duration::from_micros(self.written_us.iter().map(|time| time.load(Ordering::Relaxed)).min().unwrap_or(0))
+        let of_interfaces = self.interfaces.iter().map(|interface| &self.written_through_us[*interface as usize]);
+        let times_us = self.written_us.iter().chain(of_interfaces).map(|time| time.load(Ordering::Relaxed));
+        Duration::from_micros(times_us.min().unwrap_or(0))
     }
 
     /// Starts scenarios until `is_over` is set, and returns when all have ended.
-    pub(crate) fn run(&self, cues: &Cues, random: &mut Random, is_over: &AtomicBool) {
+    pub(crate) fn run(&self, random: &mut Random, is_over: &AtomicBool) {
         thread::scope(|scope| {
-            let mut running: Vec<(Mount, Duration, ScopedJoinHandle<'_, ()>)> = Vec::new();
+            let mut running: Vec<Running<'_>> = Vec::new();
             let mut number = 0;
             while !is_over.load(Ordering::Relaxed) {
                 let asked = self.cluster.now();
@@ -102,31 +147,39 @@ impl<'a> Workload<'a> {
                     continue;
                 }
                 thread::sleep(PAUSE_MAX.min(START_INTERVAL + (self.cluster.now() - asked) * PAUSE_PER_LATENCY));
-                running.retain(|(.., thread)| !thread.is_finished());
-                let (now, (mount, scenario)) = (self.cluster.now(), self.choose(random));
-                let running_max = if mount == Mount::Bucket { RUNNING_IN_BUCKET_MAX } else { RUNNING_IN_FOLDER_MAX };
-                let has_room = running.iter().filter(|(_, began, _)| now - *began < BUSY_TIME).count() < BUSY_MAX
-                    && running.iter().filter(|(other, ..)| *other == mount).count() < running_max;
-                let cued = cues.take().into_iter().map(|cue| (Mount::Bucket, Scenario::from(cue)));
-                for (mount, scenario) in cued.chain(has_room.then_some((mount, scenario))) {
+                running.retain(|scenario| !scenario.thread.is_finished());
+                let mut due: Vec<_> = self.cues.take().into_iter().map(scenarios::cued).collect();
+                due.extend(self.interfaces.iter().filter_map(|interface| self.choose(*interface, &running, random)));
+                due.retain(|(_, scenario)| self.interfaces.contains(&scenario.interface));
+                for (mount, scenario) in due {
                     number += 1;
-                    let (directory, random) =
-                        (Directory::new(mount, &format!("{}-{number}", scenario.name)), random.fork());
-                    running.push((mount, now, scope.spawn(move || self.run_scenario(scenario, directory, random))));
+                    let Scenario { name, interface, .. } = scenario;
+                    let directory = Directory::new(mount, interface, &format!("{name}-{number}"));
+                    let random = random.fork();
+                    let thread = scope.spawn(move || self.run_scenario(scenario, directory, random));
+                    running.push(Running { mount, interface, began: self.cluster.now(), thread });
                 }
             }
         });
     }
 
-    fn choose(&self, random: &mut Random) -> (Mount, Scenario) {
-        // A slow store widens the gap between a master's lookup and its decision.
-        if !self.cluster.stores.proxy.delay_to_masters().is_zero() && random.percent(30) {
-            return (Mount::Bucket, RACE);
-        }
-        (
-            random.weighted(&[(2, Mount::Bucket), (1, Mount::Folder), (1, Mount::CachedFolder)]),
-            random.weighted(&SCENARIOS),
-        )
+    /// The next scenario of an interface, if there is room for it.
+    fn choose(&self, interface: Interface, running: &[Running<'_>], random: &mut Random) -> Option<(Mount, Scenario)> {
+        let mount = random.weighted(&[(2, Mount::Bucket), (1, Mount::Folder), (1, Mount::CachedFolder)]);
+        let is_store_slow = !self.cluster.stores.proxy.delay_to_masters().is_zero();
+        let (mount, scenario) = match interface {
+            // A slow store widens the gap between a master's lookup and its decision.
+            Interface::Clients if is_store_slow && random.percent(30) => (Mount::Bucket, RACE),
+            Interface::Clients => (mount, random.weighted(&SCENARIOS)),
+            Interface::Mounts => (mount, random.weighted(&mounts::SCENARIOS)),
+            Interface::Endpoints => (mount, endpoints::CONDITIONAL),
+        };
+        let Load { busy_max, busy_time, in_bucket_max, in_folder_max } = Load::of(interface);
+        let running_max = if mount == Mount::Bucket { in_bucket_max } else { in_folder_max };
+        let others = || running.iter().filter(|other| other.interface == interface);
+        let has_room = others().filter(|other| self.cluster.now() - other.began < busy_time).count() < busy_max
+            && others().filter(|other| other.mount == mount).count() < running_max;
+        has_room.then_some((mount, scenario))
     }
 
     fn run_scenario(&self, scenario: Scenario, directory: Directory, mut random: Random) {
@@ -134,15 +187,25 @@ impl<'a> Workload<'a> {
         let sessions = [0, 1, 2].map(|index| {
             let Clients { host, patient, impatient } = &self.clients[(first + index) % CLIENTS.len()];
             let client = if is_impatient { impatient } else { patient };
-            Session { cluster: self.cluster, directory: &directory, host: *host, client, random: random.fork() }
+            Session {
+                cluster: self.cluster,
+                cues: self.cues,
+                directory: &directory,
+                host: *host,
+                client,
+                random: random.fork(),
+            }
         });
         sessions[0].host.enter().expect("the host was entered before");
         (scenario.run)(sessions);
         let mut counts = Counts::default();
-        for call in directory.calls.lock().iter().filter(|call| call.operation.label().is_some()) {
-            counts.add(call);
+        for call in directory.calls.lock().iter() {
+            if call.operation.label().is_some() {
+                counts.add(call);
+            }
             if call.is_persisted_write() {
                 self.written_us[directory.mount as usize].fetch_max(call.began_us, Ordering::Relaxed);
+                self.written_through_us[directory.interface as usize].fetch_max(call.began_us, Ordering::Relaxed);
             }
         }
         self.acknowledged.fetch_add(counts.acknowledged, Ordering::Relaxed);

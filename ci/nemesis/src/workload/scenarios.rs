@@ -3,21 +3,26 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, Scope, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use citius_client::{CreateOptions, WriteType};
 
 use super::content::Size;
+use super::mounts::{HANDOVER, LOCK_FILE};
 use super::session::{Session, Write};
-use crate::cluster::wait_until;
+use crate::cluster::{Mount, wait_until};
 use crate::cue::Cue;
 use crate::history::{Name, Operation, Outcome, SUCCESS, Seen};
+use crate::interface::Interface::{self, Clients};
 use crate::random::Random;
 
 /// Stats of one watcher, which would otherwise take the CPU from the cluster while a write waits.
 const WATCHES_MAX: usize = 300;
 /// How long a program looks for `_SUCCESS` in the under-store.
 const SUCCESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// A program or an S3 client begins no further round of its work after this time, or after this many.
+const ROUNDS_TIMEOUT: Duration = Duration::from_secs(4);
+const ROUNDS_MAX: usize = 20;
 
 /// The first session belongs to the calling thread.
 pub(super) type Sessions<'a> = [Session<'a>; 3];
@@ -26,33 +31,41 @@ pub(super) type Sessions<'a> = [Session<'a>; 3];
 pub(super) struct Scenario {
     /// The beginning of the names of its directories.
     pub(super) name: &'static str,
+    pub(super) interface: Interface,
     pub(super) run: fn(Sessions<'_>),
 }
 
 /// The scenarios with their weights.
 pub(super) const SCENARIOS: [(usize, Scenario); 8] = [
-    (30, Scenario { name: "mixed", run: mixed }),
+    (30, Scenario { name: "mixed", interface: Clients, run: mixed }),
     (20, REWRITE),
     (15, SUPERSEDE),
     (10, RACE),
-    (8, Scenario { name: "watch", run: watch }),
+    (8, Scenario { name: "watch", interface: Clients, run: watch }),
     (3, AWAIT_SUCCESS),
-    (3, Scenario { name: "conflict", run: conflict }),
-    (1, Scenario { name: "below", run: below }),
+    (3, Scenario { name: "conflict", interface: Clients, run: conflict }),
+    (1, Scenario { name: "below", interface: Clients, run: below }),
 ];
-pub(super) const RACE: Scenario = Scenario { name: "race", run: race };
-const REWRITE: Scenario = Scenario { name: "rewrite", run: rewrite };
-const SUPERSEDE: Scenario = Scenario { name: "supersede", run: supersede };
-const AWAIT_SUCCESS: Scenario = Scenario { name: "success", run: success };
+pub(super) const RACE: Scenario = Scenario { name: "race", interface: Clients, run: race };
+const REWRITE: Scenario = Scenario { name: "rewrite", interface: Clients, run: rewrite };
+const SUPERSEDE: Scenario = Scenario { name: "supersede", interface: Clients, run: supersede };
+const AWAIT_SUCCESS: Scenario = Scenario { name: "success", interface: Clients, run: success };
 
-impl From<Cue> for Scenario {
-    fn from(cue: Cue) -> Self {
-        match cue {
-            Cue::Supersede => SUPERSEDE,
-            Cue::Success => AWAIT_SUCCESS,
-            Cue::Rewrite => REWRITE,
-        }
+/// The work that a cue asks for, and its under-store.
+pub(super) fn cued(cue: Cue) -> (Mount, Scenario) {
+    match cue {
+        Cue::Supersede => (Mount::Bucket, SUPERSEDE),
+        Cue::Success => (Mount::Bucket, AWAIT_SUCCESS),
+        Cue::Rewrite => (Mount::Bucket, REWRITE),
+        // This folder has metadata leases as the bucket has, and answers sooner.
+        Cue::Handover => (Mount::CachedFolder, HANDOVER),
+        Cue::LockFile => (Mount::CachedFolder, LOCK_FILE),
     }
+}
+
+pub(super) fn rounds() -> impl Iterator<Item = usize> {
+    let began = Instant::now();
+    (0..ROUNDS_MAX).take_while(move |_| began.elapsed() < ROUNDS_TIMEOUT)
 }
 
 /// Any operations by one to three clients at once. After each, the client looks at all names.

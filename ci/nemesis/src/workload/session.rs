@@ -1,26 +1,43 @@
 //! The calls of one client in one directory. Each is added to the history, with its error turned into an outcome.
 
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use citius_client::{Client, CreateOptions, EntryKind, Error, FileInfo, Persistence, Status, WriteType};
 use parking_lot::Mutex;
 
 use super::content::{BLOCK_BYTES, Contents, Size};
+use super::format::Format;
 use crate::cluster::{Cluster, Host, Mount};
+use crate::cue::Cues;
 use crate::history::{Call, History, NAMES, Name, Operation, Outcome, Seen};
+use crate::interface::Interface;
 use crate::random::Random;
 
 /// A directory that a few clients work in for a short time, and then leave alone, so that late requests show at the end.
 pub(crate) struct Directory {
     pub(super) path: String,
     pub(super) mount: Mount,
+    pub(super) interface: Interface,
     pub(super) contents: Mutex<Contents>,
+    /// The form of the list that programs keep here. It is set when the list is ready for entries.
+    pub(super) format: OnceLock<Format>,
+    pub(super) last_entry: AtomicU32,
     pub(super) calls: Mutex<Vec<Call>>,
 }
 
 impl Directory {
-    pub(super) fn new(mount: Mount, name: &str) -> Self {
-        Self { path: format!("/{}/{name}", mount.name()), mount, contents: Mutex::default(), calls: Mutex::default() }
+    pub(super) fn new(mount: Mount, interface: Interface, name: &str) -> Self {
+        Self {
+            path: format!("/{}/{name}", mount.name()),
+            mount,
+            interface,
+            contents: Mutex::default(),
+            format: OnceLock::new(),
+            last_entry: AtomicU32::new(0),
+            calls: Mutex::default(),
+        }
     }
 
     pub(super) fn path_of(&self, name: Name) -> String {
@@ -35,6 +52,7 @@ impl Directory {
 
 pub(super) struct Session<'a> {
     pub(super) cluster: &'a Cluster,
+    pub(super) cues: &'a Cues,
     pub(super) directory: &'a Directory,
     pub(super) host: Host,
     pub(super) client: &'a Client,
@@ -172,6 +190,12 @@ impl Session<'_> {
         let outcome = call.outcome.clone();
         self.directory.calls.lock().push(call);
         outcome
+    }
+
+    /// Adds a call that has just ended.
+    pub(super) fn record_since(&self, began: Duration, operation: Operation, outcome: Outcome) {
+        let call = Call { began_us: began.as_micros() as u64, ..self.call(operation, || outcome) };
+        self.directory.calls.lock().push(call);
     }
 
     pub(super) fn pause(&mut self, limit: Duration) {

@@ -1,0 +1,101 @@
+//! The mount of a client's host: `citius fuse`, which is the supervisor, and the server that is its child.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use citius_client::WriteType;
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::network::Host;
+use super::server::master_addresses;
+use super::{START_TIMEOUT, execute, state, wait_until};
+
+pub(crate) struct Fuse {
+    pub(crate) host: Host,
+    pub(crate) write_type: WriteType,
+    pub(crate) log: PathBuf,
+    folder: PathBuf,
+    supervisor: Mutex<Child>,
+    /// The server that has answered last. Only a fault may replace it.
+    server: Mutex<Option<Pid>>,
+}
+
+impl Fuse {
+    pub(super) fn start(host: Host, write_type: WriteType, citius: &Path, logs: &Path) -> Result<Self> {
+        let [folder, spool, home] = ["mount", "spool", "home"].map(|name| state(&format!("{host}-{name}")));
+        fs::create_dir(&spool)?;
+        let log = logs.join(format!("{host}.log"));
+        let output = File::options().create(true).append(true).open(&log)?;
+        let mut command = host.command(":");
+        command.arg(citius).arg("fuse").arg(&folder).arg("--spool-dir").arg(spool).arg("--home").arg(home);
+        command.args(["--write-type", write_type.name(), "--master", &master_addresses()]);
+        // Without this flag a transfer may wait for ten minutes, which would count as a hang.
+        command.args(["--timeout", "60s", "--token-file"]).arg(state("token")).env("NO_COLOR", "1");
+        let supervisor = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
+        let fuse = Self { host, write_type, log, folder, supervisor: supervisor.into(), server: Mutex::default() };
+        wait_until(START_TIMEOUT, || fuse.is_mounted())
+            .and_then(|()| fuse.await_next_server(START_TIMEOUT))
+            .with_context(|| format!("{host} does not mount: see its log in {}", logs.display()))?;
+        Ok(fuse)
+    }
+
+    /// The place of a path of the namespace on this host.
+    pub(crate) fn path_of(&self, path: &str) -> PathBuf {
+        self.folder.join(&path[1..])
+    }
+
+    pub(crate) fn signal_server(&self, signal: Signal) -> Result<()> {
+        let server = self.newest_server().with_context(|| format!("the mount of {} has no server", self.host))?;
+        Ok(kill_process(server, signal)?)
+    }
+
+    pub(crate) fn upgrade(&self) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.supervisor.lock()), Signal::HUP)?)
+    }
+
+    /// Waits until another server than the last one answers.
+    pub(crate) fn await_next_server(&self, timeout: Duration) -> Result<()> {
+        let last = *self.server.lock();
+        wait_until(timeout, || self.newest_server().is_some_and(|server| Some(server) != last))?;
+        *self.server.lock() = self.newest_server();
+        // The kernel caches no `statfs`. A process makes the call, because a thread could not give it up.
+        let mut probe = Command::new("stat").arg("--file-system").arg(&self.folder).stdout(Stdio::null()).spawn()?;
+        wait_until(timeout, || !matches!(probe.try_wait(), Ok(None)))?;
+        ensure!(probe.wait()?.success(), "statfs has failed");
+        Ok(())
+    }
+
+    /// Describes a process that has ended without a fault since the last call.
+    pub(crate) fn take_crash(&self) -> Option<String> {
+        let newest = self.newest_server();
+        if std::mem::replace(&mut *self.server.lock(), newest) == newest {
+            return None;
+        }
+        Some(match self.supervisor.lock().try_wait() {
+            Ok(Some(status)) => format!("the mount of {} ended by itself with {status}", self.host),
+            _ => format!("the server of the mount of {} ended by itself", self.host),
+        })
+    }
+
+    fn is_mounted(&self) -> bool {
+        fs::read_to_string("/proc/mounts").is_ok_and(|mounts| mounts.contains(&*self.folder.to_string_lossy()))
+    }
+
+    fn newest_server(&self) -> Option<Pid> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.supervisor.lock().id())).ok()?.flatten();
+        let lists = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
+        Pid::from_raw(lists.collect::<String>().split_whitespace().next_back()?.parse().ok()?)
+    }
+}
+
+impl Drop for Fuse {
+    /// A forced unmount ends the calls that hang, which no signal does.
+    fn drop(&mut self) {
+        let folder = self.folder.to_string_lossy();
+        let _ = execute("umount", &["--force", "--lazy", "--no-canonicalize", "--internal-only", &folder]);
+    }
+}

@@ -1,0 +1,46 @@
+//! Holds a thread at an event that a fault waits for, until the fault has begun.
+
+use std::sync::mpsc::{self, Sender};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::cluster::Host;
+
+/// The conditions that faults wait for.
+pub(crate) struct Traps<Condition>(Mutex<Vec<(Condition, Sender<Caught>)>>);
+
+/// A thread that goes on when this is dropped.
+pub(crate) struct Caught {
+    /// The host for which the thread acts.
+    pub(crate) host: Host,
+    _release: Sender<()>,
+}
+
+impl<Condition> Default for Traps<Condition> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<Condition> Traps<Condition> {
+    /// Waits for the next event that meets the condition, and holds its thread.
+    pub(crate) fn catch(&self, condition: Condition, timeout: Duration) -> Option<Caught> {
+        let (sender, receiver) = mpsc::channel();
+        self.0.lock().push((condition, sender));
+        receiver.recv_timeout(timeout).ok()
+    }
+
+    /// Announces an event, and returns whether a fault has waited for it.
+    pub(crate) fn pass(&self, host: Host, meets: impl Fn(&Condition) -> bool) -> bool {
+        let (release, released) = mpsc::channel();
+        let mut is_caught = false;
+        for (_, fault) in self.0.lock().extract_if(.., |(condition, _)| meets(condition)) {
+            // The message is dropped if the fault has given up waiting.
+            is_caught |= fault.send(Caught { host, _release: release.clone() }).is_ok();
+        }
+        drop(release);
+        let _ = released.recv();
+        is_caught
+    }
+}

@@ -1,0 +1,93 @@
+//! The forms in which programs keep a list of entries, and the scripts that drive SQLite and git.
+
+use crate::history::{Entry, Outcome, Seen};
+
+/// The name of the file of [`Format::Lines`].
+pub(super) const FILE: &str = "lines";
+/// A lock whose holder has failed is free after 20 s.
+const SQLITE: &str = "sqlite3 -bail -cmd '.timeout 30000' database";
+const GIT: &str = "git -c user.name=nemesis -c user.email=nemesis@example.com -c maintenance.auto=false";
+
+#[derive(Clone, Copy)]
+pub(super) enum Format {
+    /// A file with one line for each entry.
+    Lines,
+    Of(Tool),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Tool {
+    /// A table with one row for each entry.
+    Sqlite,
+    /// A branch with one commit for each entry.
+    Git,
+}
+
+impl Tool {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Sqlite => "mount: a run of SQLite",
+            Self::Git => "mount: a run of git",
+        }
+    }
+
+    pub(super) fn create(self) -> String {
+        match self {
+            Self::Sqlite => format!("{SQLITE} 'create table entries (entry unique, filler)'"),
+            Self::Git => format!("{GIT} init --quiet --template="),
+        }
+    }
+
+    pub(super) fn add(self, entry: Entry) -> String {
+        match self {
+            // The filler makes the file grow, so that a stale length would show.
+            Self::Sqlite => {
+                format!("{SQLITE} 'begin immediate; insert into entries values ({entry}, zeroblob(3000)); commit'")
+            }
+            Self::Git => format!("echo {entry} >{entry}; {GIT} add {entry}; {GIT} commit --quiet --message {entry}"),
+        }
+    }
+
+    /// Prints the entries as lines.
+    pub(super) fn list(self) -> String {
+        match self {
+            Self::Sqlite => format!("{SQLITE} 'select entry from entries order by rowid'"),
+            Self::Git => format!("{GIT} log --all --reverse --format=%s"),
+        }
+    }
+
+    /// Fails if the files are damaged, and else prints the entries.
+    pub(super) fn verify_and_list(self) -> String {
+        let verify = match self {
+            Self::Sqlite => {
+                format!("said=$({SQLITE} 'pragma integrity_check'); echo \"$said\" >&2; [ \"$said\" = ok ]")
+            }
+            Self::Git => format!("{GIT} fsck --strict >&2"),
+        };
+        format!("{verify}; {}", self.list())
+    }
+}
+
+pub(super) fn line(entry: Entry) -> String {
+    format!("{entry}\n")
+}
+
+/// The outcome of a read that has returned this text.
+pub(super) fn parse(text: &str) -> Outcome {
+    let entries = text.split_inclusive('\n').map(|line| line.strip_suffix('\n')?.parse().ok());
+    entries.collect::<Option<_>>().map_or(Outcome::Saw(Seen::WrongBytes), Outcome::Entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_that_is_cut_short_or_has_zeros_is_no_entry() {
+        assert_eq!(parse(""), Outcome::Entries(Vec::new()));
+        assert_eq!(parse(&(line(7) + &line(12))), Outcome::Entries(vec![7, 12]));
+        for text in ["7\n1", "7\n\0\0\n", "7\n\n"] {
+            assert_eq!(parse(text), Outcome::Saw(Seen::WrongBytes));
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The work of up to three programs in one directory, through the mounts of their hosts.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use citius_client::CreateOptions;
+
+use super::format::{FILE, Format, Tool};
+use super::program::Program;
+use super::scenarios::{Scenario, Sessions, rounds};
+use crate::cue::Moment;
+use crate::interface::Interface::Mounts;
+use crate::process::{Answer, LockKind, LockMode, OpenMode};
+
+/// The lines that a program appends before it publishes them, each with a `write` of its own.
+const BURST_MAX: usize = 100;
+/// The attempts of one program to create a file that another one holds.
+const ATTEMPTS_MAX: usize = 500;
+/// A program that a fault has waited for keeps its new file open for this long, so that the next server inherits it.
+const HOLD_TIME: Duration = Duration::from_millis(1200);
+
+/// The scenarios with their weights.
+pub(super) const SCENARIOS: [(usize, Scenario); 6] = [
+    (14, Scenario { name: "append", interface: Mounts, run: append }),
+    (12, Scenario { name: "counter", interface: Mounts, run: counter }),
+    (1, HANDOVER),
+    (3, LOCK_FILE),
+    (3, Scenario { name: "sqlite", interface: Mounts, run: sqlite }),
+    (1, Scenario { name: "git", interface: Mounts, run: git }),
+];
+pub(super) const HANDOVER: Scenario = Scenario { name: "handover", interface: Mounts, run: handover };
+pub(super) const LOCK_FILE: Scenario = Scenario { name: "lock-file", interface: Mounts, run: lock_file };
+
+/// Programs append lines to a log, and read the log.
+fn append(sessions: Sessions<'_>) {
+    let Some(programs) = start(sessions, Format::Lines) else { return };
+    let hosts: Vec<_> = programs.iter().map(|program| program.session.host).collect();
+    in_parallel(programs, |program| {
+        let is_alone = hosts.iter().filter(|host| **host == program.session.host).count() == 1;
+        for _ in rounds() {
+            if append_lines(program).is_ok() && is_alone {
+                for _ in 0..program.session.random.within(1..4) {
+                    program.observe(Program::read_without_lock);
+                }
+            }
+        }
+    });
+}
+
+fn append_lines(program: &mut Program<'_>) -> Answer {
+    program.open(OpenMode::Append)?;
+    loop {
+        let lines: Vec<_> =
+            (0..program.session.random.within(1..BURST_MAX)).map(|_| program.write_line(None)).collect();
+        program.pass(Moment::Written);
+        let is_last = program.session.random.percent(70);
+        let published = if is_last { program.close() } else { program.sync() };
+        program.conclude(lines, &published);
+        match published {
+            _ if is_last => return published,
+            Ok(_) => {}
+            Err(_) => return program.close().and(published),
+        }
+    }
+}
+
+/// Programs increment a counter under a lock. Its value is its number of lines, so each increment leaves a trace.
+fn counter(sessions: Sessions<'_>) {
+    let Some(mut programs) = start(sessions, Format::Lines) else { return };
+    let creator = &mut programs[0];
+    let kind = creator.session.random.pick(&[LockKind::Flock, LockKind::Fcntl]);
+    if creator.open(OpenMode::Append).is_err() || creator.sync().and(creator.close()).is_err() {
+        return;
+    }
+    in_parallel(programs, |program| {
+        for _ in rounds() {
+            let _ = count(program, kind);
+        }
+    });
+}
+
+/// Opens the counter, takes its lock a few times, and closes it. Sometimes the close ends the last lock.
+fn count(program: &mut Program<'_>, kind: LockKind) -> Answer {
+    program.open(OpenMode::Update)?;
+    let used = (0..program.session.random.within(1..4)).try_for_each(|_| {
+        if program.session.random.percent(60) {
+            return increment(program, kind, None).map(drop);
+        }
+        program.lock_and_read(kind, LockMode::Shared, None)?;
+        program.lock(kind, LockMode::Unlocked).map(drop)
+    });
+    let has_last_lock = used.is_ok() && program.session.random.percent(25);
+    let known = has_last_lock.then(|| program.lock_and_read(kind, LockMode::Exclusive, None).ok()).flatten();
+    let line = known.map(|known| program.write_line(Some(&known)));
+    let closed = program.close();
+    program.conclude(line, &closed);
+    closed
+}
+
+fn increment(program: &mut Program<'_>, kind: LockKind, moment: Option<Moment>) -> Answer {
+    let known = program.lock_and_read(kind, LockMode::Exclusive, moment)?;
+    let line = program.write_line(Some(&known));
+    program.pass(Moment::Written);
+    let unlocked = program.lock(kind, LockMode::Unlocked);
+    program.conclude([line], &unlocked);
+    unlocked
+}
+
+/// A host opens a counter under a metadata lease, and takes the lock just after another host has changed the counter.
+fn handover([first, second, _]: Sessions<'_>) {
+    // A directory that a mount has just changed would get no lease.
+    let path = format!("{}/{FILE}", first.directory.path);
+    let created = first.client.create(&path, CreateOptions { parents: true, ..CreateOptions::default() });
+    if created.and_then(|writer| writer.close()).is_err() {
+        return;
+    }
+    let _ = first.directory.format.set(Format::Lines);
+    let [mut first, mut second] = [first, second].map(Program::start);
+    let kind = first.session.random.pick(&[LockKind::Flock, LockKind::Fcntl]);
+    if first.open(OpenMode::Update).is_err() {
+        return;
+    }
+    let line = first.lock_and_read(kind, LockMode::Exclusive, None).ok().map(|known| first.write_line(Some(&known)));
+    let opened = second.open(OpenMode::Update);
+    let unlocked = first.lock(kind, LockMode::Unlocked);
+    first.conclude(line, &unlocked);
+    if opened.is_ok() {
+        if unlocked.is_ok() {
+            let _ = increment(&mut second, kind, Some(Moment::LockHandedOver));
+        }
+        let _ = second.close();
+    }
+    let _ = first.close();
+}
+
+/// Programs try to create one file with `O_EXCL`, until the winner has written its line and has closed the file.
+fn lock_file(sessions: Sessions<'_>) {
+    let Some(programs) = start(sessions, Format::Lines) else { return };
+    let is_closed = AtomicBool::new(false);
+    in_parallel(programs, |program| {
+        let mut attempts = (0..ATTEMPTS_MAX).take_while(|_| !is_closed.load(Ordering::Relaxed));
+        let until = Instant::now() + HOLD_TIME * 4;
+        let has_won = attempts.any(|_| Instant::now() < until && program.open(OpenMode::CreateExclusively).is_ok());
+        if has_won {
+            let line = program.write_line(Some(""));
+            if program.pass(Moment::CreatedExclusively) {
+                sleep(HOLD_TIME);
+            }
+            let closed = program.close();
+            program.conclude([line], &closed);
+            is_closed.store(true, Ordering::Relaxed);
+        }
+    });
+}
+
+/// Programs insert rows into one database at once, and select them.
+fn sqlite(sessions: Sessions<'_>) {
+    let Some(programs) = start(sessions, Format::Of(Tool::Sqlite)) else { return };
+    in_parallel(programs, |program| {
+        for _ in rounds() {
+            program.add_with(Tool::Sqlite);
+            program.observe(|program| program.run(Tool::Sqlite, Tool::Sqlite.list()));
+        }
+    });
+}
+
+/// Hosts commit to one repository in turn. They stop at a failure, which may leave a lock file of git behind.
+fn git(sessions: Sessions<'_>) {
+    let Some(programs) = start(sessions, Format::Of(Tool::Git)) else { return };
+    for mut program in programs {
+        if !program.add_with(Tool::Git) {
+            return;
+        }
+    }
+}
+
+/// Starts two or three programs, and makes their directory. A third one often shares the host of the first.
+fn start(mut sessions: Sessions<'_>, format: Format) -> Option<Vec<Program<'_>>> {
+    if sessions[0].random.percent(50) {
+        sessions[2].host = sessions[0].host;
+    }
+    let count = sessions[0].random.within(2..4);
+    let mut programs: Vec<_> = sessions.into_iter().take(count).map(Program::start).collect();
+    let first = &mut programs[0];
+    first.make_directory().ok()?;
+    if let Format::Of(tool) = format {
+        first.run(tool, tool.create()).ok()?;
+    }
+    let _ = first.session.directory.format.set(format);
+    Some(programs)
+}
+
+fn in_parallel(programs: Vec<Program<'_>>, work: impl Fn(&mut Program<'_>) + Sync) {
+    let work = &work;
+    thread::scope(|scope| {
+        for mut program in programs {
+            scope.spawn(move || work(&mut program));
+        }
+    });
+}

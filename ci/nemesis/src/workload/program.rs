@@ -1,0 +1,175 @@
+//! The calls of one program in one directory of a mount.
+//!
+//! The history gets each system call, and also the additions and reads that these calls make up.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustix::io::Errno;
+
+use super::format::{self, FILE, Tool};
+use super::session::Session;
+use crate::cue::Moment;
+use crate::faults::RECOVERY_TIMEOUT;
+use crate::history::{Entry, Operation, Outcome};
+use crate::process::{Answer, Failure, LockKind, LockMode, OpenMode, Process, SystemCall};
+
+pub(super) struct Program<'a> {
+    pub(super) session: Session<'a>,
+    /// The directory of the session, in the mount of its host.
+    pub(super) directory: PathBuf,
+    process: Process,
+}
+
+/// An entry that a program has begun to add. [`Program::conclude`] records the outcome.
+#[must_use]
+pub(super) struct Addition {
+    operation: Operation,
+    began: Duration,
+    written: Answer,
+}
+
+impl<'a> Program<'a> {
+    pub(super) fn start(session: Session<'a>) -> Self {
+        let directory = session.cluster.fuse(session.host).path_of(&session.directory.path);
+        Self { session, directory, process: Process::start(RECOVERY_TIMEOUT).expect("the nemesis can start itself") }
+    }
+
+    pub(super) fn make_directory(&mut self) -> Answer {
+        self.call("mount: `mkdir`", &SystemCall::MakeDirectory(self.directory.clone()))
+    }
+
+    pub(super) fn open(&mut self, mode: OpenMode) -> Answer {
+        let call = SystemCall::Open(self.directory.join(FILE), mode);
+        match mode {
+            OpenMode::CreateExclusively => self.call_unless("mount: `open` with `O_EXCL`", &call, |failure| {
+                failure.is(Errno::EXIST).then_some(Outcome::Exists)
+            }),
+            _ => self.call("mount: `open`", &call),
+        }
+    }
+
+    pub(super) fn sync(&mut self) -> Answer {
+        self.call("mount: `fsync`", &SystemCall::Sync)
+    }
+
+    pub(super) fn close(&mut self) -> Answer {
+        self.call("mount: `close`", &SystemCall::Close)
+    }
+
+    pub(super) fn lock(&mut self, kind: LockKind, mode: LockMode) -> Answer {
+        let label = match kind {
+            LockKind::Flock => "mount: `flock`",
+            LockKind::Fcntl => "mount: `fcntl`",
+        };
+        self.call(label, &SystemCall::Lock(kind, mode))
+    }
+
+    /// Takes a lock on the open file, which must then have its newest version, and reads the file.
+    pub(super) fn lock_and_read(&mut self, kind: LockKind, mode: LockMode, moment: Option<Moment>) -> Answer {
+        let began = self.session.cluster.now();
+        self.lock(kind, mode)?;
+        if let Some(moment) = moment {
+            self.pass(moment);
+        }
+        let text = self.call("mount: `read`", &SystemCall::Read)?;
+        self.session.record_since(began, Operation::ReadEntries, format::parse(&text));
+        Ok(text)
+    }
+
+    /// Opens, reads and closes the file. No other program of this host may be writing it, or the read has that draft.
+    pub(super) fn read_without_lock(&mut self) -> Answer {
+        self.open(OpenMode::Read)?;
+        // Another host may have replaced the version that was opened. That gives `EIO` too if the server is new.
+        let text = self.call_unless("mount: `read`", &SystemCall::Read, |failure| {
+            (failure.is(Errno::STALE) || failure.is(Errno::IO)).then(|| Outcome::Refused(failure.to_string()))
+        });
+        self.close().and(text)
+    }
+
+    /// Records the entries that `read` returns. A failure is in the history already, as that of a system call.
+    pub(super) fn observe(&mut self, read: impl FnOnce(&mut Self) -> Answer) {
+        let began = self.session.cluster.now();
+        if let Ok(text) = read(self) {
+            self.session.record_since(began, Operation::ReadEntries, format::parse(&text));
+        }
+    }
+
+    /// Writes a new line into the open file: after `known`, which is all that the file has, or else by appending.
+    pub(super) fn write_line(&mut self, known: Option<&str>) -> Addition {
+        let (entry, operation) = self.next_entry(known.map(|text| text.lines().count()));
+        let began = self.session.cluster.now();
+        let text = known.unwrap_or_default().to_owned() + &format::line(entry);
+        Addition { operation, began, written: self.call("mount: `write`", &SystemCall::Write(text)) }
+    }
+
+    /// Records lines as acknowledged if their writes and the call that publishes them have succeeded.
+    pub(super) fn conclude(&self, additions: impl IntoIterator<Item = Addition>, published: &Answer) {
+        for Addition { operation, began, written } in additions {
+            let result = written.as_ref().and(published.as_ref());
+            self.session.record_since(began, operation, result.map_or_else(failed, |_| Outcome::Done));
+        }
+    }
+
+    /// Has a tool add an entry, and returns whether that was acknowledged.
+    pub(super) fn add_with(&mut self, tool: Tool) -> bool {
+        let (entry, operation) = self.next_entry(None);
+        let began = self.session.cluster.now();
+        let answer = self.run(tool, tool.add(entry));
+        let outcome = outcome_of(&answer, refusal_of_tool);
+        self.session.record_since(began, operation, outcome);
+        answer.is_ok()
+    }
+
+    pub(super) fn run(&mut self, tool: Tool, script: String) -> Answer {
+        self.call_unless(tool.label(), &SystemCall::Run(self.directory.clone(), script), refusal_of_tool)
+    }
+
+    /// Reads the list at the end of a run. These calls are not the work of clients, so the history does not get them.
+    pub(super) fn inspect(&mut self, directory: &Path, script: &str) -> Answer {
+        self.process.call(&SystemCall::Run(directory.to_owned(), script.to_owned()))
+    }
+
+    /// Lets a fault begin that waits for this moment, and returns whether there was one.
+    pub(super) fn pass(&self, moment: Moment) -> bool {
+        self.session.cues.moments.pass(self.session.host, |awaited| *awaited == moment)
+    }
+
+    fn next_entry(&self, position: Option<usize>) -> (Entry, Operation) {
+        let entry = self.session.directory.last_entry.fetch_add(1, Ordering::Relaxed) + 1;
+        let write_type = self.session.cluster.fuse(self.session.host).write_type;
+        (entry, Operation::Add { entry, position, write_type })
+    }
+
+    fn call(&mut self, label: &'static str, call: &SystemCall) -> Answer {
+        self.call_unless(label, call, |_| None)
+    }
+
+    /// `refusal` knows the errors that this call may get without any fault.
+    fn call_unless(&mut self, label: &'static str, call: &SystemCall, refusal: Refusal) -> Answer {
+        let began = self.session.cluster.now();
+        let answer = self.process.call(call);
+        self.session.record_since(began, Operation::SystemCall(label), outcome_of(&answer, refusal));
+        answer
+    }
+}
+
+type Refusal = fn(&Failure) -> Option<Outcome>;
+
+/// Locks are not granted in order, so SQLite may wait for one in vain.
+fn refusal_of_tool(failure: &Failure) -> Option<Outcome> {
+    let message = failure.to_string();
+    message.contains("database is locked").then_some(Outcome::Refused(message))
+}
+
+fn outcome_of(answer: &Answer, refusal: Refusal) -> Outcome {
+    match answer {
+        Ok(_) => Outcome::Done,
+        Err(failure) => refusal(failure).unwrap_or_else(|| failed(failure)),
+    }
+}
+
+fn failed(failure: &Failure) -> Outcome {
+    if *failure == Failure::Hung { Outcome::Hung } else { Outcome::Unknown(failure.to_string()) }
+}
