@@ -139,8 +139,8 @@ pub use meta::{
     Outcome, Persistence, WRITERS_LISTED_MAX, WriterInfo,
 };
 pub use objects::{
-    AccessKey, Expected, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX, Part, Properties,
-    UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms,
+    AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX, Part,
+    Properties, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms,
 };
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};
 pub use protection::{ChannelBinding, Protection};

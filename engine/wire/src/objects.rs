@@ -6,6 +6,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The beginning of the names of files that belong to unfinished uploads. Listings of objects leave them out.
 pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
+/// The property of a directory that exists only for the keys below it. Only such a directory is pruned.
+pub const IMPLIED_PROPERTY: &str = "implied";
 /// The highest number of a part, as in S3.
 pub const PART_NUMBER_MAX: u16 = 10_000;
 /// Uploads in one reply.
@@ -24,9 +26,11 @@ pub enum ObjectOperation {
     DeleteFile(String, Expected),
     /// Deletes an empty directory, but no file.
     DeleteDirectory(String),
-    /// Deletes an empty directory, unless it has properties, attributes, a pin, a quota or a TTL. Fails with `NotEmpty` then.
+    /// Deletes an empty directory that has [`IMPLIED_PROPERTY`], and no other property, attributes, pin, quota or TTL.
+    /// Fails with `NotEmpty` for any other directory.
     PruneDirectory(String),
-    /// Returns [`ObjectOutcome::Properties`] of a directory. Those of a file come with its open.
+    /// Returns [`ObjectOutcome::Properties`] of a directory, without [`IMPLIED_PROPERTY`]. Those of a file come with
+    /// its open.
     DirectoryProperties(String),
     /// Returns [`ObjectOutcome::Upload`], with its parts if the flag is set.
     Upload(UploadName, bool),

@@ -87,6 +87,29 @@ def test_rule_3_directories_vanish_unless_they_were_made_on_purpose(here, there,
     assert there.names() == [] and error_of(there.head, "") == "404"
 
 
+def test_rule_3_a_delete_spares_the_directories_of_other_interfaces_and_programs(here, there, cluster, request):
+    if here.bucket == "remote":
+        request.getfixturevalue("direct").put("foreign/")
+    else:
+        (cluster.home.parent / here.path[1:] / "foreign").mkdir(parents=True)
+    cluster.run("mkdir", here.path + "made")
+    [here.put(f"{name}/implied/f") for name in ("foreign", "made", "made-later", "old-name", "implied")]
+    cluster.run("mkdir", "-p", here.path + "made-later")
+    cluster.run("mv", here.path + "old-name", here.path + "renamed")
+    [there.delete(key) for key in there.names()]
+    assert here.names() == ["foreign/", "made-later/", "made/", "renamed/"]
+
+
+def test_rule_3_directories_stay_implied_over_a_restart_and_after_their_key_is_deleted(alone):
+    with alone() as (citius, place):
+        place.put("put/d/f"), place.put("above/marker/"), place.put("exclusive/marker/", IfNoneMatch="*")
+        citius.run("mkdir", "/folder/made")
+        place.put("made/f"), place.delete("made/")
+    with alone() as (citius, place):
+        [place.delete(key) for key in place.names()]
+        assert place.names() == []
+
+
 @on_a_folder
 def test_deleting_a_prefix_spares_the_target_of_a_link_in_it(here, cluster):
     top = cluster.home.parent / here.path[1:]

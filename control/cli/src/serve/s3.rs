@@ -65,7 +65,9 @@ pub(super) fn prepare(
 
 pub(super) async fn start(prepared: Option<Prepared>, endpoint: Endpoint) -> Result<Option<Server>, CliError> {
     let Some(Prepared(listener, config)) = prepared else { return Ok(None) };
-    let limits = citius_client::Config { interface: "s3", wait_timeout: Some(WAIT_TIMEOUT), ..Default::default() };
+    // The master knows an endpoint by this name.
+    let interface = citius_client::raw::wire::Interface::S3.name();
+    let limits = citius_client::Config { interface, wait_timeout: Some(WAIT_TIMEOUT), ..Default::default() };
     let client = Box::pin(AsyncClient::connect(endpoint, limits)).await?;
     let server = Server::start(listener, client, config)
         .map_err(|error| CliError::failure(format!("cannot start the S3 endpoint: {error}")))?;

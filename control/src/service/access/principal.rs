@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use citius_wire::{ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Login, Role, Rule, User, UserRole};
+use citius_wire::{ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Interface, Login, Role, Rule, User, UserRole};
 
 use super::denied;
 use crate::service::Service;
@@ -98,6 +98,11 @@ impl Principal {
     /// The user who owns the jobs of this caller; `None` if they have all rights.
     pub(crate) fn restricted_name(&self) -> Option<&str> {
         (!self.user.is_superuser()).then_some(&self.user.name)
+    }
+
+    /// Whether it has introduced itself as an S3 endpoint. Any client can do so, so this proves no right.
+    pub(crate) fn is_s3_endpoint(&self) -> bool {
+        self.peer.login.interface == Interface::S3.name()
     }
 
     /// Whether it may see and change work of this owner.

@@ -335,11 +335,10 @@ impl Service {
                     write_type: *write_type,
                     block_bytes: *block_bytes,
                 };
-                self.prepare_create(&principal.user, &lock_requests[0].path, options, batch_cache).await
+                self.prepare_create(principal, &lock_requests[0].path, options, batch_cache).await
             }
             Operation::Mkdir { path: _, parents } => {
-                let Some(mkdir) =
-                    self.prepare_mkdir(&principal.user, &lock_requests[0].path, *parents, batch_cache).await?
+                let Some(mkdir) = self.prepare_mkdir(principal, &lock_requests[0].path, *parents, batch_cache).await?
                 else {
                     return Ok(None);
                 };

@@ -13,6 +13,7 @@
 //! | `leases` | lets clients cache metadata, and recalls it before a change |
 //! | `attributes` | owner, mode and times |
 //! | `objects` | conditional deletes, properties, uploads and keys |
+//! | `implied` | marks the directories that puts through S3 have made |
 //! | `cache_rules` | pins and quotas |
 //! | `batch` | batches of operations, executed in groups that share one log entry |
 //! | `batch_cache` | parent directories and file keys that the operations of a group share |
@@ -31,6 +32,7 @@ pub(super) mod batch;
 pub(super) mod batch_cache;
 pub(super) mod cache_rules;
 pub(super) mod create_many;
+mod implied;
 pub(super) mod intents;
 pub(super) mod join;
 pub(super) mod leases;
@@ -60,6 +62,7 @@ pub(crate) struct Namespace {
     revalidations: revalidation::Revalidations,
     walks: walks::SharedWalks,
     renamed: renamed::RenamedFiles,
+    recent_mkdirs: implied::RecentMkdirs,
     leases: leases::Leases,
     pub(super) locks: locks::PathLocks,
     pub(super) lock_waits: waits::LockWaits,
@@ -74,6 +77,7 @@ impl Namespace {
             revalidations: revalidation::Revalidations::new(cache_entries_max),
             walks: walks::SharedWalks::default(),
             renamed: renamed::RenamedFiles::default(),
+            recent_mkdirs: implied::RecentMkdirs::default(),
             leases: leases::Leases::new(state),
             locks: locks::PathLocks::default(),
             lock_waits: waits::LockWaits::default(),

@@ -1,6 +1,8 @@
 //! Operations on objects: their checks against the under-store, and their queries.
 
-use citius_wire::{Failure, FileKey, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome, Status};
+use citius_wire::{
+    Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome, Status,
+};
 
 use super::listing::not_a_directory;
 use super::resolve::{PathEntry, not_found};
@@ -43,8 +45,8 @@ impl Service {
                 self.state(|state| state.check_expected(*expected, found))?
             }
             (_, Some(_)) => return Err(not_a_directory(&path)),
-            (ObjectOperation::PruneDirectory(_), _) if self.state(|state| state.has_settings(&path)) => {
-                return Err(Failure::new(Status::NotEmpty, format!("{path} has settings, so it stays")));
+            (ObjectOperation::PruneDirectory(_), _) if !self.state(|state| state.may_prune(&path)) => {
+                return Err(Failure::new(Status::NotEmpty, format!("{path} was made on purpose, so it stays")));
             }
             _ => {}
         }
@@ -89,7 +91,10 @@ impl Service {
         self.state(|state| {
             let outcome = match operation {
                 ObjectOperation::DirectoryProperties(path) => {
-                    ObjectOutcome::Properties(state.properties(&NamespacePath::parse(path)?, None, 0).to_vec())
+                    let all = state.properties(&NamespacePath::parse(path)?, None, 0);
+                    ObjectOutcome::Properties(
+                        all.iter().filter(|(name, _)| name != IMPLIED_PROPERTY).cloned().collect(),
+                    )
                 }
                 ObjectOperation::Upload(name, with_parts) => {
                     let upload = state.upload(name).ok_or_else(|| Failure::new(Status::NotFound, "no such upload"))?;

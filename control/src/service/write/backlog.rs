@@ -191,6 +191,7 @@ impl Service {
         };
         self.make_missing_directory(&**mounted.store()?, &parent, None)
             .await
+            .map(drop)
             .map_err(|error| failure::of_store("writing", &error, &path))
     }
 

@@ -6,7 +6,7 @@ use citius_understore::VersionToken;
 use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
 use citius_wire::{
     Access, Created, EntryKind, Epoch, Failure, FileKey, JobOutcome, MacKey, MountId, NamespacePath, Operation, Origin,
-    Outcome, Place, Right, Status, User, WRITE, WriteType,
+    Outcome, Place, Right, Status, WRITE, WriteType,
 };
 
 use super::conditions::check_replaceable;
@@ -15,7 +15,7 @@ use crate::service::access::{NewName, Parents};
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
 use crate::service::namespace::reading::CAPABILITY_USER;
 use crate::service::namespace::resolve::{PathEntry, ResolvedPath, parse_store_path, relative_to_mount};
-use crate::service::{Service, failure};
+use crate::service::{Principal, Service, failure};
 use crate::state::{AbortReason, Change, Create, Reply, WorkerIncarnation, WrittenFile};
 
 /// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
@@ -52,7 +52,7 @@ impl CreateOptions {
 impl Service {
     pub(crate) async fn prepare_create(
         &self,
-        user: &User,
+        principal: &Principal,
         path: &NamespacePath,
         options: CreateOptions,
         batch_cache: &BatchCache,
@@ -66,7 +66,7 @@ impl Service {
             self.check_backlog_room(path)?;
         }
         let (resolved, replaces) =
-            self.resolve_target(user, path, options.overwrite, options.parents, batch_cache).await?;
+            self.resolve_target(principal, path, options.overwrite, options.parents, batch_cache).await?;
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
@@ -90,12 +90,13 @@ impl Service {
     /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
     async fn resolve_target(
         &self,
-        user: &User,
+        principal: &Principal,
         path: &NamespacePath,
         overwrite: bool,
         parents: bool,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
+        let user = &*principal.user;
         if let Some(resolved) = self.resolve_in_burst(path) {
             resolved.mounted.check_writable(path)?;
             let new = NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::Exist };
@@ -123,27 +124,31 @@ impl Service {
                 let new =
                     NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::of(parents) };
                 self.claim_name(user, new, batch_cache).await?;
-                self.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
+                let made = self.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
+                if !made.is_empty() {
+                    self.note_new_directories(principal, made).await?;
+                }
                 None
             }
         };
         Ok((resolved, replaces))
     }
 
-    /// Checks that the parent directory of a new file exists, or creates it if `parents` is set.
-    async fn ensure_parent(
+    /// Checks that the parent directory of a new name exists, or creates it if `parents` is set. Returns the
+    /// directories that it has made.
+    pub(crate) async fn ensure_parent(
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
         directory: Option<Arc<Directory>>,
         parents: bool,
         batch_cache: &BatchCache,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<NamespacePath>, Failure> {
         let missing = match self.check_parent(path, directory, batch_cache).await {
             Err(failure) if parents && failure.status == Status::NotFound => path.parent(),
-            other => return other,
+            other => return other.map(|()| Vec::new()),
         };
-        let Some(parent) = missing else { return Ok(()) };
+        let Some(parent) = missing else { return Ok(Vec::new()) };
         // A directory at the path of an unpersisted file would keep it from being persisted. The lock keeps new files
         // from appearing above the path.
         self.state(|state| state.check_ancestors(path))?;
@@ -159,13 +164,13 @@ impl Service {
             store_path.as_str(),
             is_known.then_some(Found::Directory { modified_ms: 0 }),
         );
-        created.map_err(|error| failure::of_store("making", &error, &parent))?;
+        let made = created.map_err(|error| failure::of_store("making", &error, &parent))?;
         // The directory above it has just been seen or made.
         if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
             self.record_directory(resolved.mounted.id, above.as_str());
         }
         batch_cache.invalidate(&parent);
-        Ok(())
+        made.iter().map(|directory| resolved.mounted.namespace_path(directory.as_str())).collect()
     }
 
     /// Prepares an operation on a file being written.

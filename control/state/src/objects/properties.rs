@@ -3,14 +3,15 @@
 //! Invariant: a reader gets the properties of the version that it reads. They wait in the terms of their write, and replace the old
 //! ones in the step that replaces the content. An entry names its version, so it does not apply to a file of another program.
 
-use super::{Objects, Weighed};
+use super::{BYTES_MAX, Objects, Weighed};
 use crate::State;
 use crate::command::{Action, Caller};
 use crate::files::{WriteOutcome, WrittenFile};
 use crate::intents::Intent;
 use crate::stable_ids::place;
 use citius_wire::{
-    Expected, Failure, FileKey, MountId, NamespacePath, Properties, Status, UploadName, UploadPhase, WriteTerms,
+    Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties, Status, UploadName, UploadPhase,
+    WriteTerms,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -106,13 +107,23 @@ impl State {
         entry.filter(applies).map_or(&[], |entry| &entry.properties)
     }
 
-    /// Whether a user has set anything on a directory, which would end with it.
-    pub fn has_settings(&self, path: &NamespacePath) -> bool {
+    /// Whether a directory exists only for the keys below it.
+    pub fn is_implied(&self, path: &NamespacePath) -> bool {
+        self.properties(path, None, 0).iter().any(|(name, _)| name == IMPLIED_PROPERTY)
+    }
+
+    /// Whether further directories may be marked as implied. The marks leave half of the room to metadata and uploads.
+    pub fn has_room_for_implied(&self) -> bool {
+        self.objects.bytes() < BYTES_MAX / 2
+    }
+
+    /// Whether a directory is implied, and no user has set anything on it that would end with it.
+    pub fn may_prune(&self, path: &NamespacePath) -> bool {
         let Ok(found) = self.resolve(path) else { return false };
-        !self.properties(path, None, 0).is_empty()
-            || self.attributes.get(found.mount.id, found.store_path).is_some()
-            || self.ttl_action(path).is_some()
-            || self.rules.iter().any(|(mount, ruled, _)| (mount, ruled) == (found.mount.id, found.store_path))
+        matches!(self.properties(path, None, 0), [(name, _)] if name == IMPLIED_PROPERTY)
+            && self.attributes.get(found.mount.id, found.store_path).is_none()
+            && self.ttl_action(path).is_none()
+            && !self.rules.iter().any(|(mount, ruled, _)| (mount, ruled) == (found.mount.id, found.store_path))
     }
 
     /// Compares the version at a path with the condition of a change.

@@ -32,7 +32,7 @@ impl AsyncClient {
         self.on_objects(ObjectOperation::DeleteDirectory(path.to_owned())).await.map(drop)
     }
 
-    /// Deletes an empty directory on which nobody has set anything.
+    /// Deletes an empty directory that only puts through S3 have implied, and on which nobody has set anything.
     ///
     /// # Errors
     /// As [`AsyncClient::delete_directory`].

@@ -1,4 +1,4 @@
-//! Deletes. A directory vanishes with its last entry, as a prefix does in S3, unless somebody has set something on it.
+//! Deletes. A directory that only puts have implied vanishes with its last entry, as a prefix does in S3.
 
 use super::Calls;
 use super::reads::{Object, precondition_failed};
@@ -8,7 +8,7 @@ use crate::error::{Result, refusal};
 use crate::names::{Key, etag_of, expected, timestamp};
 use crate::properties::replacing;
 use citius_client::{NamespacePath, Status};
-use citius_wire::Expected;
+use citius_wire::{Expected, IMPLIED_PROPERTY};
 use futures::{StreamExt as _, stream};
 use s3s::dto::{
     self, DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETagCondition,
@@ -117,20 +117,24 @@ impl Calls {
         if matches { Ok(object) } else { Err(precondition_failed()) }
     }
 
-    /// A directory with entries only stops being a key.
+    /// A directory with entries only stops being a key, and is implied by them from then on.
     async fn delete_marker(&self, key: &Key, object: &ObjectIdentifier) -> Result<()> {
         let Object { info, properties, .. } = self.open_if_matching(key, object).await?;
         if !properties.is_empty() {
-            self.set_properties(info, replacing(&properties, Vec::new())).await?;
+            self.set_properties(info.clone(), replacing(&properties, Vec::new())).await?;
         }
         match self.client.delete_directory(key.path.as_str()).await {
-            Err(error) if error.status() == Status::NotEmpty => Ok(()),
+            Err(error) if error.status() == Status::NotEmpty => {
+                // If this fails, the directory only stays after its last entry.
+                drop(self.set_properties(info, vec![(IMPLIED_PROPERTY.to_owned(), Some(String::new()))]).await);
+                Ok(())
+            }
             deleted => Ok(deleted?),
         }
     }
 
-    /// Deletes a directory and those above it, below the bucket, as far as they are empty. One that stays after a failure is
-    /// listed as a key, so a client can delete it.
+    /// Deletes a directory and those above it, below the bucket, as far as they are empty and implied. One that stays
+    /// is listed as a key, so a client can delete it.
     pub(super) async fn prune(&self, mut directory: Option<NamespacePath>) {
         while let Some(path) = directory.filter(|path| path.parent_str().is_some_and(|parent| parent != "/")) {
             // Unlike the delete, a listing does not hold up the writers of a directory.

@@ -155,12 +155,13 @@ impl Service {
     }
 
     /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty directories.
+    /// Returns the directories that it has made.
     pub(crate) async fn make_missing_directory(
         &self,
         store: &dyn UnderStore,
         path: &StorePath,
         existing: Option<&StorePath>,
-    ) -> citius_understore::Result<()> {
+    ) -> citius_understore::Result<Vec<StorePath>> {
         let made = self.fence().run(mkdir_all_missing(store, path, existing)).await;
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }

@@ -3,25 +3,30 @@
 use std::sync::Arc;
 
 use citius_understore::Error as StoreError;
-use citius_wire::{EntryKind, Failure, MountId, NamespacePath, Status, User};
+use citius_wire::{EntryKind, Failure, MountId, NamespacePath, Status};
 use futures::{StreamExt, future::join};
 
 use crate::service::access::{NewName, Parents};
 use crate::service::namespace::batch_cache::{BatchCache, Directory};
 use crate::service::namespace::resolve::{Likely, PathEntry, ResolvedPath, not_found, parse_store_path};
 use crate::service::write::conditions::check_replaceable;
-use crate::service::{Service, failure};
+use crate::service::{Principal, Service, failure};
 use crate::state::{Action, Change, PriorVersions};
 
 impl Service {
     /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is set.
     pub(crate) async fn prepare_mkdir(
         &self,
-        user: &User,
+        principal: &Principal,
         path: &NamespacePath,
         parents: bool,
         batch_cache: &BatchCache,
     ) -> Result<Option<Change>, Failure> {
+        let user = &*principal.user;
+        // An endpoint gives the directory a property afterwards, if its client has asked for that key.
+        if !principal.is_s3_endpoint() {
+            self.keep_directory(path, parents).await?;
+        }
         let (resolved, directory) = self.resolve_in_directory(path, batch_cache).await?;
         match resolved.entry {
             PathEntry::Missing => {}
@@ -33,7 +38,7 @@ impl Service {
             }
         }
         if !parents {
-            self.check_parent(path, directory, batch_cache).await?;
+            self.check_parent(path, directory.clone(), batch_cache).await?;
         }
         if let Err(refusal) = resolved.mounted.check_writable(path) {
             return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
@@ -42,6 +47,11 @@ impl Service {
             let new =
                 NewName { mounted: &resolved.mounted, path, kind: EntryKind::Directory, parents: Parents::of(parents) };
             self.claim_name(user, new, batch_cache).await?;
+            if parents && principal.is_s3_endpoint() {
+                let mut made = Box::pin(self.ensure_parent(&resolved, path, directory, true, batch_cache)).await?;
+                made.push(path.clone());
+                self.note_new_directories(principal, made).await?;
+            }
         }
         let action = Action::Mkdir { path: path.as_str().to_owned(), parents };
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
@@ -110,6 +120,8 @@ impl Service {
         if target.mounted.id == source.mounted.id {
             if is_directory {
                 self.prepare_files_for_rename(&source.mounted, from, to).await?;
+                // A user has chosen its new name.
+                self.set_implied(std::slice::from_ref(from), false).await?;
             } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {
                 check_replaceable(&target.mounted.store()?.capabilities(), to)?;
             }

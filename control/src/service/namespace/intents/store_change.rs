@@ -159,15 +159,16 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
 
 /// Creates a directory and its missing parents. Idempotent; a failure leaves at most some empty directories.
 pub(super) async fn mkdir_all(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Result<()> {
-    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, None).await }
+    if is_directory(store, path).await? { Ok(()) } else { mkdir_all_missing(store, path, None).await.map(drop) }
 }
 
 /// The same for a directory that was just found missing. `existing` is one above it that need not be looked up.
+/// Returns the directories that it has made.
 pub(super) async fn mkdir_all_missing(
     store: &dyn UnderStore,
     path: &StorePath,
     existing: Option<&StorePath>,
-) -> citius_understore::Result<()> {
+) -> citius_understore::Result<Vec<StorePath>> {
     let mut missing = vec![path.clone()];
     while let Some(parent) = missing.last().and_then(StorePath::parent)
         && existing != Some(&parent)
@@ -175,13 +176,15 @@ pub(super) async fn mkdir_all_missing(
     {
         missing.push(parent);
     }
-    for path in missing.iter().rev() {
-        match store.mkdir_missing(path).await {
-            Err(StoreError::AlreadyExists { .. }) if is_directory(store, path).await? => {}
-            other => other?,
+    let mut made = Vec::new();
+    for path in missing.into_iter().rev() {
+        match store.mkdir_missing(&path).await {
+            Ok(()) => made.push(path),
+            Err(StoreError::AlreadyExists { .. }) if is_directory(store, &path).await? => {}
+            Err(error) => return Err(error),
         }
     }
-    Ok(())
+    Ok(made)
 }
 
 /// `false` if nothing is there, and an error for a file.

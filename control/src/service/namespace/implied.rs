@@ -1,0 +1,90 @@
+//! Marks the directories that puts through S3 have made on the way to their keys. Only these vanish with their last
+//! key.
+//!
+//! The mark is a property in the log, so it follows renames above it and ends with its directory. A directory without
+//! a mark stays. A crash before the mark is logged, or a full table, therefore costs at most an empty directory.
+//!
+//! Budget: one log entry for a put that makes directories, and one for a mkdir or a rename of an implied directory.
+
+use std::iter::successors;
+use std::num::NonZeroUsize;
+
+use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use crate::service::{Principal, Service};
+use crate::state::{Change, Command};
+
+const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
+/// A put may have raced with a mkdir that began less than this long ago.
+const MKDIR_RACE_MS_MAX: u64 = 60_000;
+
+/// When each directory was last asked for by a mkdir. A put does not lock the directories that it makes, and an object
+/// store accepts a marker twice, so a put and a mkdir can both believe that they have made the same directory.
+pub(super) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
+
+impl Default for RecentMkdirs {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(RECENT_MKDIRS_MAX)))
+    }
+}
+
+impl RecentMkdirs {
+    fn record(&self, directory: &NamespacePath, now_ms: u64) {
+        self.0.lock().put(directory.clone(), now_ms);
+    }
+
+    fn contains(&self, directory: &NamespacePath, now_ms: u64) -> bool {
+        self.0.lock().peek(directory).is_some_and(|asked_ms| now_ms < asked_ms + MKDIR_RACE_MS_MAX)
+    }
+}
+
+impl Service {
+    /// Records the new directories of a request. Those of an S3 endpoint are implied, except for buckets.
+    pub(crate) async fn note_new_directories(
+        &self,
+        principal: &Principal,
+        mut directories: Vec<NamespacePath>,
+    ) -> Result<(), Failure> {
+        if !principal.is_s3_endpoint() {
+            // Another program may have deleted an implied directory of the same name, whose mark is still there.
+            return self.set_implied(&directories, false).await;
+        }
+        let now_ms = self.now_ms();
+        directories.retain(|directory| {
+            directory.parent_str() != Some("/") && !self.namespace.recent_mkdirs.contains(directory, now_ms)
+        });
+        if self.state(|state| state.has_room_for_implied())
+            && let Err(failure) = self.set_implied(&directories, true).await
+        {
+            tracing::debug!(%failure, "cannot mark directories as implied; they will stay when they are empty");
+        }
+        Ok(())
+    }
+
+    /// Records that a user wants a directory, and with `parents` all above it. Call this before looking whether it
+    /// exists.
+    pub(super) async fn keep_directory(&self, path: &NamespacePath, parents: bool) -> Result<(), Failure> {
+        let next = |directory: &NamespacePath| directory.parent().filter(|_| parents);
+        let directories: Vec<_> = successors(Some(path.clone()), next).collect();
+        let now_ms = self.now_ms();
+        directories.iter().for_each(|directory| self.namespace.recent_mkdirs.record(directory, now_ms));
+        self.set_implied(&directories, false).await
+    }
+
+    pub(super) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
+        let command = |directory: &NamespacePath| {
+            let changes = vec![(IMPLIED_PROPERTY.to_owned(), is_implied.then(String::new))];
+            let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };
+            Command { caller: None, change: Change::Object(Box::new(change)) }
+        };
+        let commands: Vec<_> = self.state(|state| {
+            directories.iter().filter(|directory| state.is_implied(directory) != is_implied).map(command).collect()
+        });
+        if commands.is_empty() {
+            return Ok(());
+        }
+        Box::pin(self.propose_all(&commands)).await.into_iter().try_for_each(|result| result.map(drop))
+    }
+}
