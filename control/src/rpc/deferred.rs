@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::slow;
 use crate::AuditLog;
-use crate::service::{PageSink, Principal, Service};
+use crate::service::{PageSink, Parts, Principal, Service};
 
 /// A frame of a reply, for the connection to write.
 pub(super) struct ReplyFrame {
@@ -71,7 +71,7 @@ impl DeferredRequest {
                 let path = list.path.clone();
                 let listed = async {
                     service.authorize_listing(&principal.user, &path).await?;
-                    let last = service.list(list, &mut pages).await;
+                    let last = service.list(list, Parts::of(&principal), &mut pages).await;
                     // Again, because a rename may have put another directory there meanwhile.
                     service.authorize_listing(&principal.user, &path).await.and(last)
                 };

@@ -24,7 +24,7 @@ mod namespace;
 mod state_machine;
 mod write;
 
-pub(crate) use access::{Peer, Principal, Viewer};
+pub(crate) use access::{Parts, Peer, Principal, Viewer};
 pub(crate) use cluster::report::redacted_uri;
 pub(crate) use failure::of_mount as store_failure;
 pub use fault::{FaultHook, FaultPoint};

@@ -97,7 +97,7 @@ pub use lineage::{LINEAGE_RECORDS_MAX, LineageChange};
 pub use markers::is_in_staging_directory;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
-pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights};
+pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
 pub use read::{Overlay, Resolution};
 pub use recovery::{Abandoned, Recovery};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};

@@ -12,7 +12,7 @@ use super::attributes::AttributeEntry;
 use super::mounts::Mount;
 use citius_wire::{
     Acl, Attributes, EntryKind, Failure, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY, SYMLINK_MODE,
-    Status, UPLOAD_FILE_PREFIX, User, WRITE, rights_text,
+    Status, User, WRITE, is_part_name, rights_text,
 };
 use std::sync::Arc;
 
@@ -24,8 +24,6 @@ pub(super) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
 /// A symbolic link shows all rights, but it is a file, and writing it replaces it.
 const LINK_RIGHTS: u32 = 0o755;
-/// The rest of the name of a part of an upload: two ids and a dash. Clients have temporary files with the same prefix.
-const PART_IDS_BYTES: usize = 65;
 
 /// Finds the permissions that a file has in its folder, by mount and path; `None` if they have not been read.
 pub type FolderLookup<'a> = &'a dyn Fn(MountId, &str) -> Option<Arc<Permissions>>;
@@ -124,6 +122,17 @@ fn acl_in(entry: &AttributeEntry, name: &str) -> Option<Acl> {
     entry.text(name)?.parse().ok()
 }
 
+/// Refuses the path of a part of a multipart upload.
+///
+/// # Errors
+/// `PermissionDenied`, whether or not the part exists.
+pub fn check_not_part(path: &NamespacePath) -> Result<(), Failure> {
+    if path.name().is_some_and(is_part_name) {
+        return Err(denied(format!("{path} is named like a part of an S3 upload, which only S3 endpoints may use")));
+    }
+    Ok(())
+}
+
 fn denied(text: String) -> Failure {
     Failure::new(Status::PermissionDenied, text)
 }
@@ -196,13 +205,7 @@ impl Rights<'_> {
         if user.is_superuser() {
             return Ok(());
         }
-        if path
-            .name()
-            .and_then(|name| name.strip_prefix(UPLOAD_FILE_PREFIX))
-            .is_some_and(|ids| ids.len() == PART_IDS_BYTES)
-        {
-            return Err(denied(format!("{path} is named like a part of an S3 upload, which only superusers may use")));
-        }
+        check_not_part(path)?;
         let (mount, store_path) = self.state.locate_in_mount(path)?;
         if let Some(above) = mount.path.parent() {
             self.check_rights(user, &above, SEARCH)?;

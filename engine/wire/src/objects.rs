@@ -6,12 +6,20 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The beginning of the names of files that belong to unfinished uploads. Listings of objects leave them out.
 pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
+/// The rest of the name of a part: two ids and a dash. Clients have temporary files with the same prefix.
+const PART_IDS_BYTES: usize = 65;
 /// The property of a directory that exists only for the keys below it. Only such a directory is pruned.
 pub const IMPLIED_PROPERTY: &str = "implied";
 /// The highest number of a part, as in S3.
 pub const PART_NUMBER_MAX: u16 = 10_000;
 /// Uploads in one reply.
 pub const UPLOADS_LISTED_MAX: usize = 256;
+
+/// Whether a name is that of a file which holds a part of a multipart upload. The master shows those only to S3
+/// endpoints.
+pub fn is_part_name(name: &str) -> bool {
+    name.strip_prefix(UPLOAD_FILE_PREFIX).is_some_and(|ids| ids.len() == PART_IDS_BYTES)
+}
 
 /// Names and values that describe one version of a file, such as its content type, or a directory. New content ends them.
 pub type Properties = Vec<(String, String)>;

@@ -31,8 +31,9 @@ def complete(place, upload, parts, **options):
     return place.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts}, **options)["ETag"]
 
 
-def files_of_uploads(citius, place):
-    return subprocess.check_output([citius.program, "--home", citius.home, "--json", "ls", f"/{place.bucket}"], text=True).count(".citius-upload-")
+def files_of_uploads(citius):
+    """Parts are the only files of these tests that wait for their under-store."""
+    return citius.json("cluster")["backlog"]["files"]
 
 
 def test_rule_1_all_calls_agree_on_the_etag(here, there):
@@ -184,10 +185,10 @@ def test_rule_11_parts_come_in_any_order_and_size_and_the_completion_can_be_repe
     assert [it["Size"] for it in there.s3.list_parts(**upload)["Parts"]] == [1, 3, 6 * MIB] and here.names() == ["source"]
     assert [error_of(complete, here, upload, wrong) for wrong in ([replaced], [last, first])] == ["InvalidPart", "InvalidPartOrder"]
     assert error_of(complete, here, upload, parts, ChecksumCRC32=crc32(b"other")) == "BadDigest" and here.names() == ["source"]
-    files = files_of_uploads(cluster, here)
+    files = files_of_uploads(cluster)
     etags = set(ThreadPoolExecutor(2).map(lambda place: complete(place, upload, parts, IfNoneMatch="*", ChecksumCRC32=crc32(content)), [here, there] * 2))
     assert etags == {there.head("d/f")["ETag"]} and crc32(there.get("d/f")) == crc32(content) and there.get("d/f", PartNumber=2) == b"234"
-    assert there.head("d/f")["Metadata"] == {"m": "1"} and files_of_uploads(cluster, here) == files - 3
+    assert there.head("d/f")["Metadata"] == {"m": "1"} and files_of_uploads(cluster) <= files - 3
     here.put("d/f", b"newer")
     assert {complete(here, upload, parts)} == etags and here.get("d/f") == b"newer"
     assert error_of(complete, here, upload, [first]) == error_of(part, here, upload, 2, b"") == "NoSuchUpload"
@@ -207,7 +208,7 @@ def test_a_repeated_completion_does_not_fail_its_condition_on_its_own_object(her
             assert len(set(threads.map(complete_after, [here, there], [upload] * 2, [parts] * 2, [0, number * 0.005]))) == 1
 
 
-def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone):
+def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone, tmp_path):
     with alone() as (citius, place):
         uploads = [begin_upload(place, name) for name in ("a", "b", "b")]
         parts = [part(place, upload, 1, content) for content in (b"old", b"new") for upload in uploads]
@@ -216,13 +217,30 @@ def test_uploads_survive_a_crash_and_abandoned_ones_expire(alone):
         assert [page["Uploads"][0]["UploadId"] for page in pages] == [upload["UploadId"] for upload in uploads]
         complete(place, uploads[0], [parts[3]])
         assert [error_of(place.s3.abort_multipart_upload, **uploads[index]) for index in (1, 1, 0)] == [None, None, "NoSuchUpload"]
-        assert (place.get("a"), place.names(), files_of_uploads(citius, place)) == (b"new", ["a"], 4)
+        assert (place.get("a"), place.names(), files_of_uploads(citius)) == (b"new", ["a"], 4)
         assert not error_of(place.put, "_SUCCESS"), "it does not wait for parts"
-        citius.run("rm", "/folder/.citius-upload-" + uploads[2]["UploadId"] + "-*")
+        citius.run("persist", "/folder")
+        [path.unlink() for path in tmp_path.glob(f"folder/.citius-upload-{uploads[2]['UploadId']}-*")]
         assert error_of(complete, place, uploads[2], [parts[5]]) == "InvalidPart"
     with alone("--s3-upload-timeout=1s") as (citius, place):
-        wait_until(lambda: files_of_uploads(citius, place) == 0)
+        wait_until(lambda: not list(tmp_path.glob("folder/.citius-upload-*")))
         assert error_of(place.s3.list_parts, **uploads[2]) == "NoSuchUpload"
+
+
+def test_no_other_interface_shows_or_deletes_a_part(alone, tmp_path):
+    with alone() as (citius, place):
+        run = lambda *words: subprocess.run([citius.program, "--home", citius.home, *words], capture_output=True, text=True)
+        upload = begin_upload(place, "f")
+        parts = [part(place, upload, 1, b"stored ")]
+        citius.run("persist", "/folder")
+        parts.append(part(place, upload, 2, b"pending"))
+        [stored] = [f"/folder/{path.name}" for path in tmp_path.glob("folder/.citius-upload-*")]
+        citius.run("mkdir", "/folder/z")
+        assert run("ls", "/folder").stdout.split() == ["z/"]
+        for words in [("stat", stored), ("cat", stored), ("rm", stored), ("rm", stored + "/"), ("mv", stored, "/folder/g"), ("mv", "/folder/z", stored)]:
+            assert "only S3 endpoints may use" in run(*words).stderr, words
+        complete(place, upload, parts)
+        assert place.get("f") == b"stored pending" and not list(tmp_path.glob("folder/.citius-upload-*"))
 
 
 def test_conditions_are_atomic_across_workers_and_against_a_mount(here, there, cluster, tmp_path):

@@ -8,7 +8,7 @@ use citius_wire::{
     WRITE, WorkersOutcome,
 };
 
-use super::{Principal, Viewer, denied};
+use super::{Parts, Principal, Viewer, denied};
 use crate::service::Service;
 use crate::state::{Caller, Rights, State};
 
@@ -36,6 +36,7 @@ impl Service {
     /// Checks all rights of an operation but its role. A change calls this with its paths locked. New names are checked when
     /// they are found to be new: see [`Service::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        Parts::of(principal).check(operation)?;
         if self.mounts.has_folder_permissions() {
             self.read_folders(&operation.rule().paths.into_iter().flatten().collect::<Vec<_>>()).await?;
         }

@@ -10,19 +10,23 @@
 //! | `checks` | the rights that each operation needs, and what its result may show |
 //! | `names` | the rights to create, delete and rename, and the permissions of new names |
 //! | `folders` | the permissions that files have in a mounted folder |
+//! | `parts` | keeps the parts of multipart uploads from everybody but S3 endpoints |
 //! | `viewer` | the part of warnings and errors that a user may see |
 //! | `accounts` | the operations on users, tokens and ACLs |
 //!
-//! Budget: a superuser pays one comparison. Others pay one lookup for each directory of a path, and a log entry for each new name.
+//! Budget: a superuser pays one search of the path. Others pay one lookup for each directory of a path, and a log entry
+//! for each new name.
 
 mod accounts;
 mod checks;
 mod folders;
 mod names;
+mod parts;
 mod principal;
 mod viewer;
 
 pub(crate) use names::{NewName, Parents};
+pub(crate) use parts::{Parts, may_name_part};
 pub(crate) use principal::{Peer, Principal};
 pub(crate) use viewer::Viewer;
 

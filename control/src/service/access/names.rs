@@ -10,7 +10,7 @@ use crate::metadata_cache::Found;
 use crate::service::mounts::table::Mounted;
 use crate::service::namespace::batch_cache::BatchCache;
 use crate::service::namespace::resolve::{PathEntry, not_found};
-use crate::service::{PageSink, Service};
+use crate::service::{PageSink, Parts, Service};
 use crate::state::{AccessChange, Command};
 
 /// A name that was just found missing, and is about to be created.
@@ -141,7 +141,7 @@ impl Service {
         while let Some(directory) = tree.pending.pop() {
             let list = List { path: directory.to_string(), after: String::new(), limit: 0, may_be_cached: false };
             tree.directory = directory;
-            match self.list(list, &mut tree).await {
+            match self.list(list, Parts::Shown, &mut tree).await {
                 Err(failure) if failure.status == Status::NotFound => {}
                 last => tree.page(last?).await?,
             }

@@ -21,8 +21,8 @@ use super::reading::list_entry;
 use super::resolve::{MemoryFile, PathEntry, not_found};
 use super::store_listing::StoreListing;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
-use crate::service::Service;
 use crate::service::mounts::table::Mounted;
+use crate::service::{Parts, Service};
 use crate::state::{Intent, Overlay, State};
 
 /// Receives all pages of a listing except the last.
@@ -66,7 +66,7 @@ impl StoreCursor {
 
 impl Service {
     /// Lists a directory. Sends all pages except the last to `sink`, and returns the last.
-    pub(crate) async fn list(&self, list: List, sink: &mut impl PageSink) -> Result<ListPage, Failure> {
+    pub(crate) async fn list(&self, list: List, parts: Parts, sink: &mut impl PageSink) -> Result<ListPage, Failure> {
         self.check_read_lease()?;
         let path = NamespacePath::parse(&list.path)?;
         self.wait_for_locks(&path, self.namespace.locks.wait_until_readable(path.as_str())).await?;
@@ -100,8 +100,8 @@ impl Service {
                 store_cursor.refill(self).await?;
             }
             let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
-            // The state hides this name.
-            let Some(info) = info else { continue };
+            // There is no entry for a name that the state hides.
+            let Some(info) = info.filter(|info| !parts.hides(&info.path)) else { continue };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
                 page.unnameable = store_cursor.unnameable;
                 self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;

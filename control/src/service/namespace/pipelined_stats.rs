@@ -7,6 +7,7 @@ use super::reading::found_info;
 use super::resolve::not_found;
 use crate::metadata_cache::SyncInterval;
 use crate::service::Service;
+use crate::service::access::may_name_part;
 use crate::state::{Overlay, Resolution};
 
 /// Stats that are answered under one read lock, for which the log waits.
@@ -57,13 +58,16 @@ impl Service {
         self.state(|state| {
             let mut answer = |stat: SingleStat<'_>| {
                 let text = stat.path();
-                if !path.try_assign(text) || !self.namespace.locks.is_readable(text) || self.needs_folders(state, text)
+                if !path.try_assign(text)
+                    || !self.namespace.locks.is_readable(text)
+                    || self.needs_folders(state, text)
+                    || may_name_part(text)
                 {
                     return None;
                 }
                 if !user.is_superuser()
-                    && let (directory, name) = text.split_at(text.rfind('/')? + 1)
-                    && (directory != reachable || name.starts_with(citius_wire::UPLOAD_FILE_PREFIX))
+                    && let directory = &text[..=text.rfind('/')?]
+                    && directory != reachable
                 {
                     self.rights_in(state, |rights| rights.check_rights(user, &path, 0)).ok()?;
                     directory.clone_into(&mut reachable);

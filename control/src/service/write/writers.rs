@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 
-use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo};
+use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo, is_part_name};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -91,7 +91,7 @@ impl Service {
             let below = state
                 .being_written()
                 .filter_map(|file| Some((state.path_of(file), file, state.write_of(file)?.client)))
-                .filter(|(path, ..)| path.relative_to(top).is_some());
+                .filter(|(path, ..)| path.relative_to(top).is_some() && !path.name().is_some_and(is_part_name));
             let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file, client)| WriterInfo {
                 path: path.to_string(),
                 client,

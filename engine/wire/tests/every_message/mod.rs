@@ -306,6 +306,7 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<MapWrite>("map_write", Ok(Done {}), &[]);
     s.ask("counters", &CountersRequest {}, &[]);
     s.answer::<CountersRequest>("counters", Ok(counters()), &[]);
+    s.answer::<CountersRequest>("missed", Ok(Counters { missed_bytes: 7, ..counters() }), &[]);
     s.ask("recall", &Recall { seen: 4 }, &[]);
     s.answer::<Recall>("recall", Ok(Recalled { version: 5, inodes: vec![7, 1 << 40] }), &[]);
 }
@@ -754,6 +755,8 @@ fn objects(s: &mut Samples) {
     let report =
         Operation::ReportTraffic(Box::new(InterfaceTraffic { requests: 1, ..InterfaceTraffic::none(Interface::Fuse) }));
     s.ask("objects", &Batch { first: Serial(1), operations: operations.chain([report]).collect() }, &[]);
+    let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
+    s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);
     let upload =
         Upload { name: name(), directory: "/".into(), properties: properties(), began_ms: 1, changed_ms: 2, phase };
