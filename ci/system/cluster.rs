@@ -409,7 +409,7 @@ fn killed_worker_loses_only_must_cache_files() {
     cluster.master.fails(6, &["cat", "/data/spread"]);
     // The write always fails; the status depends on whether its last block was on the dead worker.
     let status = cut.close().unwrap_err().status();
-    assert!(matches!(status, Status::DataLost | Status::Aborted | Status::Unavailable), "{status:?}");
+    assert!(matches!(status, Status::Aborted | Status::Unavailable), "{status:?}");
     assert_eq!(clients[0].stat("/data/cut").unwrap_err().status(), Status::NotFound);
 
     // A lost file can be written again, on the remaining workers.
@@ -515,6 +515,30 @@ fn suspended_worker_rejoins_with_its_files() {
     });
     write(&client, "/data/cut", &noise(LENGTH, 3), WriteType::CacheThrough);
     assert!(read(&client, "/data/cut") == noise(LENGTH, 3));
+}
+
+/// A worker that was restarted once refused the close with `NotFound` or `InvalidArgument`, which no caller repeats.
+#[test]
+fn writes_are_aborted_by_the_restart_of_their_worker() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client(Local::Never);
+    let mut writers = Vec::new();
+    for write_type in [WriteType::CacheThrough, WriteType::AsyncThrough, WriteType::MustCache] {
+        for length in [1, BLOCK_BYTES as usize] {
+            let mut writer =
+                client.create(&format!("/data/{}-{length}", write_type.name()), options(write_type)).unwrap();
+            writer.append(&noise(length, 1)).unwrap();
+            writers.push(writer);
+        }
+    }
+    let address = client.cluster().unwrap().workers.remove(0).data_address;
+    cluster.workers[0].kill();
+    cluster.workers[0].set_flag("--data-listen", &address);
+    cluster.workers[0].restart();
+    for writer in writers {
+        let error = writer.close().unwrap_err();
+        assert_eq!(error.status(), Status::Aborted, "{error}");
+    }
 }
 
 /// Asking where such a file is cached once waited for the dead worker, until the timeout.

@@ -131,7 +131,7 @@ impl Worker {
     async fn put(&self, put: Put) -> Result<Published, Failure> {
         let (right, content) = (self.right_of(&put.capability)?, Bytes::from(put.content));
         if put.incarnation != self.member.incarnation {
-            return Err(Failure::new(Status::NotFound, "the worker was restarted"));
+            return Err(Failure::new(Status::Aborted, "the worker was restarted"));
         }
         if let Some(file) = self.agent.published_key(right.file) {
             return Ok(Published { file });

@@ -171,8 +171,9 @@ impl State {
         if self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
             || is_async && self.workers.is_any_replica_gone(file.epoch, file.place, blocks)
         {
-            let text = format!("{} has lost blocks, because a worker that held them is gone: write it again", path());
-            return Err(Failure::new(Status::DataLost, text));
+            let text =
+                format!("a worker with blocks of {} has left the cluster before the close: write it again", path());
+            return Err(Failure::new(Status::Aborted, text));
         }
         self.check_not_persisting(file.inode)?;
 

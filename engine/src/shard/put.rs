@@ -8,14 +8,14 @@ impl Shard {
     /// Answers [`Put`] with the key of the file.
     ///
     /// # Errors
-    /// `NotFound` if it is meant for an earlier run of this worker; the failure of any step.
+    /// `Aborted` if it is meant for an earlier run of this worker; the failure of any step.
     pub(crate) async fn put(&self, request: Put) -> Result<FileKey, Failure> {
         let Put { capability, incarnation, must_sync, content } = request;
         let file = Rc::new(AttachedFile::check(&capability, &self.view().keys, self.now_ms())?);
         let (right, node, length) = (file.for_writing()?, self.node()?, content.len());
         if incarnation != node.incarnation {
             let words = format!("the worker was restarted while {} was written: write the file again", right.path);
-            return Err(Failure::new(Status::NotFound, words));
+            return Err(Failure::new(Status::Aborted, words));
         }
         // The request may be a retry, after any of the steps.
         if let Some(key) = node.publisher.published_key(right.file) {

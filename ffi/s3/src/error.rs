@@ -79,7 +79,7 @@ impl From<Error> for S3Error {
             }
             Status::Unsupported => S3ErrorCode::NotImplemented,
             Status::Busy | Status::FileBusy => S3ErrorCode::SlowDown,
-            Status::Aborted | Status::Conflict | Status::VersionChanged | Status::TimedOut => {
+            Status::Aborted | Status::Conflict | Status::VersionChanged | Status::TimedOut | Status::LogStopped => {
                 S3ErrorCode::ServiceUnavailable
             }
             status if status.is_retryable() => S3ErrorCode::ServiceUnavailable,

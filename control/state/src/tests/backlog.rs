@@ -89,5 +89,5 @@ fn file_is_not_acknowledged_without_its_second_copy() {
     let replica = ring.members[ring.replica(create.place, 0).unwrap().member].worker;
     fixture.done(Change::Create(create));
     fixture.done(register(replica.0, 2));
-    assert_eq!(fixture.refused(Change::Complete { file: FILE, length: 5 }), Status::DataLost);
+    assert_eq!(fixture.refused(Change::Complete { file: FILE, length: 5 }), Status::Aborted);
 }

@@ -221,7 +221,7 @@ fn complete_fails_if_a_block_is_lost() {
     let other = 1 - ring.owner(place, 0).unwrap().member;
     let other = &ring.members[other];
     fixture.done(Change::WorkerGone { worker: other.worker, incarnation: other.incarnation });
-    assert_eq!(fixture.refused(Change::Complete { file: key(1), length }), Status::DataLost);
+    assert_eq!(fixture.refused(Change::Complete { file: key(1), length }), Status::Aborted);
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl Target<'_> {
     /// Waits until the next attempt to reach a shard that holds blocks of the file.
     ///
     /// # Errors
-    /// `Aborted` if its worker has left the ring; as [`Retry::wait_after`].
+    /// `Aborted` if its worker has left the ring or was restarted; as [`Retry::wait_after`].
     pub(super) async fn before_retry(
         &self,
         retry: &mut Retry<'_>,
@@ -66,7 +66,13 @@ impl Target<'_> {
         failed: FailedAttempt,
     ) -> Result<(), Error> {
         let (fault, was_idle) = failed;
-        if matches!(fault, Fault::Refused(_) | Fault::Broken(_) | Fault::TimedOut(_)) && self.has_left(owner).await {
+        let may_have_left = match &fault {
+            Fault::Refused(_) | Fault::Broken(_) | Fault::TimedOut(_) => true,
+            // A restarted worker answers, but knows neither the file nor its blocks.
+            Fault::Failed(failure) => matches!(failure.status, Status::NotFound | Status::InvalidArgument),
+            _ => false,
+        };
+        if may_have_left && self.has_left(owner).await {
             let message = format!(
                 "the worker at {} left the cluster together with blocks of this file: write the file again",
                 self.routes.ring().members[owner.member].data_address

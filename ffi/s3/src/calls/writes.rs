@@ -78,7 +78,10 @@ impl Calls {
 
     /// An exclusive write waits for another writer too: it must not report an object that may never exist.
     pub(super) async fn create(&self, Target { key, terms, options }: &Target) -> Result<AsyncWriter> {
-        Ok(Box::pin(self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms))).await?)
+        let created =
+            Box::pin(self.client.in_turn(|| self.client.create_with(key.path.as_str(), *options, terms))).await;
+        // Only a write that expects an object may find its key missing.
+        created.map_err(|error| if options.parents { retry_if_missing(error.into()) } else { error.into() })
     }
 
     /// Explains the failure of a write, and removes the directories that it may have made.
@@ -247,11 +250,20 @@ pub(super) async fn append(
 
 /// Publishes a file that was filled without an error. Otherwise its path is free again when this returns.
 pub(super) async fn close(filled: Result<()>, writer: AsyncWriter) -> Result<FileKey> {
-    if let Err(error) = filled {
-        Box::pin(writer.abort()).await;
-        return Err(error);
-    }
-    Ok(Box::pin(writer.close()).await?.version)
+    let closed = match filled {
+        Ok(()) => Box::pin(writer.close()).await.map_err(Error::from),
+        Err(error) => {
+            Box::pin(writer.abort()).await;
+            Err(error)
+        }
+    };
+    closed.map(|written| written.version).map_err(retry_if_missing)
+}
+
+/// A write has missed a directory, a mount or a worker's state that was there a moment ago. No client would repeat a
+/// 404.
+fn retry_if_missing(error: Error) -> Error {
+    if error.status() == Some(Status::NotFound) { retry_if_changed(error) } else { error }
 }
 
 /// Another client has changed something that the call had found. That must not look like a failed condition.
