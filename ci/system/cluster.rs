@@ -394,6 +394,7 @@ fn killed_worker_loses_only_must_cache_files() {
         }
     }
     cluster.wait_live(1);
+    cluster.master.run(&["workers", "rm", &id.to_string()]);
     for (i, owner) in owners.iter().enumerate() {
         let path = format!("/data/kept{i}");
         for client in &clients {
@@ -498,7 +499,9 @@ fn suspended_worker_rejoins_with_its_files() {
     cut.append(&noise(LENGTH, 2)).unwrap();
     cluster.workers[0].signal("STOP");
     cluster.wait_live(0);
-    assert_eq!(client.stat("/data/kept").unwrap().persistence, Persistence::Lost);
+    assert_eq!(client.stat("/data/kept").unwrap().persistence, Persistence::MemoryOnly);
+    let said = cluster.master.fails(5, &["--timeout", "2s", "cat", "/data/kept"]) + &cluster.master.text(&["cluster"]);
+    assert!(said.contains("which is away") && !said.contains("is lost") && !said.contains("are lost"), "{said}");
     cluster.workers[0].signal("CONT");
     cluster.wait_live(1);
 
@@ -551,6 +554,8 @@ fn a_file_in_memory_is_located_after_another_worker_has_left() {
     paths.clone().for_each(|path| write(&client, &path, b"x", WriteType::MustCache));
     cluster.workers[0].terminate();
     cluster.wait_live(1);
+    let id = std::fs::read_to_string(cluster.workers[0].home.join("worker")).unwrap();
+    cluster.master.run(&["workers", "rm", id.trim()]);
     let survivor = paths.clone().find(|path| client.stat(path).unwrap().persistence != Persistence::Lost).unwrap();
     assert_eq!(client.open(&survivor).unwrap().resident().unwrap().len(), 1);
     let reports_loss = || client.cluster().unwrap().warnings.concat().contains("are lost");

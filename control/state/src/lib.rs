@@ -98,7 +98,7 @@ pub use markers::is_in_staging_directory;
 pub use mounts::{MOUNTS_MAX, Mount};
 pub use namespace::{INODES_MAX, Inode};
 pub use permissions::{FolderLookup, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
-pub use read::{Overlay, Resolution};
+pub use read::{Overlay, Presence, Resolution};
 pub use recovery::{Abandoned, Recovery};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use snapshot::NamelessState;

@@ -10,7 +10,9 @@ use super::sessions::Answer;
 use super::workers::Worker;
 use super::write::claimed_failure;
 use super::{Identity, not_initialized};
-use citius_wire::{ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WriteType};
+use citius_wire::{
+    ClusterId, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Ring, Status, WorkerId, WriteType,
+};
 use std::sync::Arc;
 
 /// The state's information about a path, which is looked up before its under-store.
@@ -26,6 +28,17 @@ pub enum Overlay<'a> {
     Implied,
     /// A directory that is the root of a mount.
     Mount(&'a Mount),
+}
+
+/// Whether the workers have a complete file that is not persisted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// Nothing is known to be missing.
+    Present,
+    /// This worker holds a part of a `must-cache` file and has left the ring, but may return with its memory.
+    Away(WorkerId),
+    /// A part is gone. Only lineage can bring it back.
+    Lost,
 }
 
 /// The result of resolving a path.
@@ -139,7 +152,19 @@ impl State {
         self.namespace.path(file.inode)
     }
 
-    /// Whether a complete file has lost a block, because a worker that held it is gone.
+    /// The presence of a file, as users are told. A file that can be recomputed does not wait for its worker.
+    pub fn presence(&self, file: WrittenFile) -> Presence {
+        if !self.is_lost(file) {
+            return Presence::Present;
+        }
+        let may_wait = file.write_type == WriteType::MustCache && !self.is_recoverable(file);
+        let blocks = file.block_count(file.length).filter(|_| may_wait);
+        let away = blocks.and_then(|blocks| self.workers.away_owner(file.epoch, file.place, blocks));
+        away.map_or(Presence::Lost, Presence::Away)
+    }
+
+    /// Whether a complete file lacks a block, because a worker that held it is gone. [`State::presence`] tells whether
+    /// that is final.
     pub fn is_lost(&self, file: WrittenFile) -> bool {
         if file.write_type == WriteType::AsyncThrough {
             // A worker that is gone may return with its journal, so only its removal or a failed search proves a loss.
@@ -149,10 +174,10 @@ impl State {
         file.is_complete() && self.workers.is_any_owner_gone(file.epoch, file.place, blocks)
     }
 
-    /// The path of some lost file. Looks at no more than `files_max` files, so it may miss one. Allocates.
-    pub fn any_lost(&self, files_max: usize) -> Option<NamespacePath> {
+    /// Some file that lacks a block. Looks at no more than `files_max` files, so it may miss one.
+    pub fn any_lost(&self, files_max: usize) -> Option<WrittenFile> {
         let suspects = if self.workers.has_broken_ring() { files_max } else { 0 };
-        self.files.iter().take(suspects).find(|file| self.is_lost(*file)).map(|file| self.path_of(file))
+        self.files.iter().take(suspects).find(|file| self.is_lost(*file))
     }
 
     /// A mount.

@@ -183,6 +183,23 @@ impl Workers {
         !retained.gone.is_empty() && any_owner(&retained.ring, place, blocks, |member| retained.gone[member])
     }
 
+    /// An owner of one of the first `blocks` blocks that is gone, if all such owners may return with their memory.
+    pub(super) fn away_owner(&self, epoch: Epoch, place: Place, blocks: u32) -> Option<WorkerId> {
+        let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
+        let owners = (0..blocks).filter_map(|index| ring.owner(place, index)).map(|owner| owner.member);
+        let absent: BTreeSet<usize> = owners.filter(|member| gone.get(*member) == Some(&true)).collect();
+        let first = ring.members[*absent.first()?].worker;
+        absent.iter().all(|member| self.may_return(&ring.members[*member])).then_some(first)
+    }
+
+    /// Whether a process that has left the ring may only be paused or cut off. It has ended if its worker was restarted
+    /// or removed, or if another worker listens at its address.
+    fn may_return(&self, member: &Member) -> bool {
+        let has_its_address = |other: &Member| other.host == member.host && other.data_address == member.data_address;
+        self.get(member.worker).is_some_and(|known| known.member.incarnation == member.incarnation)
+            && !self.serving().any(has_its_address)
+    }
+
     /// Whether any file was placed by a ring that has lost a worker since.
     pub(super) fn has_broken_ring(&self) -> bool {
         self.rings.values().any(|retained| retained.files > 0 && retained.gone.contains(&true))

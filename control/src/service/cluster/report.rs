@@ -12,6 +12,7 @@ use crate::metadata_cache::CacheFigures;
 use crate::service::mounts::table::Mounted;
 use crate::service::write::backlog::BacklogScope;
 use crate::service::{RELEASE, Service, Viewer};
+use crate::state::{Presence, State};
 
 /// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
 const LOST_SEARCH_FILES_MAX: usize = 16_384;
@@ -116,13 +117,7 @@ impl Service {
             warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
         }
         warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
-        if let Some(path) = self.state(|state| state.any_lost(LOST_SEARCH_FILES_MAX)) {
-            let path = if self.state(|state| viewer.sees(state, &path)) { path.as_str() } else { Viewer::HIDDEN };
-            warnings.push(format!(
-                "files that were not persisted are lost with their worker, such as {path}; `citius ls -lR` marks them: \
-                 write them again, recompute them or delete them"
-            ));
-        }
+        warnings.extend(self.state(|state| loss_warning(state, viewer)));
         warnings.extend(self.copy_warnings(viewer));
         for mounted in self.mounts.all() {
             if mounted.open().is_none() {
@@ -216,6 +211,22 @@ impl Service {
             traffic: Box::new(traffic),
         }
     }
+}
+
+fn loss_warning(state: &State, viewer: Viewer<'_>) -> Option<String> {
+    let file = state.any_lost(LOST_SEARCH_FILES_MAX)?;
+    let path = state.path_of(file);
+    let path = if viewer.sees(state, &path) { path.as_str() } else { Viewer::HIDDEN };
+    Some(match state.presence(file) {
+        Presence::Away(worker) => format!(
+            "files that were not persisted cannot be read while worker {worker} is away, such as {path}; if that \
+             worker has ended, give it up with `citius workers rm {worker}`"
+        ),
+        Presence::Present | Presence::Lost => format!(
+            "files that were not persisted are lost with their worker, such as {path}; `citius ls -lR` marks them: \
+             write them again, recompute them or delete them"
+        ),
+    })
 }
 
 fn device_warnings(worker: &WorkerInfo) -> impl Iterator<Item = String> {

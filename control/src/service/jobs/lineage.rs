@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::service::namespace::resolve::{MemoryFile, PathEntry};
 use crate::service::{Principal, Service};
-use crate::state::{AccessChange, Change, LineageChange};
+use crate::state::{AccessChange, Change, LineageChange, Presence};
 
 /// How often due runs and checkpoints are looked for.
 const ADVANCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -96,12 +96,13 @@ impl Service {
     /// For a lost output: `Busy`, which clients of all releases retry, while it is recomputed; `DataLost` if it cannot be.
     pub(crate) fn open_output(&self, file: &MemoryFile, path: &NamespacePath) -> Result<(), Failure> {
         let readers = &self.jobs.output_readers;
+        let is_lost = file.presence == Presence::Lost;
         let Some(id) = self.state(|state| state.lineage_of(file.key)) else {
-            let is_replaced = file.is_lost && self.state(|state| state.file(file.key).is_none());
+            let is_replaced = is_lost && self.state(|state| state.file(file.key).is_none());
             let replaced = || Failure::new(Status::Busy, format!("{path} has just been replaced: try again"));
             return if is_replaced { Err(replaced()) } else { Ok(()) };
         };
-        if !file.is_lost {
+        if !is_lost {
             readers.opens.lock().entry(file.key).and_modify(|count| *count = count.saturating_add(1)).or_insert(1);
             return Ok(());
         }

@@ -18,7 +18,7 @@ use crate::service::access::may_name_part;
 use crate::service::write::backlog::BacklogScope;
 use crate::service::write::backlog::unpersisted_origin;
 use crate::service::{Principal, Service, Viewer};
-use crate::state::{Caller, Resolution, State};
+use crate::state::{Caller, Presence, Resolution, State};
 
 /// The user in every capability. Workers do not know users: the master has checked the rights.
 pub(crate) const CAPABILITY_USER: &str = "owner";
@@ -248,7 +248,14 @@ impl Service {
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
                 (origin, self.blocks_of(mount, store_path, file.version), self.state(|state| state.ring().epoch))
             }
-            PathEntry::MemoryFile(file) if file.is_lost => {
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Away(worker), .. }) => {
+                let message = format!(
+                    "{path} is only in the memory of worker {worker}, which is away: wait for that worker, or give \
+                     it up with `citius workers rm {worker}` if it has ended"
+                );
+                return Err(Failure::new(Status::Unavailable, message));
+            }
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Lost, .. }) => {
                 let message = format!(
                     "{path} is lost: it was not persisted, and a part of it is in no worker's memory or journal. If a worker \
                      had another --journal before, start it with that; otherwise write the file again, or delete it"
@@ -315,13 +322,13 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
         PathEntry::Directory { modified_ms, is_mount } => {
             Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
         }
-        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, is_lost, .. }) => {
+        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, presence, .. }) => {
             Some(FileInfo {
                 kind: EntryKind::File,
                 length,
                 version: key,
                 persistence: match write_type {
-                    _ if is_lost => Persistence::Lost,
+                    _ if presence == Presence::Lost => Persistence::Lost,
                     WriteType::AsyncThrough => Persistence::Pending,
                     _ => Persistence::MemoryOnly,
                 },

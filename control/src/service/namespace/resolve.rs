@@ -19,7 +19,7 @@ use super::batch_cache::{BatchCache, Directory};
 use crate::metadata_cache::{Found, FoundFile, MetadataCache, SyncInterval};
 use crate::service::mounts::table::Mounted;
 use crate::service::{Service, failure};
-use crate::state::{Overlay, Resolution, State, WrittenFile};
+use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
 
 /// A resolved path: its mount, and what is there.
 pub(crate) struct ResolvedPath {
@@ -49,7 +49,7 @@ pub(crate) struct MemoryFile {
     pub(crate) modified_ms: u64,
     pub(crate) block_bytes: u32,
     pub(crate) write_type: WriteType,
-    pub(crate) is_lost: bool,
+    pub(crate) presence: Presence,
 }
 
 /// The answer of the state for a path.
@@ -70,7 +70,7 @@ impl MemoryFile {
             modified_ms: file.modified_ms,
             block_bytes: file.block_bytes,
             write_type: file.write_type,
-            is_lost: state.is_lost(file),
+            presence: state.presence(file),
         }
     }
 }

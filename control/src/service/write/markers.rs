@@ -8,7 +8,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 use crate::service::Service;
-use crate::state::{Action, Caller, Change};
+use crate::state::{Action, Caller, Change, Presence};
 
 /// Operations whose first attempt is remembered. One that is forgotten also waits for the files that were closed since.
 const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
@@ -33,7 +33,7 @@ impl Service {
         let mut plan = self.writes.persisting.plan.lock();
         self.state(|state| {
             plan.hasten_files(state, state.files_before(&marker, asked_ms));
-            let is_lost = |file| state.is_lost(file) && !state.is_recoverable(file);
+            let is_lost = |file| state.presence(file) == Presence::Lost && !state.is_recoverable(file);
             let Some(file) = state.files_before(&marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
                 return Ok(());
             };

@@ -180,10 +180,12 @@ fn a_file_is_lost_when_the_incarnation_of_an_owner_ends() {
     assert!(!is_lost(&fixture, 1), "a new worker loses no file");
     fixture.done(Change::WorkerGone { worker: WorkerId(1), incarnation: Incarnation(1) });
     assert!(is_lost(&fixture, 1) && !is_lost(&fixture, 2), "an empty file has no owner");
+    let presence = |fixture: &Fixture| fixture.state.presence(fixture.state.file(key(1)).unwrap());
+    assert_eq!(presence(&fixture), crate::Presence::Away(WorkerId(1)));
     fixture.done(register(1, 1));
     assert!(!is_lost(&fixture, 1), "the same incarnation is back with its memory");
     fixture.done(register(1, 2));
-    assert!(is_lost(&fixture, 1));
+    assert_eq!(presence(&fixture), crate::Presence::Lost);
     assert_eq!(fixture.seen("/file"), Seen::File(key(1)), "a lost file stays listed");
 
     fixture.done(Change::Create(overwrite(key(3), "/file", WriteType::MustCache, None)));
