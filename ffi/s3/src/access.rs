@@ -8,7 +8,7 @@ use crate::decoder::Exchange;
 use crate::error::{Error, Result, refusal};
 use crate::limits::{CHANGES_MAX, IDLE_TIMEOUT};
 use crate::names::owner;
-use crate::payload::{ALGORITHMS, Checks};
+use crate::payload::ALGORITHMS;
 use crate::properties::USER_PREFIX;
 use citius_client::{AsyncClient, Config, Endpoint, Secret, Status, Token, TokenId, UserRole};
 use citius_wire::{AccessKey, SignIn};
@@ -205,8 +205,8 @@ impl Access {
             let Ok(Ok(turn)) = turn else {
                 return Err(refusal!(SlowDown, "this endpoint has {CHANGES_MAX} changes in progress"));
             };
-            let checks = Checks::of_document(request.s3_op().name(), request.headers());
-            Exchange::of(request.extensions_mut()).admit(turn, checks);
+            let exchange = Exchange::of(request.extensions_mut());
+            exchange.admit(turn, request.s3_op().name(), request.headers());
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::payload::Checks;
 use bytes::Bytes;
 use core::convert::Infallible;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
-use http::{Extensions, HeaderValue, Request, StatusCode, header};
+use http::{Extensions, HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use hyper::body::Incoming;
@@ -32,6 +32,7 @@ use tokio::time::timeout;
 
 const XML: HeaderValue = HeaderValue::from_static("application/xml");
 const XML_DECLARATION: &[u8] = br#"<?xml version="1.0" encoding="UTF-8"?>"#;
+const CALLS_WITH_CONTENT: [&str; 3] = ["PutObject", "PostObject", "UploadPart"];
 
 #[derive(Clone)]
 pub(crate) struct Decoder {
@@ -51,6 +52,8 @@ pub(crate) struct Exchange {
 struct Intake {
     turn: Option<OwnedSemaphorePermit>,
     checks: Checks,
+    /// Bytes of XML that may still come; `None` if the body is the content of an object.
+    xml_bytes_left: Option<usize>,
     /// Bytes that s3s has received and not passed on, and their share of a budget.
     unparsed: (usize, Vec<OwnedSemaphorePermit>),
     /// Whether s3s has begun to pass them on. It receives more only after it has passed on all.
@@ -66,9 +69,11 @@ impl Exchange {
         extensions.get().cloned().unwrap_or_default()
     }
 
-    pub(crate) fn admit(&self, turn: OwnedSemaphorePermit, checks: Checks) {
+    pub(crate) fn admit(&self, turn: OwnedSemaphorePermit, call: &str, headers: &HeaderMap) {
         let intake = &mut *self.intake.lock();
-        (intake.turn, intake.checks) = (Some(turn), checks);
+        intake.turn = Some(turn);
+        intake.checks = Checks::of_document(call, headers);
+        intake.xml_bytes_left = (!CALLS_WITH_CONTENT.contains(&call)).then_some(XML_BYTES_MAX);
     }
 
     pub(crate) fn on_parsed(&self) {
@@ -82,9 +87,12 @@ impl Exchange {
 
     /// s3s may stop reading after the announced length, so the last bytes are verified before it gets them.
     fn check(&self, bytes: &[u8], is_last: bool) -> Result<(), Error> {
-        let checks = &mut self.intake.lock().checks;
+        let Intake { checks, xml_bytes_left, .. } = &mut *self.intake.lock();
+        if let Some(left) = xml_bytes_left {
+            *left = left.checked_sub(bytes.len()).ok_or_else(xml_too_long)?;
+        }
         checks.add(bytes);
-        if is_last { checks.verify(http::HeaderMap::new()).map(drop) } else { Ok(()) }
+        if is_last { checks.verify(HeaderMap::new()).map(drop) } else { Ok(()) }
     }
 
     fn cut_off(&self, refusal: Error) -> io::Error {
@@ -195,6 +203,16 @@ impl NameValidation for Names {
     fn validate_bucket_name(&self, name: &str) -> bool {
         bucket_path(name).is_ok()
     }
+}
+
+/// The usual cause is the put of an object whose bucket is only in the host name, which looks like that of a new
+/// bucket.
+fn xml_too_long() -> Error {
+    refusal!(
+        MaxMessageLengthExceeded,
+        "this call takes at most {XML_BYTES_MAX} bytes of XML. To put an object, name its bucket in the path, or in a \
+         host name below the endpoint's --s3-domain"
+    )
 }
 
 /// The settings of connections.

@@ -38,6 +38,13 @@ def test_buckets_are_directories(endpoints):
     assert error_of(place.s3.head_bucket, Bucket="made") == "404"
 
 
+def test_an_object_that_is_put_without_a_bucket_is_refused_with_advice(endpoints):
+    connection = Place(endpoints[0], "", "").begin("PUT", "/key", {"content-length": f"{4 * MIB + 1}"})
+    connection.send(bytes(4 * MIB + 1))
+    response = connection.getresponse()
+    assert response.status == 400 and b"--s3-domain" in response.read()
+
+
 @on_a_folder
 def test_missing_features_never_report_success(here):
     s3, bucket = here.s3, {"Bucket": here.bucket}
