@@ -101,6 +101,12 @@ async fn a_client_does_not_fall_back_to_plain_text() {
         let mut first = [0];
         if socket.peek(&mut first).await? == 1 && first == *b"C" {
             copy_bidirectional(&mut socket, &mut TcpStream::connect(real).await?).await?;
+        } else {
+            let mut refusal = Vec::new();
+            let failure = citius_wire::Failure::new(citius_wire::Status::Protocol, "this is no frame");
+            ServerHandshake::new(&TOKEN, [2; 32]).refuse(&failure, &mut refusal);
+            socket.write_all(&refusal).await?;
+            socket.read_to_end(&mut Vec::new()).await?;
         }
         Ok(())
     })
@@ -108,6 +114,13 @@ async fn a_client_does_not_fall_back_to_plain_text() {
     dial(only_plain, TlsMode::Off).await.unwrap();
     let fault = dial(only_plain, TlsMode::Always).await.unwrap_err();
     assert!(fault.to_string().contains("CITIUS_TLS=off"), "{fault}");
+}
+
+#[tokio::test]
+async fn a_server_that_dies_in_the_handshake_is_no_reason_to_turn_tls_off() {
+    let dying = listen(|socket| async move { socket.readable().await }).await;
+    let fault = dial(dying, TlsMode::Always).await.unwrap_err();
+    assert!(fault.status().is_retryable() && !fault.to_string().contains("CITIUS_TLS"), "{fault}");
 }
 
 #[tokio::test]

@@ -33,12 +33,17 @@ impl<S: Socket> Stream<S> {
     /// # Errors
     /// `Refused`.
     pub async fn connect_tls(socket: S) -> Result<Self, Fault> {
-        let failed = |why: &dyn core::fmt::Display| {
-            let hint = "a release without TLS needs CITIUS_TLS=off here";
-            Fault::Refused(io::Error::other(format!("the TLS handshake failed ({why}); {hint}")))
+        let failed = |why: &dyn core::fmt::Display, advice: &str| {
+            Fault::Refused(io::Error::other(format!("the TLS handshake failed ({why}){advice}")))
         };
-        let tls = verifier::client().map_err(|error| failed(&error))?;
-        Self::with_handshake(socket, TlsSession::new(tls)).await.map_err(|fault| failed(&fault))
+        let tls = verifier::client().map_err(|error| failed(&error, ""))?;
+        Self::with_handshake(socket, TlsSession::new(tls)).await.map_err(|fault| match &fault {
+            // A server without TLS refuses in plain text. One that only closes the connection may have died.
+            Fault::Broken(error) if is_not_tls(error) => {
+                failed(error, "; a release without TLS needs CITIUS_TLS=off here")
+            }
+            _ => failed(&fault, ""),
+        })
     }
 
     /// Runs the handshake of a new session.
@@ -91,6 +96,11 @@ impl<S: Socket> Socket for Stream<S> {
         let Some(tls) = &mut self.tls else { return self.socket.poll_send(context, parts) };
         poll_write(&mut self.socket, context, |socket| tls.send(parts, socket))
     }
+}
+
+/// Whether the peer has sent bytes that are no TLS record.
+fn is_not_tls(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidMessage(_)))
 }
 
 /// Runs `write` on the socket as a writer that never blocks.
