@@ -62,12 +62,30 @@ fn mapped_blocks_count_against_the_memory_and_are_recalled() {
     write(&local.client(), "/data/new", 100).unwrap();
 }
 
+/// Mapped files once took all memory, and writes failed with `NoSpace`.
 #[test]
-fn a_file_map_keeps_its_memory_until_it_is_dropped() {
+fn file_maps_leave_writers_their_room() {
+    let (local, data) = start("128MiB", "2", &[]);
+    let client = local.client();
+    let map = |number: u8| {
+        put_zeros(&data.path().join(number.to_string()), 32);
+        client.open(&format!("/data/{number}")).unwrap().map().unwrap()
+    };
+    let maps: Vec<_> = (0..4).map(map).collect();
+    write(&client, "/data/new", 80).unwrap();
+    assert!(maps.iter().all(|map| map[32 * MIB - 1] == 0));
+    assert_eq!(client.stats().maps, 2, "the other files are copied into this process");
+    drop(maps);
+    let _shared = map(4);
+    assert_eq!(client.stats().maps, 3, "closed maps no longer count");
+}
+
+#[test]
+fn a_view_keeps_its_memory_until_it_is_dropped() {
     let (local, data) = start("64MiB", "1", &[]);
     put_zeros(&data.path().join("model"), 64);
     let client = local.client();
-    let map = client.open("/data/model").unwrap().map().unwrap();
+    let map = client.open("/data/model").unwrap().view(0, 64 * MIB).unwrap();
     local.run(&["free", "/data/model"]);
     let error = write(&client, "/data/new", 4).unwrap_err();
     assert!(error.status() == Status::NoSpace && error.to_string().contains("64 MiB are mapped by clients"), "{error}");

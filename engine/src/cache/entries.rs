@@ -66,6 +66,8 @@ pub(super) struct Entry {
     /// Its requests for memory that are waiting.
     pub(super) requests: u32,
     pub(super) is_held: bool,
+    /// See `file_maps`.
+    pub(super) is_in_file_map: bool,
     pub(super) is_pinned: bool,
     /// [`PinState::serial`] when it last got its pin, or grew with it.
     pub(super) pinned_at: u64,
@@ -110,6 +112,8 @@ impl Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     bytes: [u64; CLASSES],
+    /// The part of these bytes that is in file maps.
+    file_map_bytes: [u64; CLASSES],
     /// Copies with a file of their own that are not leaving.
     pub(super) files: u64,
     /// Copies that are leaving.
@@ -121,6 +125,10 @@ pub(super) struct Totals {
 impl Totals {
     pub(super) fn of(&self, class: Class) -> u64 {
         self.bytes[class as usize]
+    }
+
+    pub(super) fn in_file_maps(&self, class: Class) -> u64 {
+        self.file_map_bytes[class as usize]
     }
 
     pub(super) fn all(&self) -> u64 {
@@ -138,6 +146,7 @@ impl Totals {
         };
         let class = entry.class();
         add(&mut self.bytes[class as usize], entry.size.bytes);
+        add(&mut self.file_map_bytes[class as usize], if entry.is_in_file_map { entry.size.bytes } else { 0 });
         add(&mut self.files, u64::from(entry.size.has_file && class != Class::Leaving));
         add(&mut self.leaving, u64::from(class == Class::Leaving));
         add(&mut self.busy_bytes, if entry.is_held && entry.requests == 0 { entry.size.bytes } else { 0 });

@@ -187,6 +187,9 @@ pub(crate) enum Event {
     Retained(EntryId, Retention),
     /// Answers [`Command::Evict`]: the block is in use again, and stays.
     Spared(EntryId),
+    /// A client may hold a block with its whole file, and would not give it back (true); or no client does any more
+    /// (false).
+    InFileMap(EntryId, bool),
     /// A block cannot be freed, because clients keep it mapped. Also answers [`Command::Evict`].
     Mapped(EntryId),
     /// The last of these clients has unmapped it.

@@ -153,7 +153,7 @@ impl Cache {
     }
 
     /// The memory that can be had by waiting, if clients unmap their blocks.
-    fn room_max(&self) -> u64 {
+    pub(super) fn room_max(&self) -> u64 {
         let totals = self.entries.memory();
         let pinned = if self.can_move_pins() { 0 } else { totals.of(Class::Pinned) };
         self.budget.capacity_bytes.saturating_sub(totals.of(Class::Kept) + pinned)

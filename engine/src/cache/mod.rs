@@ -21,6 +21,7 @@
 //! | `heat` | when a block on a device moves up |
 //! | `rules` | which pins and quotas cover a block |
 //! | `pins` | how much memory pins may take, and which blocks no name leads to |
+//! | `file_maps` | how much memory open and mapped files may take |
 //! | `pin_schedule` | when the pinned files are listed, and loaded again |
 //! | `entries` | nothing: the table of copies, and its sums |
 //!
@@ -32,6 +33,7 @@
 
 mod entries;
 mod event;
+mod file_maps;
 mod heat;
 mod idle;
 mod memory;
@@ -200,6 +202,7 @@ impl Cache {
             Event::Held(id, is_held) => self.entries.update(id, |entry| entry.is_held = is_held),
             Event::Retained(id, retention) => self.entries.update(id, |entry| entry.retention = retention),
             Event::Spared(id) => self.entries.update(id, |entry| entry.state = State::Resident),
+            Event::InFileMap(id, is_in_map) => self.entries.update(id, |entry| entry.is_in_file_map = is_in_map),
             Event::Mapped(id) => self.entries.update(id, |entry| entry.state = State::Mapped),
             Event::Unmapped(id) => {
                 self.entries.update(id, |entry| entry.state = State::Resident);
@@ -254,6 +257,7 @@ impl Cache {
             is_taken_for_idle: false,
             requests: 0,
             is_held: false,
+            is_in_file_map: false,
             is_pinned: false,
             pinned_at: 0,
             is_over_pin_limit: false,

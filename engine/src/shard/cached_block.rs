@@ -6,7 +6,7 @@ use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, S
 use crate::tier::mem::Memory;
 use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -16,6 +16,8 @@ pub(super) struct CacheLink {
     pub(super) shared: Arc<SharedCache>,
     shard: u16,
     entries: RefCell<HashMap<EntryId, Weak<CacheEntry>>>,
+    /// Blocks that a client may hold with their whole file. Such a mapping cannot be recalled.
+    in_file_maps: RefCell<BTreeSet<EntryId>>,
     /// Blocks that were read again since the last event. Has capacity for all, so that a warm read allocates nothing.
     reread: RefCell<Vec<EntryId>>,
     /// Counts how often `reread` was sent.
@@ -37,6 +39,7 @@ impl CacheLink {
             shared,
             shard,
             entries: RefCell::default(),
+            in_file_maps: RefCell::default(),
             reread: RefCell::default(),
             batch: Cell::new(1),
             unused: Unused::default(),
@@ -57,6 +60,10 @@ impl CacheLink {
 
     pub(super) fn entry(&self, id: EntryId) -> Option<Rc<CacheEntry>> {
         self.entries.borrow().get(&id)?.upgrade()
+    }
+
+    pub(super) fn in_file_maps(&self) -> Vec<EntryId> {
+        self.in_file_maps.borrow().iter().copied().collect()
     }
 
     /// Enters a block that a reader is about to fill.
@@ -89,7 +96,6 @@ impl CacheLink {
             file: file.clone(),
             growing: tokio::sync::Mutex::default(),
             is_load_waiting: Cell::new(false),
-            is_in_file_map: Cell::new(false),
             link: Rc::clone(self),
             size: Cell::new(size),
             retention: Cell::new(match arrival {
@@ -134,8 +140,6 @@ pub(super) struct CacheEntry {
     pub(super) growing: tokio::sync::Mutex<()>,
     /// Whether a load holds `growing`, which may take long.
     pub(super) is_load_waiting: Cell<bool>,
-    /// Whether a client has mapped it with its whole file. Such a mapping cannot be recalled.
-    pub(super) is_in_file_map: Cell<bool>,
     link: Rc<CacheLink>,
     size: Cell<Size>,
     retention: Cell<Retention>,
@@ -187,6 +191,20 @@ impl CacheEntry {
         }
     }
 
+    pub(super) fn is_in_file_map(&self) -> bool {
+        self.link.in_file_maps.borrow().contains(&self.id)
+    }
+
+    /// Returns whether that is a change.
+    pub(super) fn set_in_file_map(&self, is_in_map: bool) -> bool {
+        let mut ids = self.link.in_file_maps.borrow_mut();
+        let has_changed = if is_in_map { ids.insert(self.id) } else { ids.remove(&self.id) };
+        if has_changed {
+            self.link.send([Event::InFileMap(self.id, is_in_map)]);
+        }
+        has_changed
+    }
+
     pub(super) fn is_dirty(&self) -> bool {
         self.retention.get() != Retention::Clean
     }
@@ -233,6 +251,7 @@ impl CacheEntry {
 impl Drop for CacheEntry {
     fn drop(&mut self) {
         self.link.entries.borrow_mut().remove(&self.id);
+        self.link.in_file_maps.borrow_mut().remove(&self.id);
         self.link.send([Event::Removed(self.id)]);
     }
 }

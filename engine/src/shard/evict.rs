@@ -74,6 +74,7 @@ impl Shard {
         if let Some(inode) = old.mapped_inode() {
             // The old memory counts as a block of its own until clients have unmapped it.
             let hold = self.cache.insert_fetched(block, Key::Temporary, entry.place, entry.file.clone(), &old);
+            hold.set_in_file_map(entry.set_in_file_map(false));
             self.cache.send([Event::Mapped(hold.id)]);
             self.start_recall(CachedBlock { memory: old, entry: Rc::clone(&hold) }, inode);
         }
@@ -96,7 +97,7 @@ impl Shard {
             recalled.version += 1;
             recalled.inodes.push(inode);
         });
-        let is_victim = self.indexed(entry.id).is_some() && !entry.is_in_file_map.get();
+        let is_victim = self.indexed(entry.id).is_some() && !entry.is_in_file_map();
         let gives_up = Instant::now() + if is_victim { RECALL_TIMEOUT } else { Duration::ZERO };
         let (mut interval, mut has_given_up) = (RECALL_INTERVAL_MIN, false);
         while cached.memory.mapped_inode().is_some() {
@@ -116,7 +117,7 @@ impl Shard {
                 recalled.inodes.remove(at);
             }
         });
-        entry.is_in_file_map.set(false);
+        entry.set_in_file_map(false);
         match self.indexed(entry.id) {
             Some(_) if has_given_up => self.cache.send([Event::Unmapped(entry.id)]),
             Some(_) => self.evict(entry.id),

@@ -1,11 +1,12 @@
 //! Moves the blocks of a cached file into one memfd, because FUSE passes a file through to exactly one other.
 //!
 //! ```text
-//!  the shard of block 0:     Find ──all in one memfd?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ descriptor
-//!  the shard of each block:  answers these three steps                  (on other threads)
+//!  the shard of block 0:     Find ──all in one memfd?── no ──▶ Lend ──▶ reserve, copy, verify, seal ──▶ Move ──▶ Mark
+//!  the shard of each block:  answers these four steps                   (on other threads)
 //! ```
 //!
-//! Budget: the first request copies the file, and needs its size in memory again until then. Later ones cost a message for each block.
+//! Budget: the first request copies the file, and needs its size in memory again until then. Later ones cost two
+//! messages for each block.
 //!
 //! Rejected: fetching into one memfd from the start. It could not be sealed before the last block has arrived, so no client could map
 //! the others, and files that are never passed through would lose eviction by blocks.
@@ -33,6 +34,8 @@ pub(crate) enum JoinStep {
     Lend(Sender<SharedBlock>),
     /// Makes a range of a joined file its memory.
     Move(Arc<JoinedFile>, Range<usize>, Sender<()>),
+    /// Says whether a client holds the joined file, and asks whether that is a change.
+    Mark(bool, Sender<bool>),
 }
 
 impl Shard {
@@ -53,15 +56,30 @@ impl Shard {
         }
         let Memory::Part(part) = cached()?.memory else { return Err(not_cached(file)) };
         let descriptor = part.file().descriptor().map_err(|error| no_descriptor(&error))?;
+        self.mark_as_file_map(file).await?;
         add(&self.counters.maps, 1);
         add(&self.counters.hits, 1);
         add(&self.counters.read_bytes, file.right.length);
         Ok(descriptor)
     }
 
+    /// Marks first and checks then, so that files which are opened at the same time see each other. The caller has a
+    /// descriptor already, so no shard takes the file for closed.
+    async fn mark_as_file_map(&self, file: &AttachedFile) -> Result<(), Failure> {
+        let changes = self.ask_shards(file, |_, reply| JoinStep::Mark(true, reply)).await?;
+        if changes.contains(&true)
+            && let Err(refusal) = self.check_file_map_limit(file, 0).await
+        {
+            self.ask_shards(file, |_, reply| JoinStep::Mark(false, reply)).await?;
+            return Err(refusal);
+        }
+        Ok(())
+    }
+
     async fn join(&self, file: &AttachedFile) -> Result<(), Failure> {
         let bytes = file.right.length.next_multiple_of(PAGE_BYTES as u64);
         self.check_joinable(file, bytes)?;
+        self.check_file_map_limit(file, bytes).await?;
         let blocks = self.ask_shards(file, |_, reply| JoinStep::Lend(reply)).await?;
         // Like a reader, the mount can do without, so it waits only for evictions.
         let granted = (&mut self.cache.shared.reserve(bytes, Purpose::Read(None)).answer).await;
@@ -144,9 +162,13 @@ impl Shard {
                 if inode.is_some() {
                     // The reads of a mount are invisible here, so its open counts as one.
                     cached.entry.record_read(cached.memory.length() as u32);
-                    cached.entry.is_in_file_map.set(true);
                 }
                 let _ = reply.send(inode);
+            }
+            JoinStep::Mark(is_in_map, reply) => {
+                if let Some(cached) = self.blocks.borrow().memory(block) {
+                    let _ = reply.send(cached.entry.set_in_file_map(is_in_map));
+                }
             }
             JoinStep::Lend(reply) => drop(self.lend_for_join(block).map(|lent| reply.send(lent))),
             JoinStep::Move(file, range, reply) => {

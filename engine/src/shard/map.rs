@@ -25,7 +25,7 @@ impl Shard {
     ///
     /// # Errors
     /// `WrongEpoch`; `NotFound` if parts are missing in [`MapMode::Resident`]; or the reason why the block cannot be
-    /// completed.
+    /// completed; `NoSpace` also if a file map of it would leave writers no room.
     pub(crate) async fn map(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
@@ -54,9 +54,15 @@ impl Shard {
                 MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode).await?,
             };
             if let Some(exported) = self.export(&hold, accepts_offset).await? {
+                if mode == MapMode::Copy
+                    && hold.set_in_file_map(true)
+                    && let Err(refusal) = self.check_file_map_limit(file, 0).await
+                {
+                    hold.set_in_file_map(false);
+                    return Err(refusal);
+                }
                 hold.record_read(wanted.block_length);
                 hold.count_served(wanted.range.len());
-                hold.is_in_file_map.update(|before| before || mode == MapMode::Copy);
                 add(&self.counters.maps, 1);
                 add(outcome, 1);
                 add(&self.counters.read_bytes, u64::from(wanted.block_length));

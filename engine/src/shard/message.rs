@@ -49,6 +49,8 @@ pub(crate) enum ShardMessage {
     },
     /// A shard joins the file of this block.
     Join(BlockId, JoinStep),
+    /// A shard needs to know how much memory file maps really hold.
+    ForgetClosedFileMaps(oneshot::Sender<()>),
     /// Asks for the shard's counters.
     Counters {
         reply: oneshot::Sender<Counters>,

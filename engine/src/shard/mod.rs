@@ -25,6 +25,7 @@
 //! | `backlog` | journals and fetches blocks of `async-through` files |
 //! | `map` | exports complete blocks to local clients |
 //! | `join` | moves the blocks of a file into one memfd, for FUSE passthrough |
+//! | `file_maps` | keeps the files that clients hold as a whole from taking the room of writers |
 //! | `files` | open files of local under-stores |
 //! | `shared_block` | complete blocks that the publisher is reading |
 //!
@@ -36,6 +37,7 @@ mod compact;
 mod disk;
 mod evict;
 mod fetch;
+mod file_maps;
 mod files;
 mod handles;
 mod in_flight;
@@ -290,6 +292,10 @@ impl Shard {
             ShardMessage::Join(block, step) => {
                 let this = Rc::clone(self);
                 self.executor.spawn(async move { this.take_join_step(block, step).await });
+            }
+            ShardMessage::ForgetClosedFileMaps(reply) => {
+                self.forget_closed_file_maps();
+                let _ = reply.send(());
             }
             ShardMessage::Evict(id) => self.evict(id),
             ShardMessage::Demote(id, to) => self.demote(id, to),

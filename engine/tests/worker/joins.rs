@@ -75,6 +75,23 @@ fn incomplete_corrupt_and_too_large_files_are_not_joined() {
     assert_eq!(cluster.counters().evictions, 0);
 }
 
+/// Files that a mount had passed through once took all memory, and writes failed with `NoSpace`.
+#[test]
+fn open_files_leave_writers_their_room() {
+    let cluster = Cluster::start();
+    let mut peer = cluster.unix();
+    let length = MEMORY_BYTES as usize / 4;
+    let [first, second, third] =
+        [1, 2, 3].map(|seed| cache(&cluster, &mut peer, &seed.to_string(), &noise(length, seed)));
+    let mut open = vec![join(&mut peer, first), join(&mut peer, second)];
+    assert_eq!(peer.ask(&MapFile { handle: third }).unwrap_err().status, Status::NoSpace);
+    // A file that is open already takes no further room.
+    drop(join(&mut peer, first));
+    open.pop();
+    open.push(join(&mut peer, third));
+    assert_eq!(peer.ask(&MapFile { handle: second }).unwrap_err().status, Status::NoSpace, "it is joined, but closed");
+}
+
 #[test]
 fn old_blocks_and_a_freed_file_count_while_they_are_open() {
     let cluster = Cluster::start();
