@@ -206,6 +206,24 @@ fn pinned_files_return_after_their_device_has_failed() {
     wait_until(|| cache.cached(&files), |bytes| *bytes == 8 * FILE_BYTES);
 }
 
+/// The second load has two tasks, and the files of the first are displaced by those of the second.
+#[test]
+fn the_record_of_a_load_says_what_stayed_in_the_cache() {
+    let cache = Cache::in_memory();
+    let citius = &cache.citius;
+    cache.files("/data/small", 2);
+    citius.run(&["load", "/data/small"]);
+    assert_eq!(citius.json(&["job", "show", "1"])["warnings"], json!([]));
+
+    let files = cache.files("/data/large", 17);
+    let said = citius.fails(0, &["load", "/data/large"]);
+    assert_eq!(said.matches("stayed in the cache").count(), 1, "{said}");
+    let job = citius.json(&["job", "show", "2"]);
+    let expected = format!("had {}% of the loaded bytes", cache.cached(&files) * 100 / (17 * FILE_BYTES));
+    assert!(job["tasks"] == 2 && job["warnings"][0].as_str().unwrap().contains(&expected), "{job}");
+    assert_eq!(citius.text(&["job", "ls"]).matches("succeeded with warnings").count(), 1);
+}
+
 #[test]
 fn load_reports_what_stayed_in_the_cache() {
     let cache = Cache::in_memory();

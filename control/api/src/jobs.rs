@@ -4,6 +4,7 @@ use crate::cache::Report;
 use crate::text::human_bytes;
 use crate::{Job, PathTtl, error};
 use citius_client::{Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, Status, Walk};
+use citius_jobs::is_shortfall;
 use std::time::{Duration, Instant};
 
 /// How often a watcher gets the progress. It learns of the end at once.
@@ -116,8 +117,9 @@ fn summarize(client: &Client, job: JobInfo, may_have_lost: bool) -> Result<Repor
     };
     if may_have_lost && !report.is_cut_short && report.bytes > 0 {
         if paths.len() as u64 == path_count {
+            report.warnings.retain(|warning| !is_shortfall(warning));
             report.count_cached(client, Walk::files(client, &paths));
-        } else {
+        } else if !report.warnings.iter().any(|warning| is_shortfall(warning)) {
             report.warnings.push("cannot check how much stayed in the cache: the job has too many paths".to_owned());
         }
     }

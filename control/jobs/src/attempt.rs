@@ -33,6 +33,8 @@ pub struct Attempt {
     /// The task as it was when the attempt began.
     pub task: TaskSpec,
     tally: Arc<Mutex<Tally>>,
+    /// Held during a report, so that an older one does not overtake it.
+    reporting: Mutex<()>,
     /// The first failure that another attempt may not meet.
     retry_reason: OnceLock<String>,
     is_cancelled: AtomicBool,
@@ -91,6 +93,7 @@ impl Attempt {
             job,
             task: *task,
             tally,
+            reporting: Mutex::default(),
             retry_reason: OnceLock::new(),
             is_cancelled: AtomicBool::new(false),
             is_taken_away: AtomicBool::new(false),
@@ -191,7 +194,9 @@ impl Attempt {
         Box::new(self.tally.lock().clone())
     }
 
-    fn report(&self) {
+    /// Tells the master the results so far.
+    pub(crate) fn report(&self) {
+        let _reporting = self.reporting.lock();
         match self.call(JobOperation::Progress(self.id, self.tally())) {
             Ok(outcome) => self.is_cancelled.store(outcome == Some(JobOutcome::ShouldStop(true)), Relaxed),
             Err(error) if error.status() == Status::Aborted => self.is_taken_away.store(true, Relaxed),

@@ -1,7 +1,7 @@
 //! The tasks of load, free and persist, and of TTLs that have ended.
 
 use crate::attempt::Attempt;
-use crate::share;
+use crate::{share, shortfall};
 use citius_client::{BacklogInfo, CacheRuleInfo, Error, FileInfo, Status};
 use citius_wire::{JobOperation, Share, Tally, is_at_or_below};
 use parking_lot::Mutex;
@@ -9,14 +9,19 @@ use std::time::Duration;
 
 /// A task lists while another loads, and then waits for its `turn`: the job's limit on blocks holds for the whole worker.
 pub(crate) fn load(attempt: &Attempt, turn: &Mutex<()>) -> Result<(), Error> {
+    let before = attempt.client.eviction_mark();
     let mut files = share::list(attempt, &|_| Ok(()))?.into_iter();
-    let _turn = turn.lock();
+    let turn = turn.lock();
     attempt.client.load_all_while(
         attempt.job.parallelism.into(),
         |_| files.next().filter(|_| attempt.may_begin_file()),
         |_, loaded| attempt.record(loaded),
         &|| !attempt.should_stop(),
     );
+    drop(turn);
+    if !attempt.should_stop() {
+        shortfall::record(attempt, before);
+    }
     Ok(())
 }
 

@@ -6,6 +6,7 @@
 //! | `attempt` | one attempt at a task: its claim, its reports and its end |
 //! | `share` | lists the files of a task, and leaves the rest of the job to the next |
 //! | `cache` | load, free, persist, and the end of TTLs |
+//! | `shortfall` | records how much of a load has stayed in the cache |
 //! | `modes` | the modes of copies |
 //! | `transfer` | copy and move |
 //!
@@ -16,12 +17,14 @@ mod cache;
 mod executor;
 mod modes;
 mod share;
+mod shortfall;
 mod transfer;
 
 pub use attempt::Attempt;
 pub use cache::pinned_by;
 pub use executor::{Executor, ExecutorConfig, Handler};
 pub use modes::{closed_mode, copy_directory, mode_of_copy};
+pub use shortfall::is_shortfall;
 pub use transfer::{read_chunks, settings_below, with_buffer};
 
 use citius_client::{Error, Status};

@@ -280,7 +280,7 @@ pub struct JobInfo {
     pub found_bytes: u64,
     /// Whether all files were found.
     pub is_listed: bool,
-    /// Its results so far; in a list without messages and log.
+    /// Its results so far; in a list without errors and log, and with only the start of the first warning.
     pub tally: Tally,
     /// Number of tasks so far.
     pub task_count: u32,

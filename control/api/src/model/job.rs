@@ -2,6 +2,7 @@
 
 use crate::text::counted;
 use citius_client::{JobInfo, Tally, TtlAction, TtlInfo};
+use citius_jobs::is_shortfall;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -46,7 +47,7 @@ pub struct Job {
     pub workers: Vec<String>,
     /// The first failures; empty in a list of jobs.
     pub errors: Vec<String>,
-    /// Effects that the user may not expect, and why it waits.
+    /// Effects that the user may not expect, and why it waits. A list of jobs has only the first of these effects.
     pub warnings: Vec<String>,
     /// The end of the output of the program that it runs; empty in a list of jobs.
     pub log: String,
@@ -83,7 +84,10 @@ impl Job {
             let files = counted(tally.pinned, "pinned file");
             format!("skipped {files}: find the pins with `citius pin --list`, and `citius unpin` them first")
         });
-        tally.warnings.iter().cloned().chain(pinned).collect()
+        let mut warnings: Vec<_> = tally.warnings.iter().cloned().chain(pinned).collect();
+        // Tasks that end at the same moment may both have counted.
+        warnings.dedup_by(|one, other| is_shortfall(one) && is_shortfall(other));
+        warnings
     }
 }
 

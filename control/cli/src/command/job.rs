@@ -186,7 +186,11 @@ fn row(job: &Job) -> Vec<String> {
     vec![
         job.id.to_string(),
         job.kind.into(),
-        job.state.into(),
+        if job.ended_ms.is_some() && !job.warnings.is_empty() {
+            format!("{} with warnings", job.state)
+        } else {
+            job.state.into()
+        },
         files(job),
         bytes,
         submitted,

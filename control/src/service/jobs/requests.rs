@@ -23,6 +23,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Items in one reply; with the longest paths they still fit into a frame.
 const PAGE_JOBS_MAX: usize = 100;
 const PAGE_TTLS_MAX: usize = 512;
+const LISTED_WARNING_BYTES_MAX: usize = 256;
 
 /// The state of jobs that is not in the log.
 #[derive(Default)]
@@ -141,7 +142,9 @@ impl Service {
             jobs.sort_unstable_by_key(|job| job.id);
             let brief = |job| {
                 let info = board.info(state, job);
-                let tally = Tally { errors: Vec::new(), warnings: Vec::new(), log: String::new(), ..info.tally };
+                let cut = |text: &String| text[..text.floor_char_boundary(LISTED_WARNING_BYTES_MAX)].to_owned();
+                let warnings = Vec::from_iter(info.tally.warnings.first().map(cut));
+                let tally = Tally { errors: Vec::new(), warnings, log: String::new(), ..info.tally };
                 JobInfo { tally, ..info }
             };
             jobs.into_iter().rev().take(PAGE_JOBS_MAX).map(brief).collect()
