@@ -329,10 +329,7 @@ fn set_attributes(scene: &Scene<'_>, attributes: Attributes) -> Frame {
 }
 
 fn traffic(urls: Vec<String>) -> Frame {
-    let interface = wire::Interface::S3;
-    op(O::ReportTraffic(
-        InterfaceTraffic { interface, urls, requests: 0, failures: 0, read_bytes: 0, written_bytes: 0 }.into(),
-    ))
+    op(O::ReportTraffic(InterfaceTraffic { urls, ..InterfaceTraffic::none(wire::Interface::S3) }.into()))
 }
 
 fn compare_folder() -> Frame {

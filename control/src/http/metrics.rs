@@ -43,6 +43,7 @@ const WORKER_FIELDS: &[(&str, &str, &str)] = &[
     ("read_ahead_requests", "counter", "Fetches that began before a reader had asked for their bytes"),
     ("unused_requests", "gauge", "Fetches of read-ahead whose block nobody has read"),
     ("unused_bytes", "gauge", "Bytes of read-ahead that nobody has read"),
+    ("missed_bytes", "counter", "Bytes given to readers that were fetched for them, on demand or ahead"),
 ];
 
 /// Renders all metrics.
@@ -207,6 +208,11 @@ impl MetricsPage {
             it.failures
         });
         counter("citius_interface_read_bytes_total", "Bytes sent to programs", |it| it.read_bytes);
+        counter(
+            "citius_interface_reread_bytes_total",
+            "Bytes sent again from mapped blocks, unseen by workers",
+            |traffic| traffic.reread_bytes,
+        );
         counter("citius_interface_written_bytes_total", "Bytes received from programs", |it| it.written_bytes);
     }
 

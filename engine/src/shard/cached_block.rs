@@ -24,6 +24,8 @@ pub(super) struct CacheLink {
     batch: Cell<u64>,
     /// The sum over all blocks, also those that are gone.
     pub(super) unused: Unused,
+    /// Bytes that were fetched for readers, and that readers have got.
+    pub(super) missed_bytes: Cell<u64>,
 }
 
 /// Fetches for readers that nobody has read.
@@ -43,6 +45,7 @@ impl CacheLink {
             reread: RefCell::default(),
             batch: Cell::new(1),
             unused: Unused::default(),
+            missed_bytes: Cell::new(0),
         })
     }
 
@@ -105,6 +108,7 @@ impl CacheLink {
             holds: Cell::new(0),
             shares: Cell::new(0),
             read_end: Cell::new(0),
+            served_bytes: Cell::new(0),
             unused: Unused::default(),
             reread_in_batch: Cell::new(0),
         });
@@ -147,6 +151,8 @@ pub(super) struct CacheEntry {
     shares: Cell<u32>,
     /// End of the last read.
     read_end: Cell<u32>,
+    /// Bytes that readers have got since the block was last mapped.
+    served_bytes: Cell<u64>,
     reread_in_batch: Cell<u64>,
     unused: Unused,
 }
@@ -171,11 +177,20 @@ impl CacheEntry {
 
     /// Counts bytes that a reader has got. Those that it gets twice can hide unused ones.
     pub(super) fn count_served(&self, bytes: usize) {
+        self.served_bytes.update(|sum| sum + bytes as u64);
         let (requests, bytes) = (self.unused.requests.get(), self.unused.bytes.get().min(bytes as u64));
         for unused in [&self.unused, &self.link.unused] {
             unused.requests.update(|sum| sum - requests);
             unused.bytes.update(|sum| sum - bytes);
         }
+        self.link.missed_bytes.update(|sum| sum + bytes);
+    }
+
+    /// Counts a map of the whole block, and returns the bytes that it stands for. A reader often gets the start of a
+    /// block over its socket and maps the block then, so the map only completes the current pass.
+    pub(super) fn count_mapped(&self, length: u32) -> u64 {
+        self.count_served(length as usize);
+        u64::from(length) - self.served_bytes.take() % u64::from(length)
     }
 
     /// Records the first read of a block, which may have been fetched ahead. Later reads that have to wait are no reuse.

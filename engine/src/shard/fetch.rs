@@ -60,6 +60,8 @@ pub(super) enum Fill {
     Read { ahead: u32 },
     /// Somebody who needs them in memory, and waits for room.
     Load,
+    /// A reader who maps them, and therefore waits for room too.
+    Map,
     /// A reader who has not asked for them yet.
     Ahead(fn(Option<EntryId>) -> Purpose),
 }
@@ -68,7 +70,7 @@ impl Fill {
     fn purpose(self, block: Option<EntryId>) -> Purpose {
         match self {
             Self::Read { .. } => Purpose::Read(block),
-            Self::Load => Purpose::Load(block),
+            Self::Load | Self::Map => Purpose::Load(block),
             Self::Ahead(purpose) => purpose(block),
         }
     }
@@ -180,7 +182,7 @@ impl Shard {
                 return Err(Failure::new(Status::NoSpace, "a load of the block is waiting for memory"));
             }
             Fill::Read { ahead } => ahead,
-            Fill::Load | Fill::Ahead(_) => 0,
+            Fill::Load | Fill::Map | Fill::Ahead(_) => 0,
         };
         let _growing = hold.growing.lock().await;
         hold.is_load_waiting.set(matches!(fill.purpose(None), Purpose::Load(_)));

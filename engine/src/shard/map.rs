@@ -50,8 +50,8 @@ impl Shard {
                 ));
             }
             let hold = match mode {
-                MapMode::Copy => self.load_rested(file, &wanted, mode).await?,
-                MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode).await?,
+                MapMode::Copy => self.load_rested(file, &wanted, mode, Fill::Map).await?,
+                MapMode::Resident | MapMode::Complete => self.load_whole(file, &wanted, mode, Fill::Map).await?,
             };
             if let Some(exported) = self.export(&hold, accepts_offset).await? {
                 if mode == MapMode::Copy
@@ -62,10 +62,9 @@ impl Shard {
                     return Err(refusal);
                 }
                 hold.record_read(wanted.block_length);
-                hold.count_served(wanted.range.len());
                 add(&self.counters.maps, 1);
                 add(outcome, 1);
-                add(&self.counters.read_bytes, u64::from(wanted.block_length));
+                add(&self.counters.read_bytes, hold.count_mapped(wanted.block_length));
                 return Ok(exported);
             }
         }
@@ -88,7 +87,9 @@ impl Shard {
             LoadReason::Upcoming => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Read)).await,
             LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
         }
-        let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, MapMode::Complete).await).await?;
+        let hold = self
+            .retry_after_refresh(async || self.load_rested(file, &wanted, MapMode::Complete, Fill::Load).await)
+            .await?;
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.right.mount, &file.right.path))]);
         self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)).map_or(Ok(()), |refusal| Err(failure_of(&refusal)))
     }
@@ -100,14 +101,15 @@ impl Shard {
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
         mode: MapMode,
+        fill: Fill,
     ) -> Result<Hold, Failure> {
         for _ in 0..REST_ATTEMPTS {
-            match self.load_whole(file, wanted, mode).await {
+            match self.load_whole(file, wanted, mode, fill).await {
                 Err(failure) if failure.status == Status::NoSpace => self.sleep(REST_INTERVAL).await?,
                 loaded => return loaded,
             }
         }
-        self.load_whole(file, wanted, mode).await
+        self.load_whole(file, wanted, mode, fill).await
     }
 
     async fn load_whole(
@@ -115,6 +117,7 @@ impl Shard {
         file: &Rc<AttachedFile>,
         wanted: &BlockRange,
         mode: MapMode,
+        fill: Fill,
     ) -> Result<Hold, Failure> {
         let block = wanted.block;
         let is_here = self.blocks.borrow().crcs(block).is_some();
@@ -124,7 +127,7 @@ impl Shard {
             let message = format!("block {block} is only in the memory of another worker, and is not copied");
             return Err(Failure::new(Status::Unsupported, message));
         }
-        self.fetch_missing(file, wanted, Fill::Load).await
+        self.fetch_missing(file, wanted, fill).await
     }
 
     /// Exports a complete block. Returns `None` if the block was removed or is being changed; the caller loads it

@@ -414,6 +414,7 @@ impl Shard {
             read_ahead_requests: totals.read_ahead_requests.get(),
             unused_requests: self.cache.unused.requests.get(),
             unused_bytes: self.cache.unused.bytes.get(),
+            missed_bytes: self.cache.missed_bytes.get(),
         }
     }
 }

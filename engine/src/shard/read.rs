@@ -64,7 +64,6 @@ impl Shard {
             return Ok(None);
         }
         let record = |cached: &CachedBlock| {
-            cached.entry.count_served(wanted.range.len());
             if read.mode != ReadMode::NoCache {
                 cached.entry.record_read(wanted.range.end);
             }
@@ -88,6 +87,7 @@ impl Shard {
             add(&self.counters.requests, 1);
             add(&self.counters.hits, 1);
             add(&self.counters.read_bytes, range.len() as u64);
+            hit.memory.entry.count_served(range.len());
             outbox.reply_with(Kind::Read, read.id, &view, [hit.memory.memory.span(range)]);
             false
         });
@@ -235,6 +235,7 @@ impl Shard {
         let into = || Ok(SpanMut::from(vec![0; wanted.range.len()]));
         let fetched = self.fetch_into(file, wanted.offset(), into, Use::Reply).await?;
         add(&self.counters.read_bytes, wanted.range.len() as u64);
+        add(&self.cache.missed_bytes, wanted.range.len() as u64);
         Ok(ColdReply::of(wanted, fetched))
     }
 

@@ -247,6 +247,9 @@ counters! {
     /// Gauge: bytes that were fetched for readers, and that nobody has read.
     #[rkyv(with = crate::Added<11>)]
     unused_bytes,
+    /// The part of `read_bytes` that was fetched for its reader, on demand or ahead.
+    #[rkyv(with = crate::Added<17>)]
+    missed_bytes,
 }
 
 #[cfg(test)]

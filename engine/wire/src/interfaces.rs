@@ -1,5 +1,6 @@
 //! The traffic of the interfaces that serve other programs. Workers cannot count it, because mapped reads never reach them.
 
+use crate::added::Added;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// A way to Citius that has a server of its own.
@@ -26,6 +27,9 @@ pub struct InterfaceTraffic {
     pub read_bytes: u64,
     /// Bytes of files received from programs.
     pub written_bytes: u64,
+    /// The part of `read_bytes` that was read again from mapped blocks, and that no worker has counted.
+    #[rkyv(with = Added<18>)]
+    pub reread_bytes: u64,
 }
 
 impl Interface {
@@ -44,6 +48,6 @@ impl Interface {
 impl InterfaceTraffic {
     /// No traffic.
     pub fn none(interface: Interface) -> Self {
-        Self { interface, urls: Vec::new(), requests: 0, failures: 0, read_bytes: 0, written_bytes: 0 }
+        Self { interface, urls: Vec::new(), requests: 0, failures: 0, read_bytes: 0, written_bytes: 0, reread_bytes: 0 }
     }
 }

@@ -11,6 +11,7 @@ import urllib.request
 from pathlib import Path
 
 import botocore
+import pytest
 import servers
 from conftest import MIB, Place, connect, error_of, on_a_folder, on_a_remote_store, wait_until
 
@@ -103,13 +104,34 @@ def test_tls_a_public_bucket_and_the_counters(alone, tmp_path, monkeypatch):
         signed.put_object(**place.at("f"), Body=b"12345")
         assert anonymous.get_object(**place.at("f"), Range="bytes=-2")["Body"].read() == b"45"
         assert error_of(anonymous.delete_object, **place.at("f")) == error_of(anonymous.list_objects, Bucket="other") == "AccessDenied"
-        expected = {"name": "s3", "urls": [signed.meta.endpoint_url], "requests": 4, "failures": 0, "read_bytes": 2, "written_bytes": 5}
+        expected = {"name": "s3", "urls": [signed.meta.endpoint_url], "requests": 4, "failures": 0, "read_bytes": 2, "reread_bytes": 0, "written_bytes": 5}
         wait_until(lambda: citius.json("cluster")["interfaces"][0] == expected)
         token, address = (citius.home / "token").read_text().strip(), citius.json("cluster")["endpoints"]["http"]
         assert b'citius_interface_written_bytes_total{interface="s3"} 5' in fetch(f"http://{address}/metrics", headers={"authorization": f"Bearer {token}"}).read()
         assert re.search(r"interface .*\n *s3 ", subprocess.check_output([citius.program, "top", "--count=1"], text=True))
     assert signed.meta.endpoint_url.startswith("https:")
     assert not re.search(f"Signature=|{place.variables['AWS_SECRET_ACCESS_KEY']}", (tmp_path / "citius.log").read_text())
+
+
+@pytest.mark.parametrize("interface", ["s3", "cli"])
+def test_the_hit_ratio_and_the_savings_count_bytes(alone, tmp_path, interface):
+    """Of three reads of a file the first is a miss, however they are split into requests and maps. A loaded file has only hits."""
+
+    def totals_after(name, reads, total):
+        for _ in range(reads):
+            place.get(name) if interface == "s3" else citius.run("cat", f"/folder/{name}")
+        return wait_until(lambda: (totals := citius.json("cluster")["totals"])["read_bytes"] >= total * length - slack and totals)
+
+    length = 16 * MIB
+    slack = 2 * MIB  # Nobody counts the first piece of a download if the endpoint copies it from a block that it has mapped.
+    (tmp_path / "folder").mkdir()
+    [(tmp_path / "folder" / name).write_bytes(bytes(length)) for name in ("cold", "loaded")]
+    with alone() as (citius, place):
+        totals = totals_after("cold", 3, 3)
+        assert (totals["hit_ratio"], totals["saved_bytes"]) == (pytest.approx(2 / 3, abs=0.02), pytest.approx(2 * length, abs=slack))
+        assert totals["saved_requests"] > 2
+        citius.run("load", "/folder/loaded")
+        assert totals_after("loaded", 1, 4)["hit_ratio"] == pytest.approx(3 / 4, abs=0.02)
 
 
 @on_a_remote_store

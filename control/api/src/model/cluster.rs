@@ -2,7 +2,7 @@
 
 use super::{Health, Master, Mount};
 use citius_client::{BacklogInfo, ClusterInfo, DeviceUsage, MEMORY_TIER, TierUsage, WorkerInfo};
-use citius_wire::InterfaceTraffic;
+use citius_wire::{InterfaceTraffic, MountTraffic};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -59,14 +59,16 @@ pub struct Interface {
     pub failures: u64,
     /// Bytes sent to programs. A mount does not see the reads that the kernel answers by itself.
     pub read_bytes: u64,
+    /// The part of them that was read again from mapped blocks, and that no worker has counted.
+    pub reread_bytes: u64,
     /// Bytes received from programs.
     pub written_bytes: u64,
 }
 
 impl From<InterfaceTraffic> for Interface {
     fn from(traffic: InterfaceTraffic) -> Self {
-        let InterfaceTraffic { interface, urls, requests, failures, read_bytes, written_bytes } = traffic;
-        Self { name: interface.name().to_owned(), urls, requests, failures, read_bytes, written_bytes }
+        let InterfaceTraffic { interface, urls, requests, failures, read_bytes, written_bytes, reread_bytes } = traffic;
+        Self { name: interface.name().to_owned(), urls, requests, failures, read_bytes, reread_bytes, written_bytes }
     }
 }
 
@@ -79,7 +81,8 @@ pub struct Endpoints {
     pub http: String,
 }
 
-/// Reads and writes of workers. Mapping a block counts as one read of the whole block: workers do not see later accesses.
+/// Reads and writes of workers. Mapping a block, or opening a file that is passed through, counts as one read of it.
+/// The totals of a cluster add what S3 endpoints and mounts have read again from their mapped blocks.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Totals {
     /// Requests of all kinds.
@@ -88,7 +91,7 @@ pub struct Totals {
     pub hits: u64,
     /// Reads that waited for an under-store.
     pub misses: u64,
-    /// The share of hits, from 0 to 1; null without reads.
+    /// The share of the read bytes that did not have to be fetched for their reader, from 0 to 1; null without reads.
     pub hit_ratio: Option<f64>,
     /// Bytes given to readers.
     pub read_bytes: u64,
@@ -98,7 +101,7 @@ pub struct Totals {
     pub fetched_bytes: u64,
     /// Bytes given to readers, less those fetched from under-stores.
     pub saved_bytes: u64,
-    /// Reads and lookups that needed no request to an under-store, less the requests of read-ahead.
+    /// An estimate: the requests that `saved_bytes` would have taken, and the lookups that needed none.
     pub saved_requests: u64,
     /// Requests of read-ahead whose block nobody has read.
     pub unused_requests: u64,
@@ -195,7 +198,9 @@ pub struct Device {
 impl Cluster {
     pub(crate) fn new(info: ClusterInfo, masters: Vec<Master>) -> Self {
         let tiers = sum_tiers(&info.workers);
-        let saved_by_mounts = info.mounts.iter().map(|mount| mount.traffic.saved_requests).sum();
+        let mut stores = MountTraffic::default();
+        info.mounts.iter().for_each(|mount| stores.add(&mount.traffic));
+        let reread_bytes = info.interfaces.iter().fold(0, |sum, traffic| traffic.reread_bytes.saturating_add(sum));
         let workers: Vec<Worker> = info.workers.into_iter().map(Worker::from).collect();
         let live = || workers.iter().filter(|worker| worker.live);
         Self {
@@ -208,7 +213,7 @@ impl Cluster {
             applied_index: info.applied_index,
             inodes: info.inodes,
             health: Health::new(&info.warnings, &workers),
-            totals: Totals::new(saved_by_mounts, |name| live().map(|worker| worker.counter(name)).sum()),
+            totals: Totals::new(&stores, reread_bytes, |name| live().map(|worker| worker.counter(name)).sum()),
             tiers,
             backlog: info.backlog.into(),
             interfaces: info.interfaces.into_iter().map(Interface::from).collect(),
@@ -247,20 +252,28 @@ fn sum_tiers(workers: &[WorkerInfo]) -> Vec<Tier> {
 }
 
 impl Totals {
-    /// `counter` returns the value of a worker counter by its name. `saved_by_mounts` are the requests that were saved besides hits.
-    pub(super) fn new(saved_by_mounts: u64, counter: impl Fn(&str) -> u64) -> Self {
+    /// `counter` returns the value of a worker counter by its name. `stores` is the traffic of all mounts, and
+    /// `reread_bytes` are the hits that no worker has seen.
+    pub(super) fn new(stores: &MountTraffic, reread_bytes: u64, counter: impl Fn(&str) -> u64) -> Self {
         let (hits, misses) = (counter("hits") + counter("disk_hits"), counter("misses"));
-        let (read_bytes, fetched_bytes) = (counter("read_bytes"), counter("fetched_bytes"));
+        let read_bytes = counter("read_bytes").saturating_add(reread_bytes);
+        let fetched_bytes = counter("fetched_bytes");
+        let hit_bytes = read_bytes.saturating_sub(counter("missed_bytes"));
+        let saved_bytes = read_bytes.saturating_sub(fetched_bytes);
+        // One map can stand for many requests, so the saved bytes count in requests of the size that the stores have
+        // got.
+        let saved_by_size = saved_bytes as f64 * stores.read_requests as f64 / stores.read_bytes.max(1) as f64;
+        let saved_reads = hits.saturating_sub(counter("read_ahead_requests")).max(saved_by_size.round() as u64);
         Self {
             requests: counter("requests"),
             hits,
             misses,
-            hit_ratio: (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64),
+            hit_ratio: (read_bytes > 0).then(|| hit_bytes as f64 / read_bytes as f64),
             read_bytes,
             written_bytes: counter("written_bytes"),
             fetched_bytes,
-            saved_bytes: read_bytes.saturating_sub(fetched_bytes),
-            saved_requests: (hits + saved_by_mounts).saturating_sub(counter("read_ahead_requests")),
+            saved_bytes,
+            saved_requests: saved_reads.saturating_add(stores.saved_requests),
             unused_requests: counter("unused_requests"),
             unused_bytes: counter("unused_bytes"),
         }
@@ -275,7 +288,7 @@ impl Worker {
 
     /// Its traffic since it started.
     pub fn totals(&self) -> Totals {
-        Totals::new(0, |name| self.counter(name))
+        Totals::new(&MountTraffic::default(), 0, |name| self.counter(name))
     }
 }
 

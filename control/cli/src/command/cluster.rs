@@ -42,7 +42,9 @@ fn print(cluster: &Cluster, out: &mut impl Write) -> io::Result<()> {
         (&cluster.totals, |requests, bytes| format!("{} and {}", counted(requests, "request"), human_bytes(bytes)));
     let (saved, unused) =
         (traffic(totals.saved_requests, totals.saved_bytes), traffic(totals.unused_requests, totals.unused_bytes));
-    writeln!(out, "cache   saved {saved}; unused read-ahead took {unused}")?;
+    let hits =
+        totals.hit_ratio.map_or(String::new(), |ratio| format!("{:.1}% of the read bytes were hits; ", 100.0 * ratio));
+    writeln!(out, "cache   {hits}saved {saved}; unused read-ahead took {unused}")?;
     for warning in &cluster.warnings {
         writeln!(out, "warning: {}", escape_unprintable(warning))?;
     }

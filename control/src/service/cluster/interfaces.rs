@@ -26,6 +26,7 @@ impl Interfaces {
         total.failures = total.failures.saturating_add(growth.failures);
         total.read_bytes = total.read_bytes.saturating_add(growth.read_bytes);
         total.written_bytes = total.written_bytes.saturating_add(growth.written_bytes);
+        total.reread_bytes = total.reread_bytes.saturating_add(growth.reread_bytes);
         self.urls.extend(growth.urls.iter().map(|url| (url.clone(), (growth.interface, now_ms))));
         if self.urls.len() > WORKERS_MAX {
             self.forget_silent(now_ms);

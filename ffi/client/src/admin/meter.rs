@@ -1,6 +1,8 @@
 //! Counts the traffic of an interface, and reports it to the leader.
 
 use crate::client::AsyncClient;
+use crate::mapped::mapping::Touch;
+use crate::mapped::view::ReadBytes;
 use citius_wire::{Interface, InterfaceTraffic, Operation};
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -23,9 +25,14 @@ impl TrafficMeter {
         traffic.failures += u64::from(has_failed);
     }
 
-    /// Counts bytes that a program has got.
-    pub fn count_read(&self, bytes: usize) {
-        self.0.lock().read_bytes += bytes as u64;
+    /// Counts bytes that a program has got. A worker counts a map as one read of its block, and sees no further ones.
+    pub fn count_read(&self, bytes: &ReadBytes) {
+        let length = bytes.as_ref().len() as u64;
+        let mut traffic = self.0.lock();
+        traffic.read_bytes += length;
+        if matches!(bytes, ReadBytes::Mapped(view) if view.touch == Touch::Warm) {
+            traffic.reread_bytes += length;
+        }
     }
 
     /// Counts bytes that a program has sent.

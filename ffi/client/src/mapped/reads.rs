@@ -202,7 +202,7 @@ impl FileState {
             match block.view(start..end).map(|(_, touch)| touch) {
                 Ok(touch) => {
                     self.continue_readahead(version, offset, touch, slot);
-                    return Ok(View::new(block, start..end));
+                    return Ok(View::new(block, start..end, touch));
                 }
                 Err(bad) => {
                     slot.unmap(&block);

@@ -1,6 +1,6 @@
 //! Zero-copy access to a file's bytes in the memory of a worker.
 
-use crate::mapped::mapping::MappedBlock;
+use crate::mapped::mapping::{MappedBlock, Touch};
 use core::fmt;
 use core::ops::{Deref, Range};
 use std::sync::Arc;
@@ -14,17 +14,19 @@ pub struct View {
     /// `None` for an empty view.
     block: Option<Arc<MappedBlock>>,
     range: Range<usize>,
+    /// Whether this process had read these bytes of the mapping before.
+    pub(crate) touch: Touch,
 }
 
 impl View {
     /// An empty view, for ranges at or past the end of a file.
     pub(crate) fn empty() -> Self {
-        Self { block: None, range: 0..0 }
+        Self { block: None, range: 0..0, touch: Touch::First }
     }
 
     /// A view of a range whose grains were verified.
-    pub(crate) fn new(block: Arc<MappedBlock>, range: Range<usize>) -> Self {
-        Self { block: Some(block), range }
+    pub(crate) fn new(block: Arc<MappedBlock>, range: Range<usize>, touch: Touch) -> Self {
+        Self { block: Some(block), range, touch }
     }
 
     /// Whether its pages are of the system's hugepage pool, which has no others to give while they are in use.
@@ -40,7 +42,7 @@ impl View {
     pub fn slice(&self, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= self.range.len(), "{range:?} of {} bytes", self.range.len());
         let start = self.range.start;
-        Self { block: self.block.clone(), range: start + range.start..start + range.end }
+        Self { block: self.block.clone(), range: start + range.start..start + range.end, touch: self.touch }
     }
 }
 

@@ -42,7 +42,7 @@ impl AsyncFile {
         let range = start..start + (end - offset) as usize;
         let (_, touch) = block.view(range.clone()).ok()?;
         self.0.continue_readahead(version, offset, touch, slot);
-        Some(View::new(block, range))
+        Some(View::new(block, range, touch))
     }
 
     /// Has the workers fetch a range of bytes in the background, if the read type caches. Errors are left to the read that follows.

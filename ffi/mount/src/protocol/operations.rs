@@ -249,7 +249,7 @@ impl Server {
     async fn read(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
         let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
         let bytes = vfs.read(node, offset, length as usize).await?;
-        self.meter.count_read(bytes.as_ref().len());
+        self.meter.count_read(&bytes);
         Ok(match bytes {
             ReadBytes::Mapped(view) => view.into(),
             ReadBytes::Copied(bytes) => bytes.into(),

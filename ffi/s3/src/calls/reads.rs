@@ -255,7 +255,7 @@ impl Calls {
         let is_large = reader.remaining() > SMALL_PIECE_BYTES as u64;
         let share = is_large.then(|| Arc::clone(&self.pieces).try_acquire_owned().ok()).flatten();
         let bytes = reader.next(may_map, if share.is_some() { PIECE_BYTES } else { SMALL_PIECE_BYTES }).await?;
-        self.meter.count_read(bytes.as_ref().len());
+        self.meter.count_read(&bytes);
         Ok(match bytes {
             ReadBytes::Mapped(view) => piece_of(view),
             ReadBytes::Copied(bytes) => Bytes::from_owner(Piece { bytes, _share: share }),

@@ -45,7 +45,8 @@ fn workers(earlier: Option<&Cluster>, now: &Cluster) -> String {
     let mut samples: Vec<_> =
         live.map(|worker| (worker.data.as_str(), Sample::of_worker(start, now, &worker.id))).collect();
     samples.sort_by(|(_, a), (_, b)| b.requests_per_s.total_cmp(&a.requests_per_s));
-    if samples.len() > 1 {
+    // Only the sum has what interfaces read again from their mapped blocks.
+    if samples.len() > 1 || now.interfaces.iter().any(|interface| interface.reread_bytes > 0) {
         samples.insert(0, ("all", Sample::between(start, now)));
     }
     let rows = samples.into_iter().map(|(name, sample)| {
