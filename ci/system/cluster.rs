@@ -394,6 +394,7 @@ fn killed_worker_loses_only_must_cache_files() {
         }
     }
     cluster.wait_live(1);
+    cluster.master.run(&["workers", "rm", &id.to_string()]);
     for (i, owner) in owners.iter().enumerate() {
         let path = format!("/data/kept{i}");
         for client in &clients {
@@ -409,7 +410,7 @@ fn killed_worker_loses_only_must_cache_files() {
     cluster.master.fails(6, &["cat", "/data/spread"]);
     // The write always fails; the status depends on whether its last block was on the dead worker.
     let status = cut.close().unwrap_err().status();
-    assert!(matches!(status, Status::DataLost | Status::Aborted | Status::Unavailable), "{status:?}");
+    assert!(matches!(status, Status::Aborted | Status::Unavailable), "{status:?}");
     assert_eq!(clients[0].stat("/data/cut").unwrap_err().status(), Status::NotFound);
 
     // A lost file can be written again, on the remaining workers.
@@ -498,7 +499,9 @@ fn suspended_worker_rejoins_with_its_files() {
     cut.append(&noise(LENGTH, 2)).unwrap();
     cluster.workers[0].signal("STOP");
     cluster.wait_live(0);
-    assert_eq!(client.stat("/data/kept").unwrap().persistence, Persistence::Lost);
+    assert_eq!(client.stat("/data/kept").unwrap().persistence, Persistence::MemoryOnly);
+    let said = cluster.master.fails(5, &["--timeout", "2s", "cat", "/data/kept"]) + &cluster.master.text(&["cluster"]);
+    assert!(said.contains("which is away") && !said.contains("is lost") && !said.contains("are lost"), "{said}");
     cluster.workers[0].signal("CONT");
     cluster.wait_live(1);
 
@@ -517,6 +520,30 @@ fn suspended_worker_rejoins_with_its_files() {
     assert!(read(&client, "/data/cut") == noise(LENGTH, 3));
 }
 
+/// A worker that was restarted once refused the close with `NotFound` or `InvalidArgument`, which no caller repeats.
+#[test]
+fn writes_are_aborted_by_the_restart_of_their_worker() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client(Local::Never);
+    let mut writers = Vec::new();
+    for write_type in [WriteType::CacheThrough, WriteType::AsyncThrough, WriteType::MustCache] {
+        for length in [1, BLOCK_BYTES as usize] {
+            let mut writer =
+                client.create(&format!("/data/{}-{length}", write_type.name()), options(write_type)).unwrap();
+            writer.append(&noise(length, 1)).unwrap();
+            writers.push(writer);
+        }
+    }
+    let address = client.cluster().unwrap().workers.remove(0).data_address;
+    cluster.workers[0].kill();
+    cluster.workers[0].set_flag("--data-listen", &address);
+    cluster.workers[0].restart();
+    for writer in writers {
+        let error = writer.close().unwrap_err();
+        assert_eq!(error.status(), Status::Aborted, "{error}");
+    }
+}
+
 /// Asking where such a file is cached once waited for the dead worker, until the timeout.
 #[test]
 fn a_file_in_memory_is_located_after_another_worker_has_left() {
@@ -527,6 +554,8 @@ fn a_file_in_memory_is_located_after_another_worker_has_left() {
     paths.clone().for_each(|path| write(&client, &path, b"x", WriteType::MustCache));
     cluster.workers[0].terminate();
     cluster.wait_live(1);
+    let id = std::fs::read_to_string(cluster.workers[0].home.join("worker")).unwrap();
+    cluster.master.run(&["workers", "rm", id.trim()]);
     let survivor = paths.clone().find(|path| client.stat(path).unwrap().persistence != Persistence::Lost).unwrap();
     assert_eq!(client.open(&survivor).unwrap().resident().unwrap().len(), 1);
     let reports_loss = || client.cluster().unwrap().warnings.concat().contains("are lost");

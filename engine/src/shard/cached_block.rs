@@ -6,7 +6,7 @@ use crate::cache::{Arrival, EntryId, Event, FilePath, Key, Purpose, Retention, S
 use crate::tier::mem::Memory;
 use citius_wire::{BlockId, Place};
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -16,12 +16,16 @@ pub(super) struct CacheLink {
     pub(super) shared: Arc<SharedCache>,
     shard: u16,
     entries: RefCell<HashMap<EntryId, Weak<CacheEntry>>>,
+    /// Blocks that a client may hold with their whole file. Such a mapping cannot be recalled.
+    in_file_maps: RefCell<BTreeSet<EntryId>>,
     /// Blocks that were read again since the last event. Has capacity for all, so that a warm read allocates nothing.
     reread: RefCell<Vec<EntryId>>,
     /// Counts how often `reread` was sent.
     batch: Cell<u64>,
     /// The sum over all blocks, also those that are gone.
     pub(super) unused: Unused,
+    /// Bytes that were fetched for readers, and that readers have got.
+    pub(super) missed_bytes: Cell<u64>,
 }
 
 /// Fetches for readers that nobody has read.
@@ -37,9 +41,11 @@ impl CacheLink {
             shared,
             shard,
             entries: RefCell::default(),
+            in_file_maps: RefCell::default(),
             reread: RefCell::default(),
             batch: Cell::new(1),
             unused: Unused::default(),
+            missed_bytes: Cell::new(0),
         })
     }
 
@@ -57,6 +63,10 @@ impl CacheLink {
 
     pub(super) fn entry(&self, id: EntryId) -> Option<Rc<CacheEntry>> {
         self.entries.borrow().get(&id)?.upgrade()
+    }
+
+    pub(super) fn in_file_maps(&self) -> Vec<EntryId> {
+        self.in_file_maps.borrow().iter().copied().collect()
     }
 
     /// Enters a block that a reader is about to fill.
@@ -89,7 +99,6 @@ impl CacheLink {
             file: file.clone(),
             growing: tokio::sync::Mutex::default(),
             is_load_waiting: Cell::new(false),
-            is_in_file_map: Cell::new(false),
             link: Rc::clone(self),
             size: Cell::new(size),
             retention: Cell::new(match arrival {
@@ -99,6 +108,7 @@ impl CacheLink {
             holds: Cell::new(0),
             shares: Cell::new(0),
             read_end: Cell::new(0),
+            served_bytes: Cell::new(0),
             unused: Unused::default(),
             reread_in_batch: Cell::new(0),
         });
@@ -134,8 +144,6 @@ pub(super) struct CacheEntry {
     pub(super) growing: tokio::sync::Mutex<()>,
     /// Whether a load holds `growing`, which may take long.
     pub(super) is_load_waiting: Cell<bool>,
-    /// Whether a client has mapped it with its whole file. Such a mapping cannot be recalled.
-    pub(super) is_in_file_map: Cell<bool>,
     link: Rc<CacheLink>,
     size: Cell<Size>,
     retention: Cell<Retention>,
@@ -143,6 +151,8 @@ pub(super) struct CacheEntry {
     shares: Cell<u32>,
     /// End of the last read.
     read_end: Cell<u32>,
+    /// Bytes that readers have got since the block was last mapped.
+    served_bytes: Cell<u64>,
     reread_in_batch: Cell<u64>,
     unused: Unused,
 }
@@ -167,11 +177,20 @@ impl CacheEntry {
 
     /// Counts bytes that a reader has got. Those that it gets twice can hide unused ones.
     pub(super) fn count_served(&self, bytes: usize) {
+        self.served_bytes.update(|sum| sum + bytes as u64);
         let (requests, bytes) = (self.unused.requests.get(), self.unused.bytes.get().min(bytes as u64));
         for unused in [&self.unused, &self.link.unused] {
             unused.requests.update(|sum| sum - requests);
             unused.bytes.update(|sum| sum - bytes);
         }
+        self.link.missed_bytes.update(|sum| sum + bytes);
+    }
+
+    /// Counts a map of the whole block, and returns the bytes that it stands for. A reader often gets the start of a
+    /// block over its socket and maps the block then, so the map only completes the current pass.
+    pub(super) fn count_mapped(&self, length: u32) -> u64 {
+        self.count_served(length as usize);
+        u64::from(length) - self.served_bytes.take() % u64::from(length)
     }
 
     /// Records the first read of a block, which may have been fetched ahead. Later reads that have to wait are no reuse.
@@ -185,6 +204,20 @@ impl CacheEntry {
         if self.size.replace(size) != size {
             self.link.send([Event::Resized(self.id, size)]);
         }
+    }
+
+    pub(super) fn is_in_file_map(&self) -> bool {
+        self.link.in_file_maps.borrow().contains(&self.id)
+    }
+
+    /// Returns whether that is a change.
+    pub(super) fn set_in_file_map(&self, is_in_map: bool) -> bool {
+        let mut ids = self.link.in_file_maps.borrow_mut();
+        let has_changed = if is_in_map { ids.insert(self.id) } else { ids.remove(&self.id) };
+        if has_changed {
+            self.link.send([Event::InFileMap(self.id, is_in_map)]);
+        }
+        has_changed
     }
 
     pub(super) fn is_dirty(&self) -> bool {
@@ -233,6 +266,7 @@ impl CacheEntry {
 impl Drop for CacheEntry {
     fn drop(&mut self) {
         self.link.entries.borrow_mut().remove(&self.id);
+        self.link.in_file_maps.borrow_mut().remove(&self.id);
         self.link.send([Event::Removed(self.id)]);
     }
 }

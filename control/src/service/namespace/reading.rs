@@ -14,10 +14,11 @@ use citius_wire::{
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
+use crate::service::access::may_name_part;
 use crate::service::write::backlog::BacklogScope;
 use crate::service::write::backlog::unpersisted_origin;
 use crate::service::{Principal, Service, Viewer};
-use crate::state::{Caller, Resolution, State};
+use crate::state::{Caller, Presence, Resolution, State};
 
 /// The user in every capability. Workers do not know users: the master has checked the rights.
 pub(crate) const CAPABILITY_USER: &str = "owner";
@@ -47,7 +48,9 @@ impl Service {
         }
         let needs_folders =
             |path: &str| self.mounts.has_folder_permissions() && self.state(|state| self.needs_folders(state, path));
-        let is_allowed = |path: &str, wanted| !needs_folders(path) && self.check_rights(user, path, wanted).is_ok();
+        let is_allowed = |path: &str, wanted| {
+            !needs_folders(path) && !may_name_part(path) && self.check_rights(user, path, wanted).is_ok()
+        };
         // Before and after, because a rename may put another file there meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
             (may_open && is_allowed(path, READ)).then(|| open(self, path, now_ms))?.filter(|_| is_allowed(path, READ))
@@ -252,7 +255,14 @@ impl Service {
                 let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
                 (origin, self.blocks_of(mount, store_path, file.version), self.state(|state| state.ring().epoch))
             }
-            PathEntry::MemoryFile(file) if file.is_lost => {
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Away(worker), .. }) => {
+                let message = format!(
+                    "{path} is only in the memory of worker {worker}, which is away: wait for that worker, or give \
+                     it up with `citius workers rm {worker}` if it has ended"
+                );
+                return Err(Failure::new(Status::Unavailable, message));
+            }
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Lost, .. }) => {
                 let message = format!(
                     "{path} is lost: it was not persisted, and a part of it is in no worker's memory or journal. If a worker \
                      had another --journal before, start it with that; otherwise write the file again, or delete it"
@@ -319,13 +329,13 @@ fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
         PathEntry::Directory { modified_ms, is_mount } => {
             Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
         }
-        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, is_lost, .. }) => {
+        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, presence, .. }) => {
             Some(FileInfo {
                 kind: EntryKind::File,
                 length,
                 version: key,
                 persistence: match write_type {
-                    _ if is_lost => Persistence::Lost,
+                    _ if presence == Presence::Lost => Persistence::Lost,
                     WriteType::AsyncThrough => Persistence::Pending,
                     _ => Persistence::MemoryOnly,
                 },
