@@ -51,6 +51,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const DIGEST_BYTES_MAX: u64 = 256 << 10;
 /// Uploads per page of a listing.
 const UPLOADS_PAGE: usize = 100;
+/// The beginning of the token of an empty page.
+const AFTER_EMPTY_PAGE: &str = "\0empty page:";
 
 /// The requests of an object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -164,6 +166,7 @@ pub struct Bucket {
     state: Arc<Mutex<State>>,
     traffic: Traffic,
     emulated: EmulatedStore,
+    has_empty_pages: bool,
     hook: Arc<Hook>,
     damage_counts: Arc<DamageCounts>,
 }
@@ -188,6 +191,7 @@ impl Bucket {
             state: Arc::default(),
             traffic: Traffic::default(),
             emulated: EmulatedStore::default(),
+            has_empty_pages: false,
             hook: Arc::new(hook),
             damage_counts: Arc::default(),
         }
@@ -197,6 +201,12 @@ impl Bucket {
     #[must_use]
     pub fn emulating(self, emulated: EmulatedStore) -> Self {
         Self { emulated, ..self }
+    }
+
+    /// Sends an empty page before each page of keys, as Amazon does while it skips delete markers.
+    #[must_use]
+    pub fn with_empty_pages(self) -> Self {
+        Self { has_empty_pages: true, ..self }
     }
 
     /// Another client of the same bucket, with faults and corruption counters of its own.
@@ -312,6 +322,24 @@ fn unless_lost<T>(fault: RequestFault, key: &str, answer: T) -> Result<T> {
         RequestFault::AnswerLost => Err(Error::store(key, "the connection was reset, injected by a test")),
         RequestFault::TimedOut => Err(Error::TimedOut { path: key.to_owned(), seconds: 0 }),
         _ => Ok(answer),
+    }
+}
+
+/// A page without keys, whose token holds its own start.
+fn empty_page(from: &ListStart) -> Keys {
+    let token = match from {
+        ListStart::First => AFTER_EMPTY_PAGE.to_owned(),
+        ListStart::After(key) => format!("{AFTER_EMPTY_PAGE}key {key}"),
+        ListStart::Token(token) => format!("{AFTER_EMPTY_PAGE}token {token}"),
+    };
+    Keys { keys: Vec::new(), next: Some(token) }
+}
+
+fn start_of_empty_page(token: &str) -> ListStart {
+    match token[AFTER_EMPTY_PAGE.len()..].split_once(' ') {
+        None => ListStart::First,
+        Some(("key", key)) => ListStart::After(key.to_owned()),
+        Some((_, token)) => ListStart::Token(token.to_owned()),
     }
 }
 
@@ -446,8 +474,13 @@ impl Protocol for Bucket {
 
     async fn keys(&self, ask: &ListQuery<'_>) -> Result<Keys> {
         let fault = self.apply_fault(Request::Keys, ask.prefix).await?;
+        let start = match ask.from {
+            ListStart::Token(token) if token.starts_with(AFTER_EMPTY_PAGE) => start_of_empty_page(token),
+            from if self.has_empty_pages => return unless_lost(fault, ask.prefix, empty_page(from)),
+            from => from.clone(),
+        };
         let mut state = self.state.lock();
-        let from = match ask.from {
+        let from = match &start {
             ListStart::First => Bound::Included(ask.prefix),
             ListStart::After(key) | ListStart::Token(key) => Bound::Excluded(key.as_str()),
         };
@@ -467,7 +500,7 @@ impl Protocol for Bucket {
             // Skips keys below a common prefix that was already listed, on this page or on the one before the token.
             let is_folded = |prefix: &Option<String>| prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix));
             if is_folded(&folded)
-                || matches!(ask.from, ListStart::Token(token) if token.ends_with('/') && key.starts_with(token))
+                || matches!(&start, ListStart::Token(token) if token.ends_with('/') && key.starts_with(token))
             {
                 continue;
             }

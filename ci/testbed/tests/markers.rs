@@ -99,3 +99,27 @@ async fn trees_are_listed_like_their_directories() {
         }
     }
 }
+
+/// Regression: an empty first page was taken for the end of its listing, so a directory with files did not exist.
+#[tokio::test]
+async fn empty_pages_decide_nothing() {
+    for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
+        let bucket = Bucket::default().emulating(emulated).with_empty_pages();
+        for (key, content) in [("t/d", ""), ("t/d/a", "x"), ("t/d/b", "x"), ("t/e/f", "x")] {
+            bucket.put_object(key, content);
+        }
+        let store = bucket.mount("");
+        for dir in ["t", "t/d", "t/e"].map(path) {
+            assert!(!store.stat(&dir).await.unwrap().is_file(), "{dir}");
+            assert!(!store.stat_by_listing(&dir).await.unwrap().is_file(), "{dir}");
+            store.mkdir(&dir).await.unwrap_err();
+            store.delete_dir(&dir, Depth::Empty).await.unwrap_err();
+        }
+        assert_eq!(names(&*store, "t").await, ["d/", "e/"]);
+        store.rename(&path("t/d"), &path("t/e"), &Condition::MustNotExist).await.unwrap_err();
+        store.rename(&path("t/d"), &path("t/g"), &Condition::MustNotExist).await.unwrap();
+        assert_eq!(names(&*store, "t/g").await, ["a", "b"]);
+        store.delete_dir(&path("t"), Depth::Recursive).await.unwrap();
+        assert_eq!(bucket.all_keys(), [""; 0], "{emulated:?}");
+    }
+}

@@ -23,9 +23,13 @@ use citius_understore::{
 /// Keys requested per page.
 pub(super) const KEYS_MAX: usize = 1000;
 const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
+/// Empty pages in a row that a listing follows: enough for a hundred million delete markers.
+const EMPTY_PAGES_MAX: usize = 100_000;
+const REPEATED_TOKEN: &str = "the store returned the same continuation token twice, so the listing would never end";
 
 impl Inner {
-    /// One page of keys that begin with `prefix`, in order, and the token of the next page.
+    /// The next keys that begin with `prefix`, in order, and the token of the page behind them. There are none only at
+    /// the end of the listing: a store may send empty pages first, as Amazon does while it skips delete markers.
     pub(super) async fn keys(
         &self,
         prefix: &str,
@@ -37,21 +41,33 @@ impl Inner {
             // No key is that long, and some stores refuse such a request.
             return Ok((Vec::new(), None));
         }
-        let Keys { mut keys, next } = self.protocol.keys(&ListQuery { prefix, is_delimited, count_max, from }).await?;
-        // Stores return objects and common prefixes as two sorted lists. Merge them.
-        keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
-        if let (Some(next), ListStart::Token(from)) = (&next, from)
-            && next == from
+        let mut page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max, from }).await?;
+        let mut empty_pages = 0;
+        while page.keys.is_empty()
+            && let Some(token) = page.next
         {
-            return Err(Error::store(
-                prefix,
-                "the store returned the same continuation token twice, so the listing would never end",
-            ));
+            empty_pages += 1;
+            if empty_pages > EMPTY_PAGES_MAX {
+                return Err(Error::store(prefix, format!("the store sent {EMPTY_PAGES_MAX} empty pages in a row")));
+            }
+            // A store may skip only as many deleted keys as the page could hold.
+            let from = &ListStart::Token(token);
+            page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max: KEYS_MAX, from }).await?;
         }
-        if matches!(from, ListStart::Token(_)) {
+        // Stores return objects and common prefixes as two sorted lists. Merge them.
+        page.keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+        Ok((page.keys, page.next))
+    }
+
+    async fn page_of_keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
+        let page = self.protocol.keys(query).await?;
+        if let ListStart::Token(token) = query.from {
+            if page.next.as_ref() == Some(token) {
+                return Err(Error::store(query.prefix, REPEATED_TOKEN));
+            }
             report_progress();
         }
-        Ok((keys, next))
+        Ok(page)
     }
 
     /// Whether any key begins with `dir_key`, which ends in a slash, or is empty for the whole bucket.

@@ -98,7 +98,7 @@ pub struct ListQuery<'a> {
 pub struct Keys {
     /// Keys and common prefixes.
     pub keys: Vec<Key>,
-    /// Token of the next page; `None` on the last one.
+    /// Token of the next page; `None` on the last one. A page without keys may have one too.
     pub next: Option<String>,
 }
 
