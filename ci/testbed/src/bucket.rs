@@ -2,7 +2,7 @@
 //! handles keys, markers, uploads and conditions, without a server and with every fault that a server or a network can
 //! have.
 //!
-//! Listings are in key order, conditions are always checked, and each write gives its key a new version.
+//! Listings are in key order, conditions are checked, and each write gives its key a new version.
 //! [`EmulatedStore`] selects whose other behaviour is emulated.
 
 use std::{
@@ -24,7 +24,10 @@ use citius_object_stores::object::{
     Content, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, NewObject, Object, ObjectStore,
     Properties, Protocol, ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart, version_text,
 };
-use citius_understore::{Call, Condition, ConditionalWrite, Error, FileId, Part, Result, Traffic, UnderStore};
+use citius_understore::{
+    Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, FileId, Part, Result, Traffic,
+    UnderStore,
+};
 
 /// Limits of the bucket: small, so that small tests reach them.
 const RULES: Rules = Rules {
@@ -167,6 +170,7 @@ pub struct Bucket {
     traffic: Traffic,
     emulated: EmulatedStore,
     has_empty_pages: bool,
+    ignores_copy_conditions: bool,
     hook: Arc<Hook>,
     damage_counts: Arc<DamageCounts>,
 }
@@ -192,6 +196,7 @@ impl Bucket {
             traffic: Traffic::default(),
             emulated: EmulatedStore::default(),
             has_empty_pages: false,
+            ignores_copy_conditions: false,
             hook: Arc::new(hook),
             damage_counts: Arc::default(),
         }
@@ -207,6 +212,12 @@ impl Bucket {
     #[must_use]
     pub fn with_empty_pages(self) -> Self {
         Self { has_empty_pages: true, ..self }
+    }
+
+    /// Accepts and ignores the condition on the target of a copy, as MinIO does.
+    #[must_use]
+    pub fn ignoring_copy_conditions(self) -> Self {
+        Self { ignores_copy_conditions: true, ..self }
     }
 
     /// Another client of the same bucket, with faults and corruption counters of its own.
@@ -407,6 +418,15 @@ impl Protocol for Bucket {
         self.apply_fault(Request::Keys, prefix).await.map(drop)
     }
 
+    fn needs_probes(&self) -> bool {
+        self.ignores_copy_conditions
+    }
+
+    async fn probe(&self, request: ConditionalRequest, _prefix: &str) -> Result<ConditionCheck> {
+        let is_copy = matches!(request, ConditionalRequest::CreatingCopy | ConditionalRequest::ReplacingCopy);
+        Ok(if is_copy && self.ignores_copy_conditions { ConditionCheck::Ignored } else { ConditionCheck::Checked })
+    }
+
     async fn head(&self, key: &str) -> Result<Head> {
         let fault = self.apply_fault(Request::Head, key).await?;
         let state = self.state.lock();
@@ -568,7 +588,7 @@ impl Protocol for Bucket {
         if to_etag(source.version) != object.version {
             return Err(Error::VersionChanged { path: from.to_owned() });
         }
-        state.compare(to, condition)?;
+        state.compare(to, if self.ignores_copy_conditions { &Condition::Any } else { condition })?;
         state.put(to, source.content, source.file_id);
         unless_lost(fault, from, state.objects[to].object())
     }

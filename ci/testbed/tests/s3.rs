@@ -16,11 +16,11 @@ use citius_testbed::{
     servers::{self, SeaweedFs},
 };
 use citius_understore::{
-    Condition, ConditionalWrite, Depth, Error, Failure, FileId, MountSpec, OrphanedWrite, Outcome, Probe, Settled,
-    StagedBody, StagedRecord, StorePath, UnderStore, diagnose,
+    Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Error, Failure, FileId, MountSpec,
+    OrphanedWrite, Outcome, Probe, Settled, StagedBody, StagedRecord, StorePath, UnderStore, diagnose,
 };
 use futures::TryStreamExt;
-use scripted::{answer, header, refusal, scripted};
+use scripted::{answer, answer_probe, header, refusal, scripted};
 
 fn path(text: &str) -> StorePath {
     StorePath::parse(text).unwrap()
@@ -392,6 +392,9 @@ async fn rename_keeps_the_source_when_the_copy_differs() {
         let (sender, requests) = channel();
         let mut is_copied = false;
         let endpoint = servers::scripted(64, move |head| {
+            if let Some(answer) = answer_probe(head) {
+                return answer;
+            }
             let request = head.split_once('?').map_or(head, |(path, _)| path).split(" HTTP/").next().unwrap();
             sender.send(request.to_owned()).unwrap();
             match request {
@@ -498,6 +501,26 @@ async fn conditions_hold_on_stores_that_ignore_or_reject_them() {
             ConditionSupport::Honored => assert_eq!(requests, ["put /b/next"]),
             _ => assert_eq!(requests, ["head /b/next", "put /b/next"], "{support:?}"),
         }
+    }
+}
+
+/// Regression: a store that ignores conditions was said to check them, because Citius itself had refused the write.
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_ask_the_store_itself_and_only_once() {
+    for support in [ConditionSupport::Honored, ConditionSupport::Ignored, ConditionSupport::Rejected] {
+        let (store, requests) = bucket_with_support(support);
+        let expected =
+            if support == ConditionSupport::Honored { ConditionCheck::Checked } else { ConditionCheck::Ignored };
+        for request in [ConditionalRequest::CreatingPut, ConditionalRequest::CreatingCopy] {
+            assert_eq!(store.probe(request).await.unwrap(), expected, "{support:?}, {request:?}");
+            let sent: Vec<String> = requests.try_iter().collect();
+            assert!(sent.iter().all(|request| request.contains("/.citius-probe-")), "{sent:?}");
+            assert!(sent.last().unwrap().starts_with("delete "), "{sent:?}");
+            assert_eq!(store.probe(request).await.unwrap(), expected);
+            assert_eq!(requests.try_iter().count(), 0);
+        }
+        let is_atomic = store.capabilities().create_only == ConditionalWrite::Atomic;
+        assert_eq!(is_atomic, support == ConditionSupport::Honored);
     }
 }
 

@@ -26,7 +26,8 @@ use super::{
 };
 use citius_understore::{Error, Result, StorePath};
 
-const FOLDER_SUFFIX: &str = "_$folder$";
+/// The end of the key of an empty object that listings leave out.
+pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
 /// Directories that can get a marker at the same time.
 const MARKER_LOCKS: usize = 32;
 /// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.

@@ -17,10 +17,12 @@
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
 //! | `properties.rs` | what an object has besides its content |
 //! | `tree.rs` | renames and deletions |
+//! | `conditional_copy.rs` | copies that replace nothing, also where only writes are checked |
 //! | `rename_recovery.rs` | finishes interrupted renames |
 //! | `write.rs` | stages, publishes and settles writes, and removes orphaned uploads |
 //! | `parts.rs` | part sizes |
 
+mod conditional_copy;
 mod digest;
 mod flat_list;
 mod list;
@@ -39,8 +41,15 @@ use futures::StreamExt;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-pub(crate) use self::properties::{CONTENT_HEADERS, TagSet};
-use self::{digest::DigestCheck, markers::KnownMarkers, parts::PartSizes, rename_recovery::KnownCopies};
+use self::{
+    conditional_copy::CopyMemory, digest::DigestCheck, markers::KnownMarkers, parts::PartSizes,
+    rename_recovery::KnownCopies,
+};
+pub(crate) use self::{
+    conditional_copy::random_file_id,
+    markers::FOLDER_SUFFIX,
+    properties::{CONTENT_HEADERS, TagSet},
+};
 pub use self::{
     digest::{Digest, Kind as DigestKind, MD5_READ_BYTES_MAX},
     properties::{NewObject, Properties},
@@ -51,9 +60,9 @@ pub use self::{
     write::retry_while_unavailable,
 };
 use citius_understore::{
-    Call, Capabilities, Condition, Depth, Error, EventQueue, Failure, FileId, Idempotency, Kind, MovedFile, Operation,
-    OrphanedWrite, Pages, ReadSink, Result, Seen, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
-    TreePages, UnderStore, VersionToken,
+    Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Error, EventQueue, Failure, FileId,
+    Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink, Result, Seen, Settled, Staged,
+    StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore, VersionToken,
 };
 
 /// Objects whose last HEAD answer is kept for a rename that follows.
@@ -74,6 +83,7 @@ struct Inner {
     traffic: Traffic,
     protocol: Box<dyn Protocol>,
     copies: KnownCopies,
+    copy_memory: CopyMemory,
     markers: KnownMarkers,
     /// By path.
     seen_objects: Mutex<LruCache<String, Object>>,
@@ -94,9 +104,17 @@ impl fmt::Debug for Inner {
 impl ObjectStore {
     /// Mounts a prefix of the bucket that `protocol` accesses. The prefix has no slash at either end.
     pub fn new(uri: String, prefix: String, traffic: Traffic, protocol: Box<dyn Protocol>) -> Self {
-        let (copies, markers) = (KnownCopies::default(), KnownMarkers::default());
-        let seen_objects = Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX));
-        Self { inner: Arc::new(Inner { uri, prefix, traffic, protocol, copies, markers, seen_objects }) }
+        let inner = Inner {
+            uri,
+            prefix,
+            traffic,
+            protocol,
+            copies: KnownCopies::default(),
+            copy_memory: CopyMemory::default(),
+            markers: KnownMarkers::default(),
+            seen_objects: Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX)),
+        };
+        Self { inner: Arc::new(inner) }
     }
 }
 
@@ -346,6 +364,14 @@ impl UnderStore for ObjectStore {
             true => Err(Error::NotAFolder { path: uri.clone() }),
             false => Ok(()),
         }
+    }
+
+    fn needs_probes(&self) -> bool {
+        self.inner.protocol.needs_probes()
+    }
+
+    async fn probe(&self, request: ConditionalRequest) -> Result<ConditionCheck> {
+        self.inner.probe(request).await
     }
 
     async fn stat(&self, path: &StorePath) -> Result<Stat> {

@@ -15,7 +15,10 @@ use super::{
     digest::Digest,
     properties::{NewObject, Properties},
 };
-use citius_understore::{COPY, Call, Condition, ConditionalWrite, Error, EventQueue, FileId, Part, Result};
+use citius_understore::{
+    COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Part,
+    Result,
+};
 
 /// Length, version and time of an object.
 #[derive(Debug, Clone)]
@@ -198,6 +201,19 @@ pub trait Protocol: Send + Sync {
 
     /// Checks address, credentials, bucket and permissions by listing keys under a prefix.
     async fn check(&self, prefix: &str) -> Result<()>;
+
+    /// Whether only probes can show which conditions the store checks. If not, it checks those of copies as [`Rules`]
+    /// says of PUTs.
+    fn needs_probes(&self) -> bool {
+        false
+    }
+
+    /// Finds out once whether the store checks the condition of a kind of request. The keys of the probe's own objects
+    /// begin with `prefix`.
+    async fn probe(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
+        let _ = (request, prefix);
+        Ok(ConditionCheck::Unknown)
+    }
 
     /// The object at a key.
     ///

@@ -5,7 +5,8 @@
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
 //!
 //! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request. In a directory, each
-//! object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs` and the protocols add their own.
+//! object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs`, `conditional_copy.rs`
+//! and the protocols add their own.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -73,7 +74,7 @@ struct MovedKey {
 impl Inner {
     /// Copies one object, only if it still has this version, and checks the copy.
     async fn copy(&self, from_key: &str, object: &Object, to_key: &str, condition: &Condition) -> Result<Object> {
-        let copy = match self.protocol.copy(from_key, object, to_key, condition).await {
+        let copy = match Box::pin(self.copy_if(from_key, object, to_key, condition)).await {
             Err(error @ (Error::Conflict { .. } | Error::WrongCopy { .. })) => {
                 return self.confirm_copy(from_key, object, to_key, error).await;
             }
@@ -288,6 +289,10 @@ impl Inner {
     }
 
     async fn copy_all(&self, dir_key: &str, objects: &[MovedKey], condition: &Condition) -> Result<Vec<MovedFile>> {
+        if let Some(first) = objects.first() {
+            // A probe that fails would otherwise be repeated by each copy in turn.
+            self.copy_method(&first.object, condition).await?;
+        }
         let copies = objects.iter().map(|it| async move {
             Ok(self.moved_file(&it.key[dir_key.len() - 1..], &it.object, &self.copy_into_dir(it, condition).await?))
         });

@@ -14,13 +14,14 @@ use super::{
     S3,
     client::{Failure, Request},
     dialect::Version,
-    probe::Probe,
-    put::{PROBE_BYTES_MAX, is_header_rejected},
+    put::is_header_rejected,
     xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer},
 };
 use crate::object::{Object, Protocol, replaced_copy, retry_while_unavailable};
 use citius_store_http::{BufferedResponse, encode_path, rfc3339_ms};
-use citius_understore::{COPY, Condition, Error, Idempotency, Operation, PARTS_MAX, Part, Result};
+use citius_understore::{
+    COPY, Condition, ConditionalRequest, ConditionalWrite, Error, Operation, PARTS_MAX, Part, Result,
+};
 
 /// Length of a part, unless the object would have too many.
 const PART_BYTES: u64 = 128 << 20;
@@ -32,7 +33,7 @@ impl S3 {
     /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
     /// ids, in the answer about any existing key.
     pub(super) async fn is_ceph(&self, key: &str) -> Result<bool> {
-        if self.has_guaranteed_conditions || !std::ptr::eq(self.client.dialect, &raw const super::dialect::S3) {
+        if !self.needs_probes() {
             return Ok(false);
         }
         let ask = || async {
@@ -55,12 +56,7 @@ impl S3 {
         }
         let (dialect, source) = (self.client.dialect, self.source(from));
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
-        let probe = if *condition == Condition::MustNotExist {
-            &self.probes.creating_copy
-        } else {
-            &self.probes.replacing_copy
-        };
-        let unchecked = if condition_header.is_some() && probe.is_checked() { &Condition::Any } else { condition };
+        let unchecked = if self.checks_copy_target(condition) { &Condition::Any } else { condition };
         let (properties, ()) =
             try_join(self.uncopied_properties(from, object), self.check_copy_target(to, unchecked)).await?;
         loop {
@@ -69,14 +65,7 @@ impl S3 {
             headers.extend(properties.headers().chain(condition_header));
             let request = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
             let answer = self.client.send(&request).await?;
-            let Some(failure) = Failure::of(&answer) else {
-                let can_probe = condition_header.is_some_and(|(_, replaced)| replaced != object.version)
-                    && object.len <= PROBE_BYTES_MAX as u64
-                    && probe.claim();
-                let repeated =
-                    if can_probe { self.probe_copy(probe, request, (from, to), &object.version).await } else { None };
-                return Ok(repeated.unwrap_or(answer));
-            };
+            let Some(failure) = Failure::of(&answer) else { return Ok(answer) };
             match condition {
                 _ if is_header_rejected(condition_header, &answer) => {}
                 Condition::MustNotExist if dialect.is_exists_error(&failure) => {
@@ -97,22 +86,14 @@ impl S3 {
         }
     }
 
-    /// Repeats the first copy that has succeeded, which must be refused now. Returns the answer if it was not.
-    async fn probe_copy(
-        &self,
-        probe: &Probe,
-        request: Request<'_>,
-        (from, to): (&str, &str),
-        version: &str,
-    ) -> Option<BufferedResponse> {
-        let is_unchanged = async |key| self.has_version(key, version).await.unwrap_or(false);
-        // Like any copy in a store that may ignore conditions, it comes right behind a look at the target. So it is not retried.
-        let request = is_unchanged(to).await.then_some(Request { repeat: Idempotency::NotReplayable, ..request })?;
-        let answer = self.client.send(&request).await.ok()?;
-        let Some(failure) = Failure::of(&answer) else { return Some(answer) };
-        // The condition on the source fails with the same status.
-        probe.record(failure.status == 412 && is_unchanged(from).await);
-        None
+    /// Whether the store is known to check this condition on the target of a copy.
+    fn checks_copy_target(&self, condition: &Condition) -> bool {
+        let (of_puts, request) = match condition {
+            Condition::Any => return true,
+            Condition::MustNotExist => (self.rules().create, ConditionalRequest::CreatingCopy),
+            Condition::Replaces(_) => (self.rules().replace, ConditionalRequest::ReplacingCopy),
+        };
+        of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
     /// The object that a copy of `source` has made. Costs no request if the answer has the ETag of the source, or is Amazon's.
@@ -255,7 +236,7 @@ impl S3 {
     }
 
     /// The value of the copy source header for a key.
-    fn source(&self, key: &str) -> String {
+    pub(super) fn source(&self, key: &str) -> String {
         format!("{}{}/{}", self.client.dialect.copy_root, self.client.bucket, encode_path(key))
     }
 

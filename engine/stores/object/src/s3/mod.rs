@@ -18,8 +18,8 @@
 //! several win, because it checks the condition just before it writes. Amazon S3 documents both as atomic (404 for
 //! If-Match without an object, 409 if two conditional writes race). [`Capabilities`] therefore promise atomic large
 //! writes only at Amazon's own endpoints. Other stores may ignore conditions, or refuse their headers. `put.rs` detects
-//! that for PUTs, and `probe.rs` for copies and deletions. Until then, and before an upload is completed, the object is checked with a
-//! HEAD request.
+//! that for PUTs, and `probe.rs` for each kind of request. Until then, and before an upload is completed, the object is
+//! checked with a HEAD request.
 //!
 //! Ceph 16 needs ETags without quotes in the conditions of a PUT, and answers 412 to quoted ones. If the bucket has
 //! versioning, it answers 412 to all of them, and overwrites objects that `If-None-Match: *` should protect. It does
@@ -36,7 +36,7 @@
 //! | `copy.rs` | copies; large objects are copied in parts |
 //! | `properties.rs` | what a copy must keep |
 //! | `delete.rs` | deletions, with versions as conditions |
-//! | `probe.rs` | whether a store checks the conditions of these two |
+//! | `probe.rs` | which conditions a store checks |
 //! | `sqs.rs` | the queue with a bucket's change events |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
 //! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
@@ -96,7 +96,8 @@ use crate::object::{
 };
 use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{
-    COPY, Call, Condition, ConditionalWrite, Error, EventQueue, FileId, Operation, Part, Result, retry_while_contended,
+    COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Operation,
+    Part, Result, retry_while_contended,
 };
 
 /// Retries of a conditional write that conflicts with others.
@@ -321,6 +322,14 @@ impl Protocol for S3 {
             Some(failure) if failure.status == 404 => Err(self.client.missing_bucket()),
             Some(failure) => Err(self.client.to_error(&self.client.bucket, &failure)),
         }
+    }
+
+    fn needs_probes(&self) -> bool {
+        !self.has_guaranteed_conditions && std::ptr::eq(self.client.dialect, &raw const dialect::S3)
+    }
+
+    async fn probe(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
+        self.probe_once(request, prefix).await
     }
 
     async fn head(&self, key: &str) -> Result<Head> {

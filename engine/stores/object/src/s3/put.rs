@@ -16,10 +16,10 @@ use super::{
 };
 use crate::object::{NewObject, Protocol, version_text};
 use citius_store_http::BufferedResponse;
-use citius_understore::{Condition, Error, Idempotency, Operation, Result};
+use citius_understore::{Condition, ConditionCheck, ConditionalRequest, Error, Idempotency, Operation, Result};
 
 /// Largest content that is sent a second time to probe a store.
-pub(super) const PROBE_BYTES_MAX: usize = 1 << 20;
+const PROBE_BYTES_MAX: usize = 1 << 20;
 
 /// How a PUT states its condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +68,20 @@ impl S3 {
     /// Whether requests send this condition to the store.
     pub(super) fn sends_condition(&self, condition: &Condition) -> bool {
         self.condition_support(condition).lock().form != ConditionForm::Omitted
+    }
+
+    /// Makes the result of a probe agree with what PUTs have shown. A store that ignores a condition in either case
+    /// is not sent it again.
+    pub(super) fn merge_put_support(&self, request: ConditionalRequest, check: ConditionCheck) -> ConditionCheck {
+        let mut support = match request {
+            ConditionalRequest::CreatingPut => self.create_support.lock(),
+            ConditionalRequest::ReplacingPut => self.replace_support.lock(),
+            _ => return check,
+        };
+        if check == ConditionCheck::Ignored {
+            *support = ConditionSupport { form: ConditionForm::Omitted, is_confirmed: true };
+        }
+        if support.form == ConditionForm::Omitted { ConditionCheck::Ignored } else { check }
     }
 
     /// Puts an object, and returns its version.
