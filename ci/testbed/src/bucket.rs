@@ -24,6 +24,7 @@ use citius_object_stores::object::{
     Content, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, NewObject, Object, ObjectStore,
     Properties, Protocol, ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart, version_text,
 };
+use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
 use citius_understore::{
     Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, FileId, Part, Result, Traffic,
     UnderStore,
@@ -416,6 +417,13 @@ impl Protocol for Bucket {
 
     async fn check(&self, prefix: &str) -> Result<()> {
         self.apply_fault(Request::Keys, prefix).await.map(drop)
+    }
+
+    fn check_key(&self, key: &str) -> Result<()> {
+        match self.emulated == EmulatedStore::Azure && has_dot_segments(key) {
+            true => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
+            false => Ok(()),
+        }
     }
 
     fn needs_probes(&self) -> bool {

@@ -49,7 +49,7 @@ async fn on_one_server() {
     check_reads_never_mix_versions(&server).await;
     check_settle_waits_for_a_pending_small_put(&server).await;
     check_second_seal_extends_the_deadline(&server).await;
-    check_unsupported_keys_are_reported(&server).await;
+    check_odd_keys_are_escaped(&server).await;
     check_secrets_are_redacted(&server).await;
     check_bulk_delete(&server).await;
     check_large_rename(&server).await;
@@ -273,37 +273,23 @@ async fn check_second_seal_extends_the_deadline(server: &SeaweedFs) {
     staged.publish(&Condition::MustNotExist).await.unwrap();
 }
 
-async fn check_unsupported_keys_are_reported(server: &SeaweedFs) {
+async fn check_odd_keys_are_escaped(server: &SeaweedFs) {
     // Created by another program, with keys that our own paths reject.
     let store = open(&server.s3().mount("odd")).unwrap();
     put(&store, "fine", b"x", 1).await;
-    let raw = object_store::aws::AmazonS3Builder::new()
-        .with_endpoint(server.s3().endpoint())
-        .with_bucket_name(server.s3().name())
-        .with_access_key_id(server.s3().keys().0)
-        .with_secret_access_key(server.s3().keys().1)
-        .with_allow_http(true)
-        .build()
-        .unwrap();
-    let http = object_store::client::HttpConnector::connect(
-        &object_store::client::ReqwestConnector::default(),
-        &object_store::ClientOptions::new().with_allow_http(true),
-    )
-    .unwrap();
-    let credential = raw.credentials().get_credential().await.unwrap();
-    for key in ["odd/new%0Aline", "odd/ctl%01x"] {
-        let url = format!("{}/{}/{key}", server.s3().endpoint(), server.s3().name());
-        let mut request = http::Request::put(url).body(Bytes::from_static(b"y").into()).unwrap();
-        object_store::aws::AwsAuthorizer::new(&credential, "s3", "us-east-1")
-            .try_authorize(&mut request, None)
-            .unwrap();
-        assert!(http.execute(request).await.unwrap().status().is_success());
+    for key in ["/odd/new%0Aline", "/odd/ctl%01x"] {
+        server.s3().send(http::Method::PUT, key, &[], Bytes::from_static(b"y")).await.unwrap();
     }
     let pages: Vec<_> = store.list(&StorePath::root(), "").try_collect().await.unwrap();
-    assert_eq!(pages.len(), 1);
-    assert_eq!(pages[0].entries.iter().map(|entry| entry.name.as_str()).collect::<Vec<_>>(), ["fine"]);
-    let refused: Vec<_> = pages[0].refused.iter().map(|refusal| refusal.name.as_str()).collect();
-    assert_eq!(refused, ["ctl\\u{1}x", "new\\nline"]);
+    let names: Vec<_> = pages.iter().flat_map(|page| &page.entries).map(|entry| entry.name.as_str()).collect();
+    assert_eq!(names, ["ctl\t01x", "fine", "new\t0Aline"]);
+    store.rename(&path("new\t0Aline"), &path("d/line"), &Condition::MustNotExist).await.unwrap();
+    store.delete_file(&path("ctl\t01x")).await.unwrap();
+    // This server reads `d//line` as `d/line`, which must not become a second path.
+    for other in ["d/\t/line", "d/.\t/line", "d/..\t/fine"] {
+        let refused = store.stat(&path(other)).await;
+        assert!(matches!(refused, Err(Error::InvalidName { .. })), "{other:?}: {refused:?}");
+    }
 }
 
 async fn check_secrets_are_redacted(server: &SeaweedFs) {

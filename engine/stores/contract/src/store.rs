@@ -1,7 +1,7 @@
 //! The contract of an under-store: what every adapter guarantees, whatever system is behind it.
 //!
 //! - Paths are [`StorePath`]s relative to the mount. A path names a file or a directory. Where a store allows both
-//!   under one name, the file wins unless it is empty, and the listing reports the hidden directory as a [`Refusal`].
+//!   under one name, the file wins unless it is empty, and the hidden directory is listed under an escaped name.
 //! - A directory stays until it is removed, also if the store has only keys and its last entry is deleted or renamed.
 //! - A [`VersionToken`] is opaque, and equal only for equal content. Every read carries one, and fails with
 //!   [`Error::VersionChanged`](crate::Error::VersionChanged) rather than return bytes of another version.
@@ -228,7 +228,7 @@ pub struct Capabilities {
     pub descriptors: bool,
     /// Maximum length of a file in bytes; `None` if only the store knows.
     pub file_bytes_max: Option<u64>,
-    /// Whether names can contain ASCII control characters.
+    /// Whether new names can contain ASCII control characters. Object stores keep these for escaped names.
     pub control_characters: bool,
     /// Other characters that names cannot contain, besides the slash and NUL.
     pub refused_characters: &'static str,

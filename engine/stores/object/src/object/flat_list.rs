@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 
 use super::{
     Inner,
+    escape::is_escaped,
     list::{KEYS_MAX, entries_of, name_of},
     protocol::{Key, Keys, ListQuery, ListStart},
     to_stat,
@@ -16,7 +17,7 @@ use super::{
 use citius_understore::{Entry, Error, Result, Stat, StorePath, TreePages};
 
 /// Keys that stand in for a stat: enough to get past `name.tmp` and its like.
-const STAT_KEYS_MAX: usize = 8;
+pub(super) const STAT_KEYS_MAX: usize = 8;
 /// Keys of incomplete directories at which a listing of trees ends. Large directories are listed as well on their own.
 const HELD_KEYS_MAX: usize = 20 * KEYS_MAX;
 
@@ -28,7 +29,7 @@ fn can_follow(dir: &str, key: &str) -> bool {
 impl Inner {
     /// See [`citius_understore::UnderStore::stat_by_listing`].
     pub(super) async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
-        if path.is_root() || !self.protocol.rules().is_consistent {
+        if path.is_root() || is_escaped(path.as_str()) || !self.protocol.rules().is_consistent {
             return self.stat(path).await;
         }
         let (key, dir_key) = (self.key(path)?, self.dir_key(path)?);
@@ -62,7 +63,7 @@ struct TreeListing {
 
 /// See [`citius_understore::UnderStore::list_trees_from`].
 pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePages> {
-    if !inner.protocol.rules().is_consistent {
+    if is_escaped(first.as_str()) || !inner.protocol.rules().is_consistent {
         return None;
     }
     let (prefix, start) = (inner.dir_key(&first.parent()?).ok()?, ListStart::After(inner.key(first).ok()?));
@@ -91,6 +92,7 @@ impl TreeListing {
             if let Ok(path) = StorePath::parse(&dir[mount_bytes..])
                 && path.as_str() == &dir[mount_bytes..]
                 && !path.is_root()
+                && !is_escaped(path.as_str())
                 && let Some(entries) = entries_of(Arc::clone(&self.inner), path.clone(), keys).await
             {
                 directories.push((path, entries));

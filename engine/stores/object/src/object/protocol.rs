@@ -15,6 +15,7 @@ use super::{
     digest::Digest,
     properties::{NewObject, Properties},
 };
+use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
 use citius_understore::{
     COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Part,
     Result,
@@ -213,6 +214,14 @@ pub trait Protocol: Send + Sync {
     async fn probe(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
         let _ = (request, prefix);
         Ok(ConditionCheck::Unknown)
+    }
+
+    /// Refuses a key that no URL can name. As a rule, that is one with `.` or `..` between slashes.
+    fn check_key(&self, key: &str) -> Result<()> {
+        match has_dot_segments(key) {
+            true => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
+            false => Ok(()),
+        }
     }
 
     /// The object at a key.

@@ -191,6 +191,7 @@ impl Staged for StagedObject {
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole content of a write");
         self.inner.capabilities().check_len(&self.path, len)?;
+        self.inner.find_long_segments(from).await?;
         let changed = || Error::VersionChanged { path: from.to_string() };
         let (from_key, version) = (self.inner.object_key(from)?, version_text(token).ok_or_else(changed)?.to_owned());
         let properties = self.inner.protocol.properties(&from_key, &version).await?;

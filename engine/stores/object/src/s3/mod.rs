@@ -94,7 +94,7 @@ use crate::object::{
     Content, Head, Keys, ListQuery, ListStart, NewObject, Object, Properties, Protocol, ReadRange, Rules, Uploads,
     UploadsStart,
 };
-use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
+use citius_store_http::{BufferedResponse, DOT_SEGMENTS, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{
     COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Operation,
     Part, Result, retry_while_contended,
@@ -330,6 +330,14 @@ impl Protocol for S3 {
 
     async fn probe(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
         self.probe_once(request, prefix).await
+    }
+
+    /// Dots are sent between encoded slashes, which needs a slash.
+    fn check_key(&self, key: &str) -> Result<()> {
+        match key {
+            "." | ".." => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
+            _ => Ok(()),
+        }
     }
 
     async fn head(&self, key: &str) -> Result<Head> {
