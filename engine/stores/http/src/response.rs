@@ -111,10 +111,15 @@ impl BufferedResponse {
     }
 
     /// Parses the XML document of a successful response. Checks its root element, because a login page, for example,
-    /// would otherwise look like an empty document.
+    /// would otherwise look like an empty document. Required fields do as well, and servers differ in some names.
     pub fn document<T: Document>(&self, shown: &str) -> Result<T> {
         let text = std::str::from_utf8(&self.body).map_err(|error| Error::store(shown, error))?;
         if root_of(text).as_deref() != Some(T::ROOT) {
+            if T::HAS_REQUIRED_FIELDS
+                && let Ok(document) = quick_xml::de::from_str(text)
+            {
+                return Ok(document);
+            }
             let reason = format!("expected a {} document but received something else; check the endpoint", T::ROOT);
             return Err(Error::store(shown, reason));
         }
@@ -127,6 +132,8 @@ impl BufferedResponse {
 pub trait Document: for<'de> Deserialize<'de> {
     /// The name of the root element.
     const ROOT: &'static str;
+    /// Whether no other document has the fields that this one requires, so that its root element may have any name.
+    const HAS_REQUIRED_FIELDS: bool = false;
 }
 
 /// Returns the name of the root element.

@@ -9,7 +9,7 @@
 //! ```
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, HashSet, VecDeque},
     sync::Arc,
 };
 
@@ -35,6 +35,8 @@ const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
 const EMPTY_PAGES_MAX: usize = 100_000;
 /// Names with the same head that a listing holds to sort them.
 const SAME_HEAD_NAMES_MAX: usize = 100_000;
+/// Entries of a directory that are read and sorted, in about 300 MB, if the store lists them in another order.
+const UNSORTED_KEYS_MAX: usize = 1_000_000;
 const REPEATED_TOKEN: &str = "the store returned the same continuation token twice, so the listing would never end";
 
 impl Inner {
@@ -83,6 +85,24 @@ impl Inner {
             return Ok(Keys { keys: Vec::new(), next: None });
         }
         Ok(page)
+    }
+
+    /// All keys and common prefixes of a directory in order, from a store that lists in no order and may repeat them.
+    async fn sorted_keys(&self, dir_key: &str) -> Result<Vec<Key>> {
+        let mut sorted = BTreeMap::new();
+        let mut tokens = HashSet::new();
+        let mut from = ListStart::First;
+        while sorted.len() <= UNSORTED_KEYS_MAX {
+            let (keys, next) = self.keys(dir_key, true, KEYS_MAX, &from).await?;
+            sorted.extend(keys.into_iter().map(|key| (name_of(&key).to_owned(), key)));
+            match next {
+                None => return Ok(sorted.into_values().collect()),
+                Some(token) if tokens.insert(token.clone()) => from = ListStart::Token(token),
+                Some(_) => return Err(Error::store(dir_key, REPEATED_TOKEN)),
+            }
+        }
+        let operation = "list so large a directory, because it does not sort its keys";
+        Err(Error::NotSupported { store: self.protocol.endpoint().to_owned(), operation })
     }
 
     /// Whether any key begins with `dir_key`, which ends in a slash, or is empty for the whole bucket.
@@ -235,7 +255,15 @@ impl Listing {
     }
 
     async fn fetch(&mut self, from: &ListStart) -> Result<()> {
-        let (keys, next) = self.inner.keys(&self.prefix, true, KEYS_MAX, from).await?;
+        let (keys, next) = match (self.inner.keys(&self.prefix, true, KEYS_MAX, from).await?, from) {
+            (page, _) if self.inner.protocol.lists_in_order() => page,
+            ((keys, None), ListStart::First) => (keys, None),
+            (_, ListStart::First | ListStart::After(_)) => (self.inner.sorted_keys(&self.prefix).await?, None),
+            // Earlier pages were taken for sorted.
+            (_, ListStart::Token(_)) => {
+                return Err(Error::store(&self.prefix, "the store turned out not to sort its keys; try again"));
+            }
+        };
         self.has_entries |= !keys.is_empty();
         if !self.has_entries && next.is_none() && !self.dir.is_root() {
             let has_others = !self.start.is_empty() && self.inner.has_keys(&self.prefix).await?;

@@ -9,6 +9,7 @@
 //! | `dir`, with metadata | Citius and Azure's tools, on Azure | the same |
 //! | `dir`, empty | older tools that mount buckets | is no file while there are keys under `dir/` |
 //! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
+//! | `dir/_$folder$`, empty | Citius, where `dir/` would become a file | makes `dir` a directory, and is not listed |
 //!
 //! All of them go when their directory is deleted or renamed.
 
@@ -96,8 +97,8 @@ impl Inner {
             self.delete_if_empty(&self.key(dir)?).await?;
         }
         match self.put_marker(&self.dir_key(dir)?, dir).await {
-            // A file of the same name hides the directory anyway.
-            Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. }) => Ok(()),
+            // A file of the same name hides the directory anyway, or the store has no room for the name of a marker.
+            Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. } | Error::InvalidName { .. }) => Ok(()),
             put => put,
         }
     }

@@ -242,6 +242,11 @@ pub trait Protocol: Send + Sync {
     /// `VersionChanged` if the object has another version.
     async fn properties(&self, key: &str, version: &str) -> Result<Properties>;
 
+    /// Whether each page of a listing continues the order of the one before it, as far as the answers so far show.
+    fn lists_in_order(&self) -> bool {
+        true
+    }
+
     /// Lists a page of keys.
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys>;
 
@@ -251,7 +256,8 @@ pub trait Protocol: Send + Sync {
     /// `AlreadyExists` or `Conflict` if the condition does not hold, as far as [`Rules`] promises an atomic check.
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String>;
 
-    /// Puts an empty object that marks a directory. `key` ends in a slash.
+    /// Puts an empty object that marks a directory. `key` ends in a slash. A store that cannot hold such a key gets a
+    /// hidden object in the directory.
     async fn put_marker(&self, key: &str) -> Result<()>;
 
     /// Deletes a key if it has this version. A missing key is no error. If the store cannot compare versions, the

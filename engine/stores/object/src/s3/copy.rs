@@ -7,6 +7,8 @@
 //! These copies are made for renames and keep the identity of the source. A copy that a user makes is a new write,
 //! whose parts are copied.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures::{StreamExt, TryStreamExt, future::try_join, stream};
 use http::{Method, StatusCode};
 
@@ -15,7 +17,7 @@ use super::{
     client::{Failure, Request},
     dialect::Version,
     put::is_header_rejected,
-    xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer},
+    xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer, quoted},
 };
 use crate::object::{Object, Protocol, replaced_copy, retry_while_unavailable};
 use citius_store_http::{BufferedResponse, encode_path, rfc3339_ms};
@@ -32,7 +34,7 @@ const ENCRYPTION: &str = "x-amz-server-side-encryption";
 impl S3 {
     /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
     /// ids, in the answer about any existing key.
-    pub(super) async fn is_ceph(&self, key: &str) -> Result<bool> {
+    async fn is_ceph(&self, key: &str) -> Result<bool> {
         if !self.needs_probes() {
             return Ok(false);
         }
@@ -43,6 +45,17 @@ impl S3 {
         self.is_ceph.get_or_try_init(ask).await.copied()
     }
 
+    /// Whether the store is not known to be unable to copy the parts of an existing object.
+    pub(super) async fn can_copy_parts(&self, key: &str) -> Result<bool> {
+        Ok(self.rules().copies_parts && !self.is_ceph(key).await?)
+    }
+
+    /// Remembers that the store cannot copy parts, and returns the error that says so.
+    pub(super) fn cannot_copy_parts(&self) -> Error {
+        self.has_no_part_copy.store(true, Relaxed);
+        Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY }
+    }
+
     /// Copies an object if it still has the given version, and returns the last answer.
     pub(super) async fn copy_object(
         &self,
@@ -51,8 +64,11 @@ impl S3 {
         to: &str,
         condition: &Condition,
     ) -> Result<BufferedResponse> {
-        if object.len > self.client.dialect.copy_whole_bytes_max && !self.is_ceph(from).await? {
-            return self.copy_in_parts(from, object, to, condition).await;
+        if object.len > self.client.dialect.copy_whole_bytes_max && self.can_copy_parts(from).await? {
+            match self.copy_in_parts(from, object, to, condition).await {
+                Err(Error::NotSupported { .. }) => {}
+                copied => return copied,
+            }
         }
         let (dialect, source) = (self.client.dialect, self.source(from));
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
@@ -100,10 +116,8 @@ impl S3 {
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
         let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
         let made = match (dialect.version, &whole) {
-            (Version::Generation, _) => self.version(&answer.headers).to_owned(),
-            // Some stores leave out the quotes here.
-            (Version::Etag, Some(whole)) if whole.etag == source.version.trim_matches('"') => source.version.clone(),
-            (Version::Etag, Some(whole)) => whole.etag.clone(),
+            (Version::Generation, _) => self.version(&answer.headers),
+            (Version::Etag, Some(whole)) => quoted(&whole.etag),
             (Version::Etag, None) => answer.document::<CompleteAnswer>(to).map(|it| it.etag).unwrap_or_default(),
         };
         let is_certain = made == source.version || (self.has_guaranteed_conditions && made.starts_with('"'));
@@ -223,9 +237,11 @@ impl S3 {
         let answer = self.client.send(&request).await?;
         match Failure::of(&answer) {
             Some(Failure { status: StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED, .. }) => {
-                return Err(Error::NotSupported { store: self.client.web.endpoint.clone(), operation: COPY });
+                return Err(self.cannot_copy_parts());
             }
             Some(failure) => return Err(self.copy_error(from, &failure)),
+            // The store has ignored the source, and has taken the request for an empty part.
+            None if answer.body.is_empty() => return Err(self.cannot_copy_parts()),
             None => {}
         }
         let tag = answer.document::<CopyPartAnswer>(to)?.etag;

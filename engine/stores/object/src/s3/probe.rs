@@ -142,7 +142,7 @@ impl S3 {
     /// Returns the version of the new object.
     async fn put_empty(&self, key: &str) -> Result<String> {
         let answer = self.client.send_checked(&Request::new(Operation::Change, Method::PUT, key)).await?;
-        Ok(self.version(&answer.headers).to_owned())
+        Ok(self.version(&answer.headers))
     }
 
     /// Returns the answer to the completion. Some stores refuse an empty part.

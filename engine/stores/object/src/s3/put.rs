@@ -105,7 +105,7 @@ impl S3 {
                 return if version.is_empty() {
                     self.read_back_version(key, put.new.file_id).await
                 } else {
-                    Ok(version.to_owned())
+                    Ok(version)
                 };
             };
             if !known.is_confirmed && form != ConditionForm::Omitted && is_header_rejected(header, &answer) {
@@ -181,7 +181,7 @@ impl S3 {
             }
         };
         // If the PUT replaced an object with the same ETag, its condition still holds, and the probe would succeed.
-        let is_other = !matches!(put.condition, Condition::Replaces(token) if version_text(token) == Some(self.version(&answer.headers)));
+        let is_other = !matches!(put.condition, Condition::Replaces(token) if version_text(token) == Some(&self.version(&answer.headers)));
         let bytes: usize = put.content.iter().map(Bytes::len).sum();
         let is_new = !known.is_confirmed && *self.condition_support(put.condition).lock() == known;
         if form == ConditionForm::Omitted || !is_new || !is_other || bytes > PROBE_BYTES_MAX {
