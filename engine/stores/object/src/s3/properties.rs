@@ -16,7 +16,7 @@ use super::{
     client::{Failure, Request},
     xml::{AclAnswer, OwnershipAnswer, TaggingAnswer},
 };
-use crate::object::{CONTENT_HEADERS, Object, Properties};
+use crate::object::{CONTENT_HEADERS, Object, Properties, Protocol};
 use citius_store_http::{BufferedResponse, Document, header_of, rfc3339_ms};
 use citius_understore::{Error, Operation, Result};
 
@@ -132,6 +132,13 @@ impl S3 {
         match Failure::of(&answer) {
             None => Ok(Some(answer)),
             Some(failure) if matches!(failure.status.as_u16(), 400 | 403..=405 | 501) => Ok(None),
+            // The answer of moto for every object that was uploaded in parts. All retries have failed too.
+            Some(failure)
+                if name == "acl" && failure.status == 500 && failure.code.is_empty() && self.needs_probes() =>
+            {
+                tracing::warn!(key, "the store fails to show the grants of an object, so its copy gets none");
+                Ok(None)
+            }
             Some(failure) => Err(self.client.to_error(key, &failure)),
         }
     }
