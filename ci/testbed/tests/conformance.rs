@@ -195,8 +195,17 @@ mod more {
     async fn s3_of_garage() {
         let server = Garage::start().await.unwrap();
         check_conditions(server.s3(), "------y-").await;
-        let report = run_on_prefix(server.s3(), &[]).await;
-        let skips = ["one_creator_wins", "one_replacer_wins", "descriptors_show_one_version"];
+        let faults = [(
+            "writes_of_one_path_leave_one_whole_body",
+            "of two large writes of one file at once, the server can end one; its writer is told to write again",
+        )];
+        let report = run_on_prefix(server.s3(), &faults).await;
+        let skips = [
+            "one_creator_wins",
+            "one_replacer_wins",
+            "writes_of_one_path_leave_one_whole_body",
+            "descriptors_show_one_version",
+        ];
         check_report("garage", &format!("Garage {}", server.version()), &report, &skips);
         server.stop().unwrap();
     }
