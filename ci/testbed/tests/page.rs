@@ -85,11 +85,25 @@ const ROWS: &[Row] = &[
         proof: Proof::Runs(&["minio"]),
     },
     Row {
+        name: "Garage",
+        uris: "`s3://bucket/prefix` with `aws_endpoint`",
+        options: "as Amazon S3",
+        credentials: "as Amazon S3",
+        proof: Proof::Runs(&["garage"]),
+    },
+    Row {
         name: "S3Proxy",
         uris: "`s3://bucket/prefix` with `aws_endpoint`",
         options: "as Amazon S3",
         credentials: "as Amazon S3",
         proof: Proof::Runs(&["s3proxy"]),
+    },
+    Row {
+        name: "rclone serve s3",
+        uris: "`s3://bucket/prefix` with `aws_endpoint`",
+        options: "as Amazon S3",
+        credentials: "as Amazon S3",
+        proof: Proof::Runs(&["rclone"]),
     },
     Row {
         name: "Google Cloud Storage",
