@@ -147,9 +147,12 @@ impl Vfs {
     }
 }
 
-/// A name that another host is writing is taken.
+/// A name is also taken if another host is writing it, or has made a directory there since the lookup.
 pub(super) fn exists_if_busy(error: citius_client::Error) -> Error {
-    if matches!(error.status(), Status::FileBusy | Status::Conflict) { Errno::EXIST.into() } else { error.into() }
+    match error.status() {
+        Status::FileBusy | Status::Conflict | Status::IsADirectory => Errno::EXIST.into(),
+        _ => error.into(),
+    }
 }
 
 impl Editor<'_> {
