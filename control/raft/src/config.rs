@@ -33,7 +33,11 @@ pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message that has begun to arrive may take any time, as long as more of it arrives within each such period.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a candidate waits for a vote, which includes an fsync.
-pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest round trip that timeouts grow for. A longer one was probably a pause of the own process.
+pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
+/// The round trips of a call that needs a new connection, as every call after a timeout does.
+pub(crate) const ROUND_TRIPS_PER_CALL_MAX: u32 = 5;
 
 /// Configuration of the log. The defaults suit a master; tests use small values.
 #[derive(Clone, Debug)]

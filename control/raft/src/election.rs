@@ -17,6 +17,9 @@
 //! - The leader votes only after it has given up its term, which is final.
 //! - The membership changes by one voter at a time, so the majorities before and after a change overlap.
 //!
+//! On a starved machine or link, each message and each sync may take seconds. Then the pauses between elections grow until
+//! one fits, and the winner gets more time for its lease, the slower its election was.
+//!
 //! openraft's own timers are off. Its followers answer a heartbeat only after their pending fsync, so a slow disk ends the
 //! lease; they vote at once after a restart; and a failover takes two leases.
 
@@ -27,6 +30,8 @@ use std::time::{Duration, Instant};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
+use super::config::ROUND_TRIP_MAX;
+
 /// The time between two ticks, and so between heartbeats. Timeouts count ticks, so they stretch when the machine stalls.
 const TICK_INTERVAL_MS: RangeInclusive<u64> = 80..=120;
 /// How long a member refuses to vote after a heartbeat.
@@ -35,11 +40,14 @@ const PROMISE: Duration = Duration::from_millis(800);
 pub(crate) const LEASE: Duration = Duration::from_millis(700);
 /// Ticks without a heartbeat before a member campaigns.
 const ELECTION_TICKS: RangeInclusive<u32> = 9..=12;
-/// Ticks before the next campaign. Each election without a result doubles them, since slow disks may be the reason.
+/// Ticks before the next campaign. Each election without a result doubles them, since slowness may be the reason.
 const RETRY_TICKS: RangeInclusive<u32> = 3..=6;
-const RETRY_DOUBLINGS_MAX: u32 = 4;
+const RETRY_DOUBLINGS_MAX: u32 = 5;
 /// Ticks without a lease before the leader resigns.
 const LEASELESS_TICKS_MAX: u32 = 30;
+/// Those ticks do not count for so many round trips after an election: another one would be just as slow. Later the leader
+/// makes way again, because the other members may have become fast.
+const GRACE_ROUND_TRIPS: u32 = 20;
 /// Ticks for which entries may wait without a commit before the leader resigns: a disk may hang.
 const STALLED_TICKS_MAX: u32 = 300;
 /// Ticks for which a removed leader goes on, so that it can confirm its removal.
@@ -103,6 +111,8 @@ pub(crate) struct Election {
     votes_in_progress: u32,
     votes_since_leader: u32,
     ticks_until_campaign: u32,
+    /// How long the pre-votes for this member's last election took.
+    pre_vote_time: Duration,
     leading: Option<Leading>,
     random: Xoshiro256PlusPlus,
 }
@@ -130,6 +140,7 @@ impl Election {
             votes_in_progress: 0,
             votes_since_leader: 0,
             ticks_until_campaign: random.random_range(ELECTION_TICKS),
+            pre_vote_time: Duration::ZERO,
             leading: None,
             random,
         }
@@ -176,7 +187,8 @@ impl Election {
     pub(crate) fn tick(&mut self, now: Instant) -> Option<Action> {
         let lease = self.lease();
         if let Some(leading) = &mut self.leading {
-            leading.leaseless_ticks = if lease > Lease::Until(now) { 0 } else { leading.leaseless_ticks + 1 };
+            let is_excused = lease > Lease::Until(now) || now < leading.since + GRACE_ROUND_TRIPS * self.pre_vote_time;
+            leading.leaseless_ticks = if is_excused { 0 } else { leading.leaseless_ticks + 1 };
             leading.stalled_ticks += u32::from(lease != Lease::Unlimited);
             leading.removed_ticks += u32::from(!self.view.can_lead);
             if leading.leaseless_ticks <= LEASELESS_TICKS_MAX
@@ -255,6 +267,16 @@ impl Election {
             self.postpone_campaign(0);
         }
         is_granted
+    }
+
+    /// A majority has granted the pre-votes that were asked for in `term`. Returns whether openraft may call an election
+    /// now. If so, [`Election::end_vote`] must follow.
+    pub(crate) fn begin_election(&mut self, term: u64, asked_at: Instant, now: Instant) -> bool {
+        let can_begin = self.term == term && self.on_pre_vote(now) && self.begin_vote(now);
+        if can_begin {
+            self.pre_vote_time = (now - asked_at).min(ROUND_TRIP_MAX);
+        }
+        can_begin
     }
 
     /// Returns whether openraft may vote now, for this member or another. If so, [`Election::end_vote`] must follow.

@@ -15,13 +15,20 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 
-use super::config::{Config, MESSAGE_BYTES_TARGET, REPLICATION_TIMEOUT, STALL_TIMEOUT, VOTE_TIMEOUT};
+use super::config::{
+    Config, MESSAGE_BYTES_TARGET, REPLICATION_TIMEOUT, ROUND_TRIP_MAX, ROUND_TRIPS_PER_CALL_MAX, STALL_TIMEOUT,
+    VOTE_TIMEOUT,
+};
 use super::log::EntryId;
 use super::message::{Request, Response};
 use super::snapshot::SnapshotFile;
 use super::storage::record_of;
 use super::types::{LogId, StoredMembership, Types, Vote};
 use super::{runtime, snapshot_transfer};
+
+/// Longer than the lease. A late answer still shows that the member runs, and keeps the connection of a congested link.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Carries messages between the members of one cluster. It must authenticate them and detect damage.
 pub trait Transport: Send + Sync + 'static {
@@ -55,8 +62,8 @@ pub(crate) struct Network {
     transport: Option<Arc<dyn Transport>>,
     /// Addresses are looked up for each call, because openraft keeps its clients when an address changes.
     pub(crate) membership: Arc<Mutex<Arc<StoredMembership>>>,
-    /// How long the last heartbeat that each member answered took.
-    pub(crate) round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
+    /// How long the last ping or probe that each member answered took.
+    round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     snapshot_piece_bytes: usize,
 }
 
@@ -101,12 +108,38 @@ impl Peer {
         runtime::timeout(timeout, self.send(request.encode(self.id), CallProgress::default())).await?
     }
 
+    /// Sends a request that the member answers at once. The timeout grows with the last round trip.
+    pub(crate) async fn ping(&self, request: Request) -> io::Result<Response> {
+        self.measure(request, PING_TIMEOUT + ROUND_TRIPS_PER_CALL_MAX * self.round_trip()).await
+    }
+
+    /// As [`Peer::ping`], but waits long enough to learn that the member has become slow. Each call that waits holds a
+    /// connection, so probes must be rare.
+    pub(crate) async fn probe(&self, request: Request) -> io::Result<Response> {
+        let response = self.measure(request, PROBE_TIMEOUT).await;
+        if response.is_err() {
+            self.network.round_trips.lock().remove(&self.id);
+        }
+        response
+    }
+
+    async fn measure(&self, request: Request, timeout: Duration) -> io::Result<Response> {
+        let sent_at = runtime::now();
+        let response = self.call(request, timeout).await?;
+        self.network.round_trips.lock().insert(self.id, (runtime::now() - sent_at).min(ROUND_TRIP_MAX));
+        Ok(response)
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.network.round_trips.lock().get(&self.id).copied().unwrap_or_default()
+    }
+
     /// Sends entries or a piece of a snapshot, and waits for as long as they make progress. Members of earlier releases report
     /// none, so a large request gets its first timeout once more for each [`MESSAGE_BYTES_TARGET`].
     pub(crate) async fn replicate(&self, request: Request) -> io::Result<Response> {
         let (request, progress) = (request.encode(self.id), CallProgress::default());
-        let round_trip = self.network.round_trips.lock().get(&self.id).copied().unwrap_or_default();
-        let mut timeout = REPLICATION_TIMEOUT * (1 + request.len() / MESSAGE_BYTES_TARGET) as u32 + 2 * round_trip;
+        let mut timeout =
+            REPLICATION_TIMEOUT * (1 + request.len() / MESSAGE_BYTES_TARGET) as u32 + 2 * self.round_trip();
         let mut sending = std::pin::pin!(self.send(request, progress.clone()));
         loop {
             match runtime::timeout(timeout, &mut sending).await {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
@@ -24,9 +24,8 @@ const RESIGNATION_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a leader that resigns waits for a chosen successor to get its last entries. Without them it is not elected.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(400);
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Longer than the lease. A late answer still shows that the member runs, and keeps the connection of a congested link.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
-const PRE_VOTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// One of so many heartbeats is a [probe](Peer::probe).
+const HEARTBEATS_PER_PROBE: u64 = 10;
 /// An id that no member has.
 const NOBODY: u64 = 0;
 
@@ -35,6 +34,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let (mut role, mut progress) = (node.core.server_metrics(), node.core.data_metrics());
     let mut tick = sleep(Duration::ZERO);
     let mut resigned_term = None;
+    let mut heartbeats = 0_u64;
     while node.check_running().is_ok() {
         // Progress changes with every entry, so it is watched only until a new leader serves.
         let is_taking_over = node.serving_term().is_none() && node.election.lock().leading_term().is_some();
@@ -56,7 +56,10 @@ pub(crate) async fn run(node: Arc<Node>) {
         let leader_next_index = is_leading.then(|| index_after(node.last_entry()));
         node.lag.lock().tick(leader_next_index, runtime::now());
         match action {
-            Some(Action::SendHeartbeats { term }) => send_heartbeats(&node, term),
+            Some(Action::SendHeartbeats { term }) => {
+                send_heartbeats(&node, term, heartbeats);
+                heartbeats += 1;
+            }
             Some(Action::Campaign) => spawn(campaign(node.clone())),
             Some(Action::Resign { term }) if resigned_term.replace(term) != Some(term) => {
                 spawn(step_down(node.clone(), term))
@@ -78,15 +81,17 @@ pub(crate) async fn close(node: &Node) {
     }
 }
 
-fn send_heartbeats(node: &Arc<Node>, term: u64) {
+fn send_heartbeats(node: &Arc<Node>, term: u64, number: u64) {
     super::clock::read_wall_clocks(node);
     let heartbeat = Heartbeat { term, leader: node.id };
     for peer in node.network.peers(node.id) {
         let node = node.clone();
         spawn(async move {
             let sent_at = runtime::now();
-            let response = peer.call(Request::Heartbeat { heartbeat }, HEARTBEAT_TIMEOUT).await;
-            note_answer(&node, peer.id, &response, sent_at);
+            let request = Request::Heartbeat { heartbeat };
+            let is_probe = number.is_multiple_of(HEARTBEATS_PER_PROBE);
+            let response = if is_probe { peer.probe(request).await } else { peer.ping(request).await };
+            note_answer(&node, peer.id, &response);
             let Ok(Response::Heartbeat { has_promised, term, committed_next_index }) = response else { return };
             node.decide(|election, _| {
                 if has_promised {
@@ -106,23 +111,20 @@ fn send_heartbeats(node: &Arc<Node>, term: u64) {
     }
 }
 
-fn note_answer(node: &Node, member: u64, response: &io::Result<Response>, sent_at: Instant) {
+fn note_answer(node: &Node, member: u64, response: &io::Result<Response>) {
     let log_error = match response {
         Ok(Response::Stopped { why }) => Some(String::from_utf8_lossy(why).into_owned()),
         Ok(_) => None,
         Err(_) => return,
     };
-    let now = runtime::now();
-    // A longer time was a pause of this process. A lost append would then be awaited for as long.
-    node.network.round_trips.lock().insert(member, (now - sent_at).min(HEARTBEAT_TIMEOUT));
-    node.lag.lock().on_answer(member, log_error, now);
+    node.lag.lock().on_answer(member, log_error, runtime::now());
 }
 
 async fn notify_if_lagging(node: &Node, peer: &Peer) {
     if node.is_lagging(peer.id) {
         let committed_next_index = node.with_metrics(|metrics| metrics.local_committed.next_index());
         let due_next_index = node.lag.lock().due_next_index().min(committed_next_index);
-        drop(peer.call(Request::Lagging { due_next_index }, HEARTBEAT_TIMEOUT).await);
+        drop(peer.ping(Request::Lagging { due_next_index }).await);
     }
 }
 
@@ -132,14 +134,14 @@ async fn campaign(node: Arc<Node>) {
     let voters = node.voters();
     let peers = node.network.peers(node.id);
     let asked = peers.iter().filter(|peer| voters.contains(&peer.id));
-    let mut responses: FuturesUnordered<_> =
-        asked.map(|peer| peer.call(Request::PreVote { last }, PRE_VOTE_TIMEOUT)).collect();
+    let asked_at = runtime::now();
+    let mut responses: FuturesUnordered<_> = asked.map(|peer| peer.probe(Request::PreVote { last })).collect();
     let mut granted = usize::from(voters.contains(&node.id));
     while granted <= voters.len() / 2 {
         let Some(response) = responses.next().await else { return };
         granted += usize::from(matches!(response, Ok(Response::Accepted)));
     }
-    if node.decide(|election, now| election.term() == term && election.on_pre_vote(now) && election.begin_vote(now))
+    if node.decide(|election, now| election.begin_election(term, asked_at, now))
         && let Ok(term) = call_election(&node).await
     {
         node.decide(|election, _| election.end_vote(term));
