@@ -1,11 +1,13 @@
 //! The agent of a worker whose caller provides the shards, the journal and the sockets. The simulator runs these.
 
-use crate::agent::{Node, NodeConfig, Step, report_wall_clock, run_access_checks, run_copier, run_persister};
+use crate::agent::{
+    CopySource, Node, NodeConfig, Step, report_wall_clock, run_access_checks, run_copier, run_persister,
+};
 use crate::cache::policy::Eviction;
 use crate::shard::SharedCache;
 use bytes::Bytes;
 use citius_rpc::Runtime;
-use citius_understore::{Registry, UnderStore};
+use citius_understore::{Registry, StorePath, UnderStore, VersionToken};
 use citius_wire::units::PAGE_BYTES;
 use citius_wire::{Epoch, Failure, FileKey, MacKey, Member, MountId, Right, Status, Token};
 use futures::future::BoxFuture;
@@ -85,10 +87,34 @@ impl HostedAgent {
         self.0.store(mount).await
     }
 
-    /// Publishes a small file whose block is sealed, and returns its new key.
+    /// Writes a sealed block to the under-store.
+    pub async fn stage(&self, right: &Arc<Right>, index: u32, length: u32) -> Result<(), Failure> {
+        self.step(right, |done| Step::Stage { index, length, done }).await
+    }
+
+    /// Has the under-store copy a version of `source` into the file being written.
+    pub async fn stage_copy(
+        &self,
+        right: &Arc<Right>,
+        source: &Right,
+        (path, token): (StorePath, VersionToken),
+    ) -> Result<(), Failure> {
+        let source = CopySource { mount: source.mount, path, token, length: source.length };
+        self.step(right, |done| Step::Copy { source, done }).await
+    }
+
+    /// Publishes a file whose blocks are staged, or a small one whose block is sealed. Returns its new key.
     pub async fn publish(&self, right: &Arc<Right>, length: u64) -> Result<FileKey, Failure> {
+        self.step(right, |done| Step::Publish { length, done }).await
+    }
+
+    async fn step<T>(
+        &self,
+        right: &Arc<Right>,
+        step: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Step,
+    ) -> Result<T, Failure> {
         let (done, answer) = oneshot::channel();
-        self.0.publisher.step(&self.0, right, Step::Publish { length, done });
+        self.0.publisher.step(&self.0, right, step(done));
         answer.await.map_err(|_| Failure::new(Status::Unavailable, "the worker is stopping"))?
     }
 

@@ -1,8 +1,8 @@
-//! The stand-ins for the memory and the journal of a worker. Files have one block, and room is unlimited.
+//! The stand-ins for the memory and the journal of a worker. Room is unlimited.
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use crate::executor::{event, sleep_ms};
 use crate::log_disk::SYNC_MS;
 
-/// The files that were written to one run of a worker.
+/// The sealed blocks of one run of a worker.
 #[derive(Clone, Default)]
-pub(crate) struct Memory(Arc<Mutex<BTreeMap<FileKey, Block>>>);
+pub(crate) struct Memory(Arc<Mutex<BTreeMap<BlockId, Block>>>);
 
 struct Block {
     bytes: Bytes,
@@ -27,16 +27,24 @@ struct Block {
 }
 
 impl Memory {
-    pub(crate) fn write(&self, right: &Arc<Right>, bytes: Bytes) {
-        self.0.lock().insert(right.file, Block { bytes, dirty: Some((right.clone(), Instant::now())) });
+    pub(crate) fn write(&self, right: &Arc<Right>, index: u32, bytes: Bytes) {
+        self.0
+            .lock()
+            .insert(BlockId { file: right.file, index }, Block { bytes, dirty: Some((right.clone(), Instant::now())) });
     }
 
-    pub(crate) fn get(&self, file: FileKey) -> Option<Bytes> {
-        self.0.lock().get(&file).map(|block| block.bytes.clone())
+    pub(crate) fn get(&self, block: BlockId) -> Option<Bytes> {
+        self.0.lock().get(&block).map(|block| block.bytes.clone())
+    }
+
+    pub(crate) fn blocks_of(&self, file: FileKey) -> Vec<(BlockId, Bytes)> {
+        self.0.lock().range(ids_of(file)).map(|(id, block)| (*id, block.bytes.clone())).collect()
     }
 
     fn dirty(&self) -> Vec<(Arc<Right>, Instant)> {
-        self.0.lock().values().filter_map(|block| block.dirty.clone()).collect()
+        let mut files: Vec<_> = self.0.lock().values().filter_map(|block| block.dirty.clone()).collect();
+        files.dedup_by_key(|(right, _)| right.file);
+        files
     }
 }
 
@@ -46,25 +54,26 @@ impl Shards for Memory {
 
     fn notify_staged(&self, _: u16, block: BlockId, keep: bool) {
         if !keep {
-            self.drop_file(block.file);
+            self.0.lock().remove(&block);
         }
     }
 
     fn rekey(&self, from: FileKey, to: FileKey) -> bool {
-        let mut blocks = self.0.lock();
-        if let Some(block) = blocks.remove(&from) {
-            blocks.insert(to, Block { dirty: None, ..block });
+        let blocks = self.blocks_of(from);
+        self.drop_file(from);
+        for (id, bytes) in blocks {
+            self.0.lock().insert(BlockId { file: to, ..id }, Block { bytes, dirty: None });
         }
         true
     }
 
     fn drop_file(&self, file: FileKey) -> bool {
-        self.0.lock().remove(&file);
+        self.0.lock().retain(|block, _| block.file != file);
         true
     }
 
     fn share_block(&self, _: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>> {
-        let sealed = self.get(block.file).map(|bytes| SealedBlock { crcs: sector_crcs(&bytes), bytes });
+        let sealed = self.get(block).map(|bytes| SealedBlock { crcs: sector_crcs(&bytes), bytes });
         Box::pin(ready(sealed.ok_or_else(|| missing(block))))
     }
 
@@ -86,22 +95,24 @@ impl Shards for Memory {
 
 /// A journal that syncs each block before it acknowledges it. It outlives the processes of its worker.
 #[derive(Clone, Default)]
-pub(crate) struct Journal(Arc<Mutex<BTreeMap<FileKey, Bytes>>>);
+pub(crate) struct Journal(Arc<Mutex<BTreeMap<BlockId, Bytes>>>);
 
 impl Journal {
-    pub(crate) async fn append(&self, file: FileKey, bytes: Bytes) {
+    pub(crate) async fn append(&self, block: BlockId, bytes: Bytes) {
         sleep_ms(SYNC_MS).await;
-        self.0.lock().insert(file, bytes);
+        self.0.lock().insert(block, bytes);
     }
 }
 
 impl JournaledBlocks for Journal {
     fn files(&self) -> Vec<FileKey> {
-        self.0.lock().keys().copied().collect()
+        let mut files: Vec<_> = self.0.lock().keys().map(|block| block.file).collect();
+        files.dedup();
+        files
     }
 
     fn has(&self, block: BlockId) -> bool {
-        self.0.lock().contains_key(&block.file)
+        self.0.lock().contains_key(&block)
     }
 
     fn usage(&self) -> JournalUsage {
@@ -112,23 +123,27 @@ impl JournaledBlocks for Journal {
     fn close(&self) {}
 
     fn remove(&self, file: FileKey) {
-        self.0.lock().remove(&file);
+        self.0.lock().retain(|block, _| block.file != file);
     }
 
     fn read(&self, block: BlockId, _: u32, range: Range<u32>) -> BoxFuture<'_, Result<Bytes, Failure>> {
-        let bytes = self.0.lock().get(&block.file).map(|bytes| bytes.slice(range.start as usize..range.end as usize));
+        let bytes = self.0.lock().get(&block).map(|bytes| bytes.slice(range.start as usize..range.end as usize));
         Box::pin(ready(bytes.ok_or_else(|| missing(block))))
     }
 
     fn copy<'a>(&'a self, block: BlockId, length: u32, read: &'a ReadPiece<'a>) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             if !self.has(block) {
-                self.append(block.file, read(0..length).await?).await;
+                self.append(block, read(0..length).await?).await;
                 event("block copied", format_args!("{block}"));
             }
             Ok(())
         })
     }
+}
+
+fn ids_of(file: FileKey) -> RangeInclusive<BlockId> {
+    BlockId { file, index: 0 }..=BlockId { file, index: u32::MAX }
 }
 
 fn missing(block: BlockId) -> Failure {

@@ -1,26 +1,42 @@
 //! A program that uses the real client, and records what it sees.
 
+use std::fmt;
 use std::time::Duration;
 
 use citius_client::{AsyncClient, Config, CreateOptions, Endpoint, Error, FileInfo, Local, Status, WriteType};
+use citius_wire::units::SECTOR_BYTES;
 use futures::TryStreamExt;
 
 use crate::Violation;
 use crate::cluster::{TOKEN, cluster};
-use crate::executor::{Process, chance, choose, event, fail, random_index, sleep_ms};
+use crate::executor::{Process, chance, choose, event, fail, random, random_index, sleep_ms};
 use crate::linearizability::Call;
-use crate::model::{FileId, LOCK, Name, Operation, Outcome, PATHS, content_of};
+use crate::model::{BLOCK_BYTES, FileId, LOCK, Name, Operation, Outcome, PATHS, content_of};
 use crate::socket::SimulatedRuntime;
+
+const WHOLE_BLOCKS_MAX: u64 = 2;
 
 /// The calls of all clients.
 #[derive(Default)]
 pub(crate) struct History {
     pub(crate) calls: Vec<Call>,
     /// The write type of each file, from file 1 on.
-    pub(crate) write_types: Vec<WriteType>,
+    write_types: Vec<WriteType>,
     lock_winner: Option<FileId>,
     /// The number of times that a call has begun or ended.
     events: u64,
+}
+
+impl History {
+    /// Returns the id of a new file, which has `whole_blocks` and a few bytes.
+    pub(crate) fn add_file(&mut self, write_type: WriteType, whole_blocks: u64) -> FileId {
+        self.write_types.push(write_type);
+        whole_blocks * BLOCK_BYTES + self.write_types.len() as u64
+    }
+
+    pub(crate) fn write_type_of(&self, file: FileId) -> WriteType {
+        self.write_types[(file % BLOCK_BYTES) as usize - 1]
+    }
 }
 
 /// See the module.
@@ -75,12 +91,12 @@ impl Client {
     }
 
     pub(crate) async fn write(&self, name: Name, overwrite: bool, write_type: WriteType) {
-        let file = {
-            let write_types = &mut cluster().history.lock().write_types;
-            write_types.push(write_type);
-            write_types.len() as FileId
-        };
-        let (began, options) = (next_event(), CreateOptions { overwrite, write_type, ..CreateOptions::default() });
+        let is_large = cluster().has_large_files && chance(40);
+        let whole_blocks = if is_large { random(1..WHOLE_BLOCKS_MAX + 1) } else { 0 };
+        let file = cluster().history.lock().add_file(write_type, whole_blocks);
+        let block_bytes = if is_large { BLOCK_BYTES as u32 } else { 0 };
+        let options = CreateOptions { overwrite, write_type, block_bytes, ..CreateOptions::default() };
+        let began = next_event();
         let created = Box::pin(self.0.create(PATHS[name], options)).await;
         record(began, Operation::Create { name, file, overwrite }, created.as_ref().map(|_| Outcome::Done));
         let Ok(mut writer) = created else { return };
@@ -90,6 +106,9 @@ impl Client {
         record(began, Operation::Close { name, file }, closed.as_ref().map(|_| Outcome::Done));
         if closed.is_ok() {
             event(write_type.name(), format_args!("file {file} is acknowledged"));
+            if is_large {
+                event("several blocks", format_args!("file {file}"));
+            }
             if name == LOCK
                 && let Some(first) = cluster().history.lock().lock_winner.replace(file)
             {
@@ -111,13 +130,13 @@ impl Client {
     }
 
     pub(crate) async fn read(&self, name: Name) -> Result<(), Error> {
-        let (began, mut content) = (next_event(), vec![0; citius_wire::units::SECTOR_BYTES]);
+        let whole_blocks = if cluster().has_large_files { WHOLE_BLOCKS_MAX } else { 0 };
+        let mut content = vec![0; (whole_blocks * BLOCK_BYTES) as usize + SECTOR_BYTES];
+        let began = next_event();
         let result = async { self.0.open(PATHS[name]).await?.read_at(&mut content, 0).await }.await;
         record(began, Operation::Look { name }, result.as_ref().map(|length| Outcome::Found(*length as FileId)));
         content.truncate(result?);
-        if content != content_of(content.len() as FileId) {
-            fail(Violation::DataLost(format!("{} reads as {content:?}", PATHS[name])));
-        }
+        check_content(name, &content);
         Ok(())
     }
 
@@ -136,7 +155,13 @@ impl Client {
     }
 }
 
-fn next_event() -> u64 {
+pub(crate) fn check_content(name: Name, content: &[u8]) {
+    if content != content_of(content.len() as FileId) {
+        fail(Violation::DataLost(format!("{} reads as file {} with wrong bytes", PATHS[name], content.len())));
+    }
+}
+
+pub(crate) fn next_event() -> u64 {
     let mut history = cluster().history.lock();
     history.events += 1;
     history.events
@@ -149,9 +174,14 @@ fn record(began: u64, operation: Operation, result: Result<Outcome, &Error>) {
         status @ (Status::NotFound | Status::AlreadyExists | Status::FileBusy) => Outcome::Refused(status),
         _ => Outcome::Unknown,
     });
-    let (kind, ended) = (if outcome == Outcome::Unknown { "operation failed" } else { "operation" }, next_event());
-    let (client, shown) = (Process::current().machine(), result.map_err(|error| (error.status(), error.message())));
-    event(kind, format_args!("{client}, {began} to {ended}: {operation:?} -> {shown:?}"));
+    add_call(began, operation, outcome, &result.map_err(|error| (error.status(), error.message())));
+}
+
+/// Adds a call that has just ended to the history. The trace shows its `answer`.
+pub(crate) fn add_call(began: u64, operation: Operation, outcome: Outcome, answer: &dyn fmt::Debug) {
+    let kind = if outcome == Outcome::Unknown { "operation failed" } else { "operation" };
+    let ended = next_event();
+    event(kind, format_args!("{}, {began} to {ended}: {operation:?} -> {answer:?}", Process::current().machine()));
     // With broken clocks a deposed leader may answer from its old state, so only changes that have succeeded count.
     let outcome = if cluster().has_broken_clocks && outcome != Outcome::Done { Outcome::Unknown } else { outcome };
     if !matches!((operation, outcome), (Operation::Look { .. }, Outcome::Unknown)) {

@@ -1,6 +1,7 @@
 //! The simulated machines, and the processes that run on them.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use citius_control::host::HostedMaster;
@@ -16,21 +17,33 @@ use crate::file_disk::FileDisk;
 use crate::log_disk::LogDisk;
 use crate::master::{self, AppliedCommand, Log};
 use crate::network::{self, Machine, Network};
-use crate::socket::Connection;
+use crate::socket::{Connection, close_connections_of};
 use crate::store::Store;
 use crate::worker::Worker;
-use crate::{Bug, Options, Scenario, Violation};
+use crate::{Bug, Options, Scenario, Violation, endpoint, mount};
 
 pub(crate) const TOKEN: Token = Token([7; 32]);
 const MEMBERSHIP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 static CLUSTER: OnceLock<Cluster> = OnceLock::new();
 
+/// The parts of the real machine that a history uses.
+pub(crate) struct Surroundings {
+    pub(crate) folder: PathBuf,
+    /// Whether the clocks of rustix are simulated too. The deadline of a single PUT is by one of them.
+    pub(crate) has_all_clocks: bool,
+}
+
 /// Everything that the tasks of a history share.
 pub(crate) struct Cluster {
     pub(crate) options: Options,
     /// Whether monotonic clocks jump. That voids leases and fences; changes that only the log holds must stay safe.
     pub(crate) has_broken_clocks: bool,
+    /// Whether the under-store takes a small file with a single PUT. Otherwise each file is a multipart upload.
+    pub(crate) has_single_puts: bool,
+    /// Whether clients also write files of several blocks, which cost much more CPU time.
+    pub(crate) has_large_files: bool,
+    pub(crate) folder: PathBuf,
     pub(crate) snapshot_log_bytes: u64,
     pub(crate) sync_interval_ms: i64,
     pub(crate) store_retries_max: u32,
@@ -75,11 +88,16 @@ pub(crate) fn cluster() -> &'static Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn create(options: Options) {
+    pub(crate) fn create(options: Options, Surroundings { folder, has_all_clocks }: Surroundings) {
+        // All processes share the origin of that clock, so none may be behind it.
+        citius_understore::steady_now_ms();
         let is_scale = options.scenario == Scenario::Scale;
         let cluster = Cluster {
             options,
             has_broken_clocks: options.scenario == Scenario::Random && chance(10),
+            has_single_puts: options.scenario.has_random_faults() && chance(50) && has_all_clocks,
+            has_large_files: options.scenario == Scenario::Random && chance(15),
+            folder,
             snapshot_log_bytes: if is_scale { u64::MAX } else { choose(&[1000, 3000, u64::MAX]) },
             sync_interval_ms: if is_scale { 30_000 } else { choose(&[0, 30_000, 30_000]) },
             store_retries_max: choose(&[0, 2]),
@@ -143,16 +161,22 @@ impl Cluster {
                     Err(error) => stopped(error.to_string()),
                 })));
             }
+            Machine::Mount(host) => process.spawn(Box::pin(mount::serve(host))),
+            Machine::Endpoint(host) => process.spawn(Box::pin(endpoint::start(host))),
             Machine::Client(_) | Machine::Operator => {}
         }
         process
     }
 
-    /// Cuts the power of a machine.
+    /// Cuts the power of a machine. Of a mount, only the server ends.
     pub(crate) fn crash(&self, machine: Machine) {
         self.check_running();
         let Some(process) = self.processes.lock().remove(&machine) else { return };
-        process.kill();
+        if matches!(machine, Machine::Mount(_)) {
+            process.kill_without_destructors()
+        } else {
+            process.kill()
+        }
         match machine {
             Machine::Master(host) => {
                 event("crash", format_args!("{machine}"));
@@ -164,6 +188,14 @@ impl Cluster {
             Machine::Worker(number) => {
                 event("worker crash", format_args!("{machine}"));
                 process.enter(|| self.workers.lock()[number].worker = None);
+            }
+            Machine::Mount(_) => {
+                event("mount ended", format_args!("{machine}"));
+                close_connections_of(process);
+            }
+            Machine::Endpoint(host) => {
+                event("endpoint crash", format_args!("{machine}"));
+                process.enter(|| endpoint::stop(host));
             }
             Machine::Client(_) | Machine::Operator => {}
         }

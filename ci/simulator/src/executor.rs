@@ -259,7 +259,7 @@ impl Process {
             executor.processes.push(state);
             Process(executor.processes.len() - 1)
         });
-        if matches!(machine, Machine::Master(_) | Machine::Worker(_)) {
+        if matches!(machine, Machine::Master(_) | Machine::Worker(_) | Machine::Endpoint(_)) {
             let runtime = Rc::new(process.enter(TokioRuntime::new));
             with(|executor| executor.processes[process.0].tokio = Some((runtime, executor.tasks.len())));
             process.spawn(Box::pin(drive_tokio()));
@@ -308,17 +308,25 @@ impl Process {
 
     /// Ends all tasks where they are. The caller belongs to another process.
     pub(crate) fn kill(self) {
-        let take = |slot: &mut Option<Task>| slot.take_if(|task| task.process == self);
-        let (tasks, tokio) = with(|executor| {
-            let state = &mut executor.processes[self.0];
-            state.is_alive = false;
-            (executor.tasks.iter_mut().filter_map(take).collect::<Vec<_>>(), state.tokio.take())
-        });
+        let tasks = self.take_tasks();
+        let tokio = with(|executor| executor.processes[self.0].tokio.take());
         self.enter(|| {
             let entered = tokio.as_ref().map(|(runtime, _)| runtime.enter());
             drop((tasks, entered));
             drop(tokio);
         });
+    }
+
+    /// As [`Process::kill`], but runs no destructors, which would change the files of the process.
+    pub(crate) fn kill_without_destructors(self) {
+        std::mem::forget(self.take_tasks());
+    }
+
+    fn take_tasks(self) -> Vec<Task> {
+        with(|executor| {
+            executor.processes[self.0].is_alive = false;
+            executor.tasks.iter_mut().filter_map(|slot| slot.take_if(|task| task.process == self)).collect()
+        })
     }
 
     pub(crate) fn change_clocks(self, change: impl FnOnce(&mut Clocks)) {

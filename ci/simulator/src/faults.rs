@@ -5,16 +5,16 @@ use std::time::Duration;
 use citius_raft::host::timeout;
 use futures::future::join_all;
 
-use crate::Bug;
 use crate::cluster::{MemberChange, cluster};
 use crate::executor::{Clocks, Sleep, chance, choose, event, now_us, random, random_index, sleep_ms};
 use crate::log_disk::SYNC_MS;
 use crate::network::{Link, Machine};
 use crate::scenario::CLIENTS;
 use crate::store::next_change;
+use crate::{Bug, Scenario, endpoint, mount};
 
 /// All faults begin within this time.
-const PERIOD_MS: u64 = 3000;
+pub(crate) const PERIOD_MS: u64 = 3000;
 const PAUSE_MS_MAX: u64 = 3000;
 const FAULTS_MAX: u64 = 8;
 const MEMBERSHIP_ATTEMPTS_MAX: usize = 40;
@@ -46,7 +46,8 @@ async fn inject_one() {
         5 | 6 => interrupt(choose(&workers())).await,
         // A drain persists files, which broken clocks make unsafe.
         7 if !cluster().has_broken_clocks => shut_down(choose(&workers())).await,
-        8 => interrupt(Machine::Client(random_index(CLIENTS))).await,
+        8 => interrupt(choose(&clients())).await,
+        9..12 if cluster().options.scenario != Scenario::Random => interrupt(choose(&clients())).await,
         _ => disturb_masters().await,
     }
 }
@@ -135,7 +136,7 @@ async fn partition(machine: Machine) {
     let mut machines = masters();
     let other = choose(&machines);
     if chance(25) {
-        machines.extend(workers().into_iter().chain((0..CLIENTS).map(Machine::Client)));
+        machines.extend(workers().into_iter().chain(clients()));
     }
     machines.push(machine);
     let is_in_pair = |end| end == machine || end == other;
@@ -180,6 +181,15 @@ fn duration() -> Sleep {
 
 fn masters() -> Vec<Machine> {
     (0..cluster().host_count()).map(Machine::Master).collect()
+}
+
+/// The machines that run a client in this scenario.
+fn clients() -> Vec<Machine> {
+    match cluster().options.scenario {
+        Scenario::Mounts => (0..mount::HOSTS).map(Machine::Mount).collect(),
+        Scenario::Endpoints => (0..endpoint::HOSTS).map(Machine::Endpoint).collect(),
+        _ => (0..CLIENTS).map(Machine::Client).collect(),
+    }
 }
 
 fn workers() -> Vec<Machine> {

@@ -9,6 +9,9 @@
 //!    │          └──────▶ worker: the agent of citius-engine ───┴──▶ citius-object-stores ──▶ store
 //!  linearizability, model       └──▶ blocks
 //!
+//!  mount/: programs ──▶ a kernel ──▶ citius-mount ──┬──▶ citius-client, as above
+//!  endpoint: programs ──▶ the calls of citius-s3 ───┘
+//!
 //!  executor, tokio_runtime, system: every task, every clock and every random number, on one thread
 //! ```
 //! The crates named citius-* are the real ones.
@@ -16,6 +19,7 @@
 mod blocks;
 mod client;
 mod cluster;
+mod endpoint;
 mod executor;
 mod faults;
 mod file_disk;
@@ -24,6 +28,7 @@ mod linearizability;
 mod log_disk;
 mod master;
 mod model;
+mod mount;
 mod network;
 mod races;
 mod report;
@@ -67,12 +72,18 @@ pub enum Scenario {
     /// Faults of all kinds, on one to five masters
     #[default]
     Random,
+    /// Programs use two mounts, whose servers die or are upgraded; half of the histories also have the faults of `random`
+    Mounts,
+    /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
+    Endpoints,
     /// The leader of three masters crashes
     LeaderCrash,
     /// The leader of three masters shuts down
     LeaderShutdown,
     /// The fsyncs of three masters take seconds, and then the leader crashes
     SlowDisks,
+    /// Every message between three masters takes seconds, and so does every fsync
+    StarvedMasters,
     /// The leader is cut off while its delete is unanswered
     InterruptedDelete,
     /// A worker dies while the completion of its upload is in transit
@@ -89,6 +100,12 @@ pub enum Scenario {
     RestlessFile,
     /// No faults, many workers, and ten clients for each
     Scale,
+}
+
+impl Scenario {
+    fn has_random_faults(self) -> bool {
+        matches!(self, Scenario::Random | Scenario::Mounts | Scenario::Endpoints)
+    }
 }
 
 /// A planted bug. It lives in the parts that the simulator puts around the real ones, so no master contains it.
@@ -108,13 +125,25 @@ pub enum Bug {
     TwoWinners,
     /// The recall of a metadata lease names no directory
     LeaseNotRecalled,
+    /// The next server of a mount does not recognize a rename that it gets again
+    RepeatedRename,
+    /// The drafts of a mount end with their server, and their close succeeds all the same
+    CloseWithoutBytes,
+    /// A mount gives a lock up before it publishes what was written under it
+    EarlyUnlock,
+    /// The name of an exclusive create is free while the server of its mount restarts
+    ExclusiveGap,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.
 ///
 /// A process can do this only once, because tokio mixes a global counter into its random numbers.
 pub fn simulate(seed: u64, options: Options) -> Report {
-    executor::run(seed, options, move || Box::pin(scenario::run(options)))
+    // Mounts keep their drafts in real files. The name of the folder must not follow the seed.
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let surroundings =
+        cluster::Surroundings { folder: folder.path().to_owned(), has_all_clocks: system::redirect_vdso() };
+    executor::run(seed, options, move || Box::pin(scenario::run(options, surroundings)))
 }
 
 /// Simulates histories in a new process of `program`, which is the binary of this crate.

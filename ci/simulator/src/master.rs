@@ -6,7 +6,7 @@ use citius_control::host::{HostedMaster, Interceptor, StateMachine};
 use citius_control::{MasterConfig, RootSpec};
 use citius_raft::host::Stores;
 use citius_raft::{Config, Position, Raft};
-use citius_state::{Applied, Command, State};
+use citius_state::{Applied, Change, Command, State};
 use citius_wire::{Failure, Serial};
 
 use crate::cluster::{TOKEN, cluster};
@@ -65,7 +65,7 @@ fn master_config() -> MasterConfig {
     config.root = Some(RootSpec { uri: store::URI.to_owned(), options: Vec::new(), sync_interval_ms });
     config.under_stores = store::REGISTRY;
     config.rpc_connections_max = CONNECTIONS_MAX;
-    if cluster().options.scenario == Scenario::Random {
+    if cluster().options.scenario.has_random_faults() {
         config.lease_ms = WRITER_LEASE_MS;
         config.heartbeat_ms = HEARTBEAT_MS;
         config.heartbeats_missed_max = HEARTBEATS_MISSED_MAX;
@@ -94,6 +94,11 @@ impl Interceptor for StepChecker {
         {
             caller.client.0.reverse();
             caller.serial = Serial(at.index << 32 | u64::from(at.slot));
+        }
+        if let Change::CreateReserved { create, .. } = &command.change
+            && cluster().has_bug(Bug::ExclusiveGap)
+        {
+            command.change = Change::Create((**create).clone());
         }
         let step = AppliedCommand { at, answer: state.apply(&command, at.time_ms), command };
         let mut applied = cluster().applied.lock();

@@ -4,18 +4,22 @@
 //! writer, whose close then cannot succeed.
 
 use citius_wire::Status;
+use citius_wire::units::BLOCK_BYTES_MIN;
 
 /// The paths that clients use, by name. They are few, so that operations collide.
 pub(crate) const PATHS: [&str; 4] = ["/a", "/b", "/dir/c", "/dir/lock"];
 /// The last name is only ever created exclusively, so at most one writer may succeed.
 pub(crate) const LOCK: Name = PATHS.len() - 1;
 
+/// The block size of the files that have several.
+pub(crate) const BLOCK_BYTES: u64 = BLOCK_BYTES_MIN as u64;
+
 /// An index into [`PATHS`].
 pub(crate) type Name = usize;
-/// The identity of a file, which is also its length. Each create has its own.
+/// The identity of a file, which is also its length. Each create has its own: its number, plus some whole blocks.
 pub(crate) type FileId = u64;
 
-/// A call of a client. `Look` is a stat, a read, or one name of a listing.
+/// A call of a client. `Look` is a stat, a read, or one name of a listing. `Put` and `Remove` are calls of S3.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation {
     Create { name: Name, file: FileId, overwrite: bool },
@@ -23,6 +27,26 @@ pub(crate) enum Operation {
     Delete { name: Name },
     Rename { from: Name, to: Name, overwrite: bool },
     Look { name: Name },
+    Put { name: Name, file: FileId, condition: Condition },
+    Remove { name: Name },
+}
+
+/// The condition of a put.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Condition {
+    Always,
+    IfNoneMatch,
+    IfMatch(FileId),
+}
+
+impl Condition {
+    fn holds_for(self, present: Option<FileId>) -> bool {
+        match self {
+            Condition::Always => true,
+            Condition::IfNoneMatch => present.is_none(),
+            Condition::IfMatch(expected) => present == Some(expected),
+        }
+    }
 }
 
 /// The result of a call.
@@ -45,7 +69,7 @@ pub(crate) struct Model {
 impl Model {
     /// Whether an operation can have this outcome, which changes nothing.
     pub(crate) fn explains(&self, operation: Operation, outcome: Outcome) -> bool {
-        use Operation::{Create, Delete, Look, Rename};
+        use Operation::{Create, Delete, Look, Put, Rename};
         match (operation, outcome) {
             (Look { name }, Outcome::Found(file)) => self.files[name] == Some(file),
             (Look { name } | Delete { name } | Rename { from: name, .. }, Outcome::Refused(Status::NotFound)) => {
@@ -56,6 +80,9 @@ impl Model {
                 Outcome::Refused(Status::AlreadyExists),
             ) => self.files[name].is_some(),
             (Create { name, .. }, Outcome::Refused(Status::FileBusy)) => self.being_written[name].is_some(),
+            (Put { name, condition, .. }, Outcome::Refused(Status::VersionChanged)) => {
+                !condition.holds_for(self.files[name])
+            }
             _ => false,
         }
     }
@@ -76,12 +103,18 @@ impl Model {
                 self.files[to] = Some(self.files[from].take()?);
                 (self.being_written[from], self.being_written[to]) = (None, None);
             }
+            Operation::Put { name, file, condition } if condition.holds_for(self.files[name]) => {
+                self.files[name] = Some(file);
+            }
+            Operation::Remove { name } => self.files[name] = None,
             _ => return None,
         }
         Some(self)
     }
 }
 
+/// Each block has other bytes, so that their order shows.
 pub(crate) fn content_of(file: FileId) -> Vec<u8> {
-    vec![file as u8; file as usize]
+    let block = |index: u64| vec![(file + index) as u8; (file - index * BLOCK_BYTES).min(BLOCK_BYTES) as usize];
+    Vec::from_iter((0..file.div_ceil(BLOCK_BYTES)).map(block)).concat()
 }

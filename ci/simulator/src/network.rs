@@ -2,6 +2,7 @@
 //! log. `socket.rs` has the connections of clients and workers.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -20,6 +21,9 @@ pub(crate) enum Machine {
     Master(usize),
     Worker(usize),
     Client(usize),
+    /// The server of a mount. Its kernel and its programs outlive it.
+    Mount(usize),
+    Endpoint(usize),
     /// It forms the cluster, injects the faults and checks the result.
     Operator,
 }
@@ -42,6 +46,8 @@ impl fmt::Display for Machine {
             Machine::Master(host) => write!(f, "master-{host}"),
             Machine::Worker(host) => write!(f, "worker-{host}"),
             Machine::Client(host) => write!(f, "client-{host}"),
+            Machine::Mount(host) => write!(f, "mount-{host}"),
+            Machine::Endpoint(host) => write!(f, "endpoint-{host}"),
             Machine::Operator => f.write_str("operator"),
         }
     }
@@ -53,6 +59,8 @@ pub(crate) struct Network {
     pub(crate) cut: BTreeSet<Link>,
     /// The share of messages that are lost. As many are late, and as many requests arrive twice.
     pub(crate) fault_percent: u64,
+    /// The time that every message of the log takes, if the masters are starved.
+    pub(crate) log_delay_ms: Option<Range<u64>>,
     /// The bytes that connections have delivered.
     pub(crate) bytes_to_masters: u64,
     pub(crate) bytes_from_masters: u64,
@@ -131,6 +139,7 @@ where
 /// Waits while a message is on its way, and returns whether it arrives.
 async fn travel(link: Link) -> bool {
     let fault_percent = cluster().network.lock().fault_percent;
-    sleep_ms(if chance(fault_percent) { 10..2000 } else { 0..3 }).await;
+    let usual_ms = cluster().network.lock().log_delay_ms.clone().unwrap_or(0..3);
+    sleep_ms(if chance(fault_percent) { 10..2000 } else { usual_ms }).await;
     !chance(fault_percent) && !cluster().network.lock().cut.contains(&link)
 }

@@ -37,6 +37,10 @@ pub enum Violation {
     TwoWinners(String),
     /// A file has wrong bytes, or cannot be read after the faults have ended.
     DataLost(String),
+    /// A call of a mount has a result that POSIX or docs/mount.md does not allow.
+    WrongAnswer(String),
+    /// The holder of a lock has not seen what an earlier holder wrote.
+    LostUpdate(String),
     /// In the end the under-store does not hold exactly the persisted files of the namespace.
     StoreDiffers(String),
     /// A process panicked, failed, or could not start.
@@ -54,6 +58,8 @@ impl fmt::Display for Violation {
             Self::Unfenced(details) => write!(f, "a master changed the under-store without a lease: {details}"),
             Self::TwoWinners(details) => write!(f, "an exclusive create has two winners: {details}"),
             Self::DataLost(details) => write!(f, "a file is lost: {details}"),
+            Self::WrongAnswer(details) => write!(f, "a program got a wrong answer: {details}"),
+            Self::LostUpdate(details) => write!(f, "a lock did not order the changes of its file: {details}"),
             Self::StoreDiffers(details) => write!(f, "the under-store differs from the namespace: {details}"),
             Self::Stopped(details) => write!(f, "a process stopped: {details}"),
             Self::Stuck => f.write_str("the cluster did not recover after the faults had ended"),

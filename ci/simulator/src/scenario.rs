@@ -1,18 +1,20 @@
 //! The course of a history: form a cluster, run clients under faults, let it recover, and check the result.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use citius_wire::{Persistence, Status, WriteType};
+use citius_wire::{Persistence, Status, UPLOAD_FILE_PREFIX, WriteType};
 use futures::future::join_all;
 
 use crate::client::Client;
-use crate::cluster::{Cluster, MemberChange, cluster, host_of};
+use crate::cluster::{Cluster, MemberChange, Surroundings, cluster, host_of};
 use crate::executor::{chance, choose, event, fail, measure, now_us, random, random_index, sleep_ms};
+use crate::log_disk::SYNC_MS;
 use crate::master::Log;
 use crate::model::{LOCK, PATHS, content_of};
 use crate::network::Machine;
-use crate::{Options, Scenario, Violation, faults, linearizability, races, scale};
+use crate::{Options, Scenario, Violation, endpoint, faults, linearizability, mount, races, scale};
 
 pub(crate) const CLIENTS: usize = 4;
 /// One client only reads, so it stays with a leader that can no longer commit.
@@ -21,10 +23,16 @@ const READER: usize = 0;
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn run(options: Options) {
-    Cluster::create(options);
+/// The time of each message and each fsync of a starved master.
+const STARVED_MS: Range<u64> = 1000..3000;
+
+pub(crate) async fn run(options: Options, surroundings: Surroundings) {
+    Cluster::create(options, surroundings);
     match options.scenario {
         Scenario::Random => run_under_faults().await,
+        Scenario::Mounts => Box::pin(mount::run()).await,
+        Scenario::Endpoints => Box::pin(endpoint::run()).await,
+        Scenario::StarvedMasters => starve_masters().await,
         Scenario::Scale => return scale::run().await,
         Scenario::InterruptedDelete => Box::pin(races::interrupted_delete()).await,
         Scenario::InterruptedUpload => Box::pin(races::interrupted_upload()).await,
@@ -35,7 +43,7 @@ pub(crate) async fn run(options: Options) {
         Scenario::AbortedCreate => Box::pin(races::aborted_create()).await,
         Scenario::LeaderCrash | Scenario::LeaderShutdown | Scenario::SlowDisks => lose_leader(options.scenario).await,
     }
-    wait_for(|| is_quiet().filter(|is_quiet| *is_quiet)).await;
+    wait_until_quiet().await;
     Box::pin(check_files()).await;
     if let Err(violation) = linearizability::check(&cluster().history.lock().calls) {
         fail(violation);
@@ -47,6 +55,12 @@ pub(crate) async fn run(options: Options) {
 pub(crate) struct Size {
     pub(crate) masters: usize,
     pub(crate) workers: usize,
+}
+
+impl Size {
+    pub(crate) fn random() -> Size {
+        Size { masters: choose(&[1, 1, 2, 3, 3, 3, 3, 3, 3, 5]), workers: choose(&[1, 2, 2, 3]) }
+    }
 }
 
 /// Returns a client of the new cluster.
@@ -66,7 +80,7 @@ pub(crate) async fn form(size: Size) -> Client {
 
 async fn run_under_faults() {
     static HAS_FAULTS: AtomicBool = AtomicBool::new(true);
-    form(Size { masters: choose(&[1, 1, 2, 3, 3, 3, 3, 3, 3, 5]), workers: choose(&[1, 2, 2, 3]) }).await;
+    form(Size::random()).await;
     // A directory that changes often gets no metadata leases, so half of the histories have few changes.
     let pauses_ms = choose(&[[20, 1000, 2000], [20, 4000, 8000]]);
     let clients = join_all((0..CLIENTS).map(|number| {
@@ -116,13 +130,40 @@ async fn lose_leader(scenario: Scenario) {
     cluster.start(leader);
 }
 
+/// Measures the time until masters that start on a starved machine have a leader, and then starves them some more.
+async fn starve_masters() {
+    let cluster = cluster();
+    let client = form(Size { masters: 3, workers: 1 }).await;
+    let set_speed = |message_ms, sync_ms: Range<u64>| {
+        cluster.network.lock().log_delay_ms = message_ms;
+        cluster.hosts.lock().iter().for_each(|host| host.log_disk.set_sync_ms(sync_ms.clone()));
+    };
+    wait_for(converged_members).await;
+    set_speed(Some(STARVED_MS), STARVED_MS);
+    for master in (0..cluster.host_count()).map(Machine::Master) {
+        cluster.crash(master);
+        cluster.start(master);
+    }
+    let began_us = now_us();
+    wait_for(|| cluster.leader()).await;
+    measure("seconds until a leader", (now_us() - began_us) / 1_000_000);
+    sleep_ms(10_000..15_000).await;
+    set_speed(None, SYNC_MS);
+    Box::pin(client.change_something()).await;
+}
+
+pub(crate) async fn wait_until_quiet() {
+    wait_for(|| is_quiet().filter(|is_quiet| *is_quiet)).await;
+}
+
 /// Whether all workers are back, and nothing is left to do in the under-store.
 fn is_quiet() -> Option<bool> {
     let (workers, (_, leader)) = (cluster().workers.lock(), cluster().master(cluster().leader()?)?);
     let is_settled = leader.with_state(|machine| {
         let state = &machine.state;
-        // A drain that is cut short leaves lost files there.
-        let mut backlog = state.backlog().iter().filter_map(|(key, _)| state.file(key));
+        let files = state.backlog().iter().filter_map(|(key, _)| state.file(key));
+        // The parts of an upload that was given up wait for a minute. A drain that is cut short leaves lost files.
+        let mut backlog = files.filter(|file| !state.path_of(*file).as_str().contains(UPLOAD_FILE_PREFIX));
         state.ring().members.len() == workers.len()
             && backlog.all(|file| file.write_type == WriteType::MustCache && state.is_lost(file))
             && state.intents().next().is_none()
@@ -167,15 +208,18 @@ async fn compare_files(client: &Client) -> Result<(), Violation> {
         let (file, stored) = (info.length, objects.remove(&path[1..]).map(|stored| stored.content));
         // A `must-cache` file may be lost, and may hide an older object.
         if info.persistence == Persistence::Persisted
-            || cluster().history.lock().write_types[file as usize - 1] != WriteType::MustCache
+            || cluster().history.lock().write_type_of(file) != WriteType::MustCache
         {
             if stored != Some(content_of(file).into()) {
-                return Err(Violation::StoreDiffers(format!("{path} is file {file}, but the store has {stored:?}")));
+                let length = stored.map(|content| content.len());
+                let details = format!("{path} is file {file}, but the store has other bytes: {length:?}");
+                return Err(Violation::StoreDiffers(details));
             }
             client.read(name).await.map_err(lost)?;
         }
     }
-    match objects.keys().find(|key| !key.ends_with('/')) {
+    let is_checked_elsewhere = |key: &str| key.starts_with(UPLOAD_FILE_PREFIX) || key.starts_with(mount::PREFIX);
+    match objects.keys().find(|key| !key.ends_with('/') && !is_checked_elsewhere(key)) {
         Some(key) => Err(Violation::StoreDiffers(format!("only the store has {key}"))),
         None => Ok(()),
     }
@@ -204,7 +248,7 @@ fn check_equal_states(members: &[Log]) {
 }
 
 /// The executor ends a history that waits too long.
-async fn wait_for<T>(look: impl Fn() -> Option<T>) -> T {
+pub(crate) async fn wait_for<T>(look: impl Fn() -> Option<T>) -> T {
     loop {
         if let Some(found) = look() {
             return found;

@@ -19,6 +19,9 @@ use crate::cluster::cluster;
 use crate::executor::{Process, WORLD, chance, event, sleep_ms, sleep_until};
 use crate::network::{Link, Machine};
 
+/// A copy of each connection that the server of a mount has made, until that process ends.
+static OF_MOUNTS: Mutex<Vec<(Process, Connection)>> = Mutex::new(Vec::new());
+
 /// The executor and the network as citius-rpc sees them.
 #[derive(Debug)]
 pub(crate) struct SimulatedRuntime;
@@ -39,6 +42,9 @@ impl Runtime for SimulatedRuntime {
             let (there, back) = (Pipe::new(link), Pipe::new(link.reversed()));
             let accepted = Connection { input: there.clone(), output: back.clone() };
             cluster().accept(link.to, accepted).ok_or(io::ErrorKind::ConnectionRefused)?;
+            if matches!(link.from, Machine::Mount(_)) {
+                OF_MOUNTS.lock().push((Process::current(), Connection { input: back.clone(), output: there.clone() }));
+            }
             Ok(Box::new(Connection { input: back, output: there }) as Box<dyn Socket>)
         })
     }
@@ -187,6 +193,11 @@ impl citius_control::host::Stream for Connection {
     fn peer_ip(&self) -> io::Result<IpAddr> {
         Ok(Ipv4Addr::LOCALHOST.into())
     }
+}
+
+/// Closes the connections of a mount's server, as its kernel does when the process ends.
+pub(crate) fn close_connections_of(server: Process) {
+    OF_MOUNTS.lock().retain(|(owner, _)| *owner != server);
 }
 
 /// Waits until a segment has arrived. It is sent again while its link is cut.

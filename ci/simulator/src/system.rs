@@ -3,9 +3,12 @@
 //! The linker prefers these definitions to those of the C library. So `Instant`, `SystemTime`, tokio's timers, the branch that
 //! `select!` tries first, the order of a standard `HashMap`, nonces and file keys all follow the seed, and the code under test
 //! needs no parameter for them. madsim does the same. Other threads get the answers of the kernel.
+//!
+//! rustix bypasses the C library, and calls the kernel's vDSO. So that function is overwritten with a jump, as in Shadow.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use libc::{c_int, c_uint, c_void, clockid_t, timespec};
@@ -32,6 +35,24 @@ pub(crate) fn set_time(time: Time) {
 /// Must be the first call of its thread: the standard library draws the keys of hash maps only once.
 pub(crate) fn set_seed(seed: u64) {
     RANDOM.set(Some(Xoshiro256PlusPlus::seed_from_u64(seed)));
+}
+
+/// Makes the vDSO of this process call [`clock_gettime`]. Returns false on a machine where that is not possible.
+///
+/// No other thread may read a clock meanwhile.
+pub(crate) fn redirect_vdso() -> bool {
+    const MOVE_TO_RAX: [u8; 2] = [0x48, 0xB8];
+    const JUMP_TO_RAX: [u8; 2] = [0xFF, 0xE0];
+    // SAFETY: the name is a C string, and nothing is loaded.
+    let vdso = unsafe { libc::dlopen(c"linux-vdso.so.1".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD) };
+    if vdso.is_null() || !cfg!(target_arch = "x86_64") {
+        return false;
+    }
+    // SAFETY: the handle is valid, and the name is a C string.
+    let entry = unsafe { libc::dlsym(vdso, c"__vdso_clock_gettime".as_ptr()) };
+    let jump = [&MOVE_TO_RAX[..], &(clock_gettime as *const () as usize).to_le_bytes(), &JUMP_TO_RAX].concat();
+    let memory = std::fs::File::options().write(true).open("/proc/self/mem");
+    memory.and_then(|memory| memory.write_all_at(&jump, entry as u64)).is_ok()
 }
 
 /// # Safety

@@ -1,16 +1,19 @@
-//! The process of a worker: the real agent, and a stand-in for a shard that serves the requests for small files.
+//! The process of a worker: the real agent, and a stand-in for a shard.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use citius_engine::host::{AgentConfig, HostedAgent};
 use citius_engine::index::sector_crcs;
 use citius_understore::{StorePath, VersionToken};
+use citius_wire::units::{SECTOR_BYTES, block_length};
 use citius_wire::{
-    Attach, Attached, Detach, Done, Encoder, Failure, Flags, FrameBuffer, Get, Handle, Head, Incarnation, Kind, Member,
-    Nonce, Origin, Published, Put, Read, ReadMode, ReadReply, Request, Right, ServerHandshake, Status, Welcome,
-    WorkerId, WriteType,
+    Attach, Attached, BlockId, Commit, Detach, Done, Encoder, Failure, FileKey, Flags, FrameBuffer, Get, Handle, Head,
+    Incarnation, Kind, Member, Nonce, Origin, Publish, Published, Put, Read, ReadMode, ReadReply, Request, Right, Seal,
+    ServerHandshake, Stage, StageCopy, Staged, Status, Welcome, WorkerId, Write, WriteType,
 };
 
 use crate::blocks::{Journal, Memory};
@@ -58,15 +61,17 @@ impl Worker {
 
     /// Serves a connection until it ends. No simulated fault damages bytes, so an invalid frame is a bug of its sender.
     pub(crate) async fn serve(self: Arc<Self>, connection: Connection) {
-        let (connection, mut input, mut rights) = (Arc::new(connection), FrameBuffer::new(READ_BYTES), Vec::new());
+        let connection = Arc::new(connection);
+        let mut input = FrameBuffer::new(READ_BYTES);
+        let mut session = Session::default();
         let mut handshake = Some(ServerHandshake::new(&TOKEN, Nonce::default()));
         while let Ok(count @ 1..) = poll_fn(|context| connection.poll_input(context, input.spare())).await {
             input.filled(count);
             handshake.take_if(|handshake| self.greet(handshake, &mut input, &connection));
             while handshake.is_none()
-                && let Some((head, _)) = input.next_frame().expect("frames are valid")
+                && let Some(frame) = input.next_frame().expect("frames are valid")
             {
-                self.clone().dispatch(&head, &mut rights, connection.clone()).expect("requests are valid");
+                self.clone().dispatch(frame, &mut session, connection.clone()).expect("requests are valid");
             }
         }
         connection.close();
@@ -85,37 +90,76 @@ impl Worker {
         client.is_some()
     }
 
-    /// A handle is an index into `rights`.
     fn dispatch(
         self: Arc<Self>,
-        head: &Head<'_>,
-        rights: &mut Vec<Arc<Right>>,
+        (head, payload): (Head<'_>, &[u8]),
+        session: &mut Session,
         connection: Arc<Connection>,
     ) -> Result<(), Failure> {
         let reply = Reply { connection, kind: head.prelude.kind, request_id: head.prelude.request_id };
         match reply.kind {
             Kind::Attach => {
-                rights.push(self.right_of(&head.read::<Attach>()?.capability)?);
-                reply.send::<Attach>(&Attached { handle: Handle((rights.len() - 1) as _) }, &[]);
+                session.rights.push(self.right_of(&head.read::<Attach>()?.capability)?);
+                reply.send::<Attach>(&Attached { handle: Handle((session.rights.len() - 1) as _) }, &[]);
             }
             Kind::Detach => reply.send::<Detach>(&Done {}, &[]),
             Kind::Put => {
                 let put = head.read::<Put>()?;
-                spawn(async move {
-                    match self.put(put).await {
-                        Ok(published) => reply.send::<Put>(&published, &[]),
-                        Err(failure) => reply.fail(&failure),
-                    }
+                reply.when_done::<Put>(async move { self.put(put).await });
+            }
+            Kind::Write => {
+                let Write { handle, offset } = head.read::<Write>()?;
+                let right = session.right(handle);
+                let block = session.open_blocks.entry(block_at(&right, offset)).or_default();
+                assert_eq!(offset % u64::from(right.block_bytes), block.len() as u64, "a block is written in order");
+                block.extend_from_slice(payload);
+                reply.send::<Write>(&Done {}, &[]);
+            }
+            Kind::Seal => {
+                let Seal { handle, index, .. } = head.read::<Seal>()?;
+                let right = session.right(handle);
+                let block = session.open_blocks.remove(&BlockId { file: right.file, index });
+                self.memory.write(&right, index, block.expect("a block keeps its connection").into());
+                reply.send::<Seal>(&Done {}, &[]);
+            }
+            Kind::Stage => {
+                let Stage { handle, index, length } = head.read::<Stage>()?;
+                let right = session.right(handle);
+                reply
+                    .when_done::<Stage>(async move { self.agent.stage(&right, index, length).await.map(|()| Done {}) });
+            }
+            Kind::Staged => reply.send::<Staged>(&Done {}, &[]),
+            Kind::StageCopy => {
+                let copy = head.read::<StageCopy>()?;
+                let right = session.right(copy.handle);
+                let source = self.right_of(&copy.capability)?;
+                reply.when_done::<StageCopy>(async move {
+                    let version = stored_version(&source).expect("only a persisted file is copied in its store");
+                    self.agent.stage_copy(&right, &source, version).await.map(|()| Done {})
+                });
+            }
+            Kind::Publish => {
+                let Publish { handle, length } = head.read::<Publish>()?;
+                let right = session.right(handle);
+                reply.when_done::<Publish>(
+                    async move { Ok(Published { file: self.agent.publish(&right, length).await? }) },
+                );
+            }
+            Kind::Commit => {
+                let file = session.right(head.read::<Commit>()?.handle).file;
+                reply.when_done::<Commit>(async move {
+                    self.commit(file).await;
+                    Ok(Done {})
                 });
             }
             Kind::Read => {
                 let read = head.read::<Read>()?;
-                spawn(self.answer_read(rights[read.handle.0 as usize].clone(), read.mode, reply));
+                spawn(self.answer_read(session.right(read.handle), read, reply));
             }
             Kind::Get => {
                 let get = head.read::<Get>()?;
                 let right = self.right_of(&get.file.capability)?;
-                spawn(self.answer_read(right, get.mode, Reply { kind: Kind::Read, ..reply }));
+                spawn(self.answer_read(right, get.read(), Reply { kind: Kind::Read, ..reply }));
             }
             kind => reply.fail(&Failure::unknown_request(kind)),
         }
@@ -136,47 +180,84 @@ impl Worker {
         if let Some(file) = self.agent.published_key(right.file) {
             return Ok(Published { file });
         }
-        self.memory.write(&right, content.clone());
+        let length = content.len() as u64;
+        self.memory.write(&right, 0, content);
         match right.origin {
             Origin::Writer { write_type: WriteType::MustCache, .. } => {}
-            Origin::Writer { write_type: WriteType::AsyncThrough, .. } => {
-                self.journal.append(right.file, content).await
-            }
-            _ => return Ok(Published { file: self.agent.publish(&right, content.len() as u64).await? }),
+            Origin::Writer { write_type: WriteType::AsyncThrough, .. } => self.commit(right.file).await,
+            _ => return Ok(Published { file: self.agent.publish(&right, length).await? }),
         }
         Ok(Published { file: right.file })
     }
 
-    async fn answer_read(self: Arc<Self>, right: Arc<Right>, mode: ReadMode, reply: Reply) {
-        match Box::pin(self.read(&right, mode)).await {
-            Ok(bytes) => reply.send::<Read>(&ReadReply { offset: 0, crcs: sector_crcs(&bytes).into() }, &bytes),
+    async fn commit(&self, file: FileKey) {
+        for (block, bytes) in self.memory.blocks_of(file) {
+            self.journal.append(block, bytes).await;
+        }
+    }
+
+    /// The reply has whole sectors.
+    async fn answer_read(self: Arc<Self>, right: Arc<Right>, read: Read, reply: Reply) {
+        let offset = read.offset - read.offset % SECTOR_BYTES as u64;
+        let end = (read.offset + u64::from(read.length)).next_multiple_of(SECTOR_BYTES as u64);
+        match Box::pin(self.read(&right, offset..end, read.mode)).await {
+            Ok(bytes) => reply.send::<Read>(&ReadReply { offset, crcs: sector_crcs(&bytes).into() }, &bytes),
             Err(failure) => reply.fail(&failure),
         }
     }
 
-    /// Reads a whole file, because no file is longer than a sector.
-    async fn read(&self, right: &Right, mode: ReadMode) -> Result<Bytes, Failure> {
-        if let Some(bytes) = self.memory.get(right.file) {
-            return Ok(bytes);
+    /// Reads a range of one block, up to the end of the file.
+    async fn read(&self, right: &Right, range: Range<u64>, mode: ReadMode) -> Result<Bytes, Failure> {
+        let block = block_at(right, range.start);
+        let is_being_written = matches!(right.origin, Origin::Writer { .. });
+        // A persisted file has blocks of the default size, whatever it was written with.
+        let length = block_length(right.length, right.block_bytes, block.index) as usize;
+        if let Some(bytes) = self.memory.get(block).filter(|bytes| is_being_written || bytes.len() == length) {
+            let start = (range.start % u64::from(right.block_bytes)) as usize;
+            return Ok(bytes.slice(start..bytes.len().min(start + (range.end - range.start) as usize)));
         }
-        let token = match &right.origin {
-            _ if mode == ReadMode::Resident => return self.agent.read_own_copy(right, 0..right.length).await,
-            Origin::UnderStore { token } => token,
-            _ => return self.agent.read_unpersisted(right, 0..right.length).await,
+        if is_being_written {
+            return Err(Failure::new(Status::Aborted, "the file was aborted"));
+        }
+        let range = range.start..range.end.min(right.length);
+        let (path, token) = match stored_version(right) {
+            _ if mode == ReadMode::Resident => return self.agent.read_own_copy(right, range).await,
+            Some(version) => version,
+            None => return self.agent.read_unpersisted(right, range).await,
         };
         let store = self.agent.store(right.mount).await?;
-        let fetch = async {
-            let (path, token, mut content) = (StorePath::parse(&right.path)?, VersionToken::new(token)?, Vec::new());
-            store
-                .read_whole(&path, &token, right.length, &mut |_, bytes: &[u8]| content.extend_from_slice(bytes))
-                .await?;
-            Ok(content.into())
-        };
-        fetch.await.map_err(|error: citius_understore::Error| {
+        let mut content = Vec::new();
+        let fetched = store.read(&path, &token, range, &mut |_, bytes: &[u8]| content.extend_from_slice(bytes)).await;
+        fetched.map(|()| content.into()).map_err(|error| {
             let failure = error.to_failure("reading", &right.path);
             if error.is_not_found() { Failure { status: Status::VersionChanged, ..failure } } else { failure }
         })
     }
+}
+
+/// The state of a connection. Its open blocks end with it.
+#[derive(Default)]
+struct Session {
+    /// By handle.
+    rights: Vec<Arc<Right>>,
+    open_blocks: BTreeMap<BlockId, Vec<u8>>,
+}
+
+impl Session {
+    fn right(&self, handle: Handle) -> Arc<Right> {
+        self.rights[handle.0 as usize].clone()
+    }
+}
+
+fn block_at(right: &Right, offset: u64) -> BlockId {
+    BlockId { file: right.file, index: (offset / u64::from(right.block_bytes)) as u32 }
+}
+
+/// `None` for a file that is in no under-store.
+fn stored_version(right: &Right) -> Option<(StorePath, VersionToken)> {
+    let Origin::UnderStore { token } = &right.origin else { return None };
+    let path = StorePath::parse(&right.path).expect("masters sign valid paths");
+    Some((path, VersionToken::new(token).expect("masters sign valid tokens")))
 }
 
 /// The destination of a reply.
@@ -191,6 +272,15 @@ impl Reply {
         let mut out = Vec::new();
         Encoder::default().encode(&mut out, self.kind, Flags::REPLY, self.request_id, reply, payload.len());
         self.connection.send(&[&out, payload].concat());
+    }
+
+    fn when_done<R: Request>(self, work: impl Future<Output = Result<R::Reply, Failure>> + Send + 'static) {
+        spawn(async move {
+            match work.await {
+                Ok(reply) => self.send::<R>(&reply, &[]),
+                Err(failure) => self.fail(&failure),
+            }
+        });
     }
 
     fn fail(self, failure: &Failure) {

@@ -23,7 +23,9 @@ const EXPECTED_EVENTS: &[&str] = &[
     "partition",
     "pause",
     "power failure",
+    "several blocks",
     "shutdown",
+    "single put",
     "slow disk",
     "snapshot installed",
     "snapshot loaded",
@@ -38,6 +40,21 @@ const EXPECTED_EVENTS: &[&str] = &[
     "worker drained",
 ];
 
+const EXPECTED_EVENTS_OF_MOUNTS: &[&str] = &[
+    "call resent",
+    "counted under a lock",
+    "directory renamed",
+    "log rotated",
+    "mount crash",
+    "mount upgraded",
+    "name claimed",
+    "records appended",
+];
+const EXPECTED_EVENTS_OF_ENDPOINTS: &[&str] = &["condition failed", "upload completed"];
+
+const IS_FULL_SIZE: bool = option_env!("CITIUS_FULL_SIZE").is_some();
+/// The seeds of the scenarios with mounts and endpoints.
+const INTERFACE_SEEDS: Range<u64> = 0..if IS_FULL_SIZE { 100 } else { 8 };
 /// The seeds of the scenarios that aim at one race.
 const RACE_SEEDS: Range<u64> = 0..12;
 
@@ -58,10 +75,9 @@ fn correct_histories(scenario: Scenario, seeds: Range<u64>) -> impl Iterator<Ite
     })
 }
 
-fn check_random_histories(seeds: Range<u64>) {
-    let seen: BTreeSet<_> =
-        correct_histories(Scenario::Random, seeds).flat_map(|report| report.events.into_keys()).collect();
-    for kind in EXPECTED_EVENTS {
+fn check_histories(scenario: Scenario, seeds: Range<u64>, expected_events: &[&str]) {
+    let seen: BTreeSet<_> = correct_histories(scenario, seeds).flat_map(|report| report.events.into_keys()).collect();
+    for kind in expected_events {
         assert!(seen.contains(*kind), "no history had the event `{kind}`");
     }
 }
@@ -74,30 +90,47 @@ fn histories_0_to_99_are_correct() {
 
 #[test]
 fn histories_0_to_499_are_correct() {
-    check_random_histories(0..500);
+    check_histories(Scenario::Random, 0..500, EXPECTED_EVENTS);
 }
 
 #[test]
 fn histories_500_to_999_are_correct() {
-    check_random_histories(500..1000);
+    check_histories(Scenario::Random, 500..1000, EXPECTED_EVENTS);
+}
+
+#[test]
+fn mounts_lose_nothing_while_their_servers_die() {
+    check_histories(Scenario::Mounts, INTERFACE_SEEDS, EXPECTED_EVENTS_OF_MOUNTS);
+}
+
+#[test]
+fn the_conditions_of_endpoints_are_atomic() {
+    check_histories(Scenario::Endpoints, INTERFACE_SEEDS, EXPECTED_EVENTS_OF_ENDPOINTS);
 }
 
 #[test]
 fn a_seed_gives_the_same_run_again_with_and_without_a_trace() {
-    const SEEDS: u64 = if option_env!("CITIUS_FULL_SIZE").is_some() { 20 } else { 4 };
-    let fingerprints = (0..).zip(simulate_all(0..SEEDS, Options::default())).map(|(seed, untraced)| {
-        let [first, second] = [(); 2].map(|()| simulate(seed, Options { trace: true, ..Options::default() }));
-        assert_eq!(first, second, "seed {seed}");
-        assert_eq!(first.fingerprint, untraced.fingerprint, "seed {seed}");
-        first.fingerprint
-    });
-    assert_eq!(fingerprints.collect::<BTreeSet<_>>().len() as u64, SEEDS);
+    for (scenario, few_seeds) in [(Scenario::Random, 4), (Scenario::Mounts, 2), (Scenario::Endpoints, 2)] {
+        let seeds = if IS_FULL_SIZE { 5 * few_seeds } else { few_seeds };
+        let options = Options { scenario, ..Options::default() };
+        let fingerprints = (0..).zip(simulate_all(0..seeds, options)).map(|(seed, untraced)| {
+            let [first, second] = [(); 2].map(|()| simulate(seed, Options { trace: true, ..options }));
+            assert_eq!(first, second, "seed {seed} of {scenario:?}");
+            assert_eq!(first.fingerprint, untraced.fingerprint, "seed {seed} of {scenario:?}");
+            first.fingerprint
+        });
+        assert_eq!(fingerprints.collect::<BTreeSet<_>>().len() as u64, seeds);
+    }
 }
 
 /// The bug must be found by the seeds of `ci/test --all`, and for the right reason.
 fn assert_is_found(bug: Bug, scenario: Scenario, is_expected: impl Fn(Violation) -> bool) {
     let run = |seed, bug| simulate(seed, Options { scenario, bug, ..Options::default() }).violation;
-    let mut seeds = if scenario == Scenario::Random { 0..1000 } else { RACE_SEEDS };
+    let mut seeds = match scenario {
+        Scenario::Random => 0..1000,
+        Scenario::Mounts => 0..200,
+        _ => RACE_SEEDS,
+    };
     let seed = seeds.find(|seed| run(*seed, Some(bug)).is_some_and(&is_expected)).expect("no seed finds it");
     assert_eq!(run(seed, None), None, "seed {seed} fails without the bug too");
 }
@@ -181,6 +214,30 @@ fn a_lease_that_is_not_recalled_is_found() {
     });
 }
 
+#[test]
+fn a_rename_that_runs_twice_is_found() {
+    assert_is_found(
+        Bug::RepeatedRename,
+        Scenario::Mounts,
+        |violation| matches!(violation, Violation::WrongAnswer(details) if details.starts_with("Rename")),
+    );
+}
+
+#[test]
+fn a_close_that_succeeds_without_its_bytes_is_found() {
+    assert_is_found(Bug::CloseWithoutBytes, Scenario::Mounts, |violation| matches!(violation, Violation::DataLost(_)));
+}
+
+#[test]
+fn an_unlock_before_the_publication_is_found() {
+    assert_is_found(Bug::EarlyUnlock, Scenario::Mounts, |violation| matches!(violation, Violation::LostUpdate(_)));
+}
+
+#[test]
+fn a_gap_in_an_exclusive_create_at_a_restart_is_found() {
+    assert_is_found(Bug::ExclusiveGap, Scenario::Mounts, |violation| matches!(violation, Violation::TwoWinners(_)));
+}
+
 /// A worker sends a heartbeat each second, and its time every five.
 #[test]
 fn idle_clients_send_no_requests() {
@@ -208,4 +265,12 @@ fn a_leader_that_shuts_down_hands_over_before_its_lease_would_end() {
 #[test]
 fn slow_disks_neither_cause_nor_prevent_an_election() {
     correct_histories(Scenario::SlowDisks, 0..10).for_each(|report| assert_eq!(report.events["leader"], 2));
+}
+
+/// Pre-votes and heartbeats timed out before their answers came, so no master ever led. Now one is elected, and stays.
+#[test]
+fn starved_masters_elect_a_leader() {
+    for report in correct_histories(Scenario::StarvedMasters, 0..if IS_FULL_SIZE { 50 } else { 4 }) {
+        assert_eq!(report.events["leader"], 2);
+    }
 }

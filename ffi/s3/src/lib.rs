@@ -33,6 +33,7 @@ mod server;
 mod socket;
 
 pub use access::{key_of_user, new_key};
+pub use calls::calls_only;
 pub use decoder::decode_only;
 pub use server::{Config, Server};
 

@@ -32,7 +32,7 @@ pub(crate) struct Stored {
 
 struct PendingUpload {
     key: String,
-    parts: BTreeMap<u32, Vec<u8>>,
+    parts: BTreeMap<u32, Bytes>,
 }
 
 impl Bucket {
@@ -109,7 +109,7 @@ impl Bucket {
         id
     }
 
-    pub(super) fn put_part(&mut self, key: &str, id: &str, number: u32, content: Vec<u8>) -> Result<()> {
+    pub(super) fn put_part(&mut self, key: &str, id: &str, number: u32, content: Bytes) -> Result<()> {
         self.uploads.get_mut(id).ok_or_else(|| Error::NotFound { path: key.to_owned() })?.parts.insert(number, content);
         Ok(())
     }
@@ -126,7 +126,8 @@ impl Bucket {
             file_id: file_id.to_string(),
             reason: "the upload was aborted or completed".into(),
         })?;
-        let object = self.put(key, upload.parts.values().flatten().copied().collect(), Some(file_id), condition)?;
+        let content = Vec::from_iter(upload.parts.values().cloned()).concat();
+        let object = self.put(key, content.into(), Some(file_id), condition)?;
         self.uploads.remove(id);
         Ok(object)
     }

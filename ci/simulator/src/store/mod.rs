@@ -48,6 +48,7 @@ enum Request {
     Get,
     List,
     Put,
+    PutMarker,
     Delete,
     Copy,
     BeginUpload,
@@ -116,8 +117,8 @@ async fn send<T: Send + 'static>(request: Request, key: String, handler: impl Ha
 
 fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
     let mut store = cluster().store.lock();
-    let watcher =
-        store.watcher.take_if(|_| matches!(request, Request::Delete | Request::Copy | Request::CompleteUpload));
+    let changes_file = matches!(request, Request::Put | Request::Delete | Request::Copy | Request::CompleteUpload);
+    let watcher = store.watcher.take_if(|_| changes_file);
     let wanted = watcher.and_then(|(watcher, fault)| watcher.send(sender).is_ok().then_some(fault));
     (wanted.is_some() || chance(store.fault_percent)).then(|| {
         let any = || choose(&[Fault::Lost, Fault::Late, Fault::Late, Fault::Repeated, Fault::AnswerLost]);
@@ -135,7 +136,8 @@ fn draw_fault(sender: Machine, request: Request, key: &str) -> Option<Fault> {
 
 /// A master changes objects only with the lease of the leader.
 fn check_lease(sender: Machine, request: Request, key: &str) {
-    if let (Machine::Master(host), Request::Put | Request::Delete | Request::Copy) = (sender, request)
+    if let (Machine::Master(host), Request::Put | Request::PutMarker | Request::Delete | Request::Copy) =
+        (sender, request)
         && cluster().master(host).is_none_or(|(_, log)| log.read_lease().is_err())
     {
         fail(Violation::Unfenced(format!("{sender} sent {request:?} {key}")));

@@ -19,12 +19,11 @@ use futures::{StreamExt, stream};
 use super::{Handler, REQUEST_TIMEOUT_MS, Request, URI, send};
 use crate::Bug;
 use crate::cluster::cluster;
-use crate::executor::true_wall_ms;
+use crate::executor::{event, true_wall_ms};
 
 const RULES: Rules = Rules {
     key_bytes_max: 1024,
-    // Every file is an upload. The deadline of a single PUT is by `steady_now_ms`, which bypasses the C library.
-    small_bytes_max: 0,
+    small_bytes_max: 1 << 20,
     part_bytes: 1 << 20,
     part_bytes_max: 1 << 30,
     file_bytes_max: None,
@@ -76,7 +75,9 @@ impl StoreClient {
             Request::Get => Operation::Read,
             Request::List => Operation::List,
             Request::Delete | Request::Copy | Request::AbortUpload => Operation::Change,
-            Request::Put | Request::BeginUpload | Request::PutPart | Request::CompleteUpload => Operation::Write,
+            Request::Put | Request::PutMarker | Request::BeginUpload | Request::PutPart | Request::CompleteUpload => {
+                Operation::Write
+            }
         };
         let attempt = || async { send(request, key.to_owned(), handler.clone()).await.ok_or(Unanswered(None)) };
         let judge = |answer: &Result<_, _>| if answer.is_ok() { Verdict::Good } else { Verdict::bad(Failure::Broken) };
@@ -100,7 +101,7 @@ impl Protocol for StoreClient {
     }
 
     fn rules(&self) -> Rules {
-        RULES
+        if cluster().has_single_puts { RULES } else { Rules { small_bytes_max: 0, ..RULES } }
     }
 
     async fn check(&self, prefix: &str) -> Result<()> {
@@ -134,6 +135,7 @@ impl Protocol for StoreClient {
     }
 
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String> {
+        event("single put", format_args!("{key}"));
         let (file_id, condition) = (Some(new.file_id), condition.clone());
         let put = self.request(Request::Put, key, move |bucket, key| {
             bucket.put(key, content.concat().into(), file_id, &condition)
@@ -142,7 +144,7 @@ impl Protocol for StoreClient {
     }
 
     async fn put_marker(&self, key: &str) -> Result<()> {
-        self.request(Request::Put, key, |bucket, key| bucket.put(key, Bytes::new(), None, &Condition::Any))
+        self.request(Request::PutMarker, key, |bucket, key| bucket.put(key, Bytes::new(), None, &Condition::Any))
             .await
             .map(drop)
     }
@@ -169,7 +171,7 @@ impl Protocol for StoreClient {
     }
 
     async fn put_part(&self, key: &str, id: &str, number: u32, content: Vec<Bytes>, _: &NewObject) -> Result<Part> {
-        let (id, content) = (id.to_owned(), content.concat());
+        let (id, content) = (id.to_owned(), Bytes::from(content.concat()));
         let part = Part { number, len: content.len() as u64, tag: number.to_string() };
         self.request(Request::PutPart, key, move |bucket, key| bucket.put_part(key, &id, number, content.clone()))
             .await?;

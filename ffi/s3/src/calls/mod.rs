@@ -53,6 +53,12 @@ impl Calls {
     }
 }
 
+/// The calls of an endpoint without HTTP, signatures and threads, with the rights of `client`. For the simulator; they
+/// need a tokio runtime.
+pub fn calls_only(client: AsyncClient) -> Arc<dyn s3s::S3> {
+    Arc::new(Calls::new(client, TrafficMeter::new(citius_wire::Interface::S3, None)))
+}
+
 /// Implements the trait by the methods of the same names. Those with `headers` get the whole request. A call about a feature that
 /// is `off` has one answer for every bucket that exists.
 macro_rules! calls {

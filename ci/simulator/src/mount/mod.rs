@@ -1,0 +1,139 @@
+//! Programs that use two mounts, whose servers die or are upgraded. The tree of each mount is the real one.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `kernel` | the queue of calls, which outlives the servers; and the process of a server |
+//! | `system_calls` | paths, inodes and descriptors, with the calls and the locks that Linux uses for them |
+//! | `log`, `counter`, `claims`, `tree` | a workload each, with its part of docs/mount.md as a check |
+//!
+//! In a *calm* history only the servers of the mounts have faults, so no call may fail. In the others a call may fail
+//! with one of the errors that docs/mount.md lists, and its change may take effect or not.
+
+mod claims;
+mod counter;
+mod kernel;
+mod log;
+mod system_calls;
+mod tree;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use citius_client::CreateOptions;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join, join_all};
+use rustix::io::Errno;
+
+pub(crate) use self::kernel::serve;
+use self::kernel::{Kernel, kernel};
+use crate::cluster::cluster;
+use crate::executor::{chance, choose, event, fail, random_index, sleep_ms};
+use crate::network::Machine;
+use crate::scenario::{Size, form, wait_for, wait_until_quiet};
+use crate::{Violation, faults};
+
+pub(crate) const HOSTS: usize = 2;
+/// The directory that the mounts show, as the beginning of its keys.
+pub(crate) const PREFIX: &str = "mounted/";
+const PASSING_ERRORS: [Errno; 4] = [Errno::IO, Errno::TIMEDOUT, Errno::STALE, Errno::BUSY];
+
+type Result<T> = std::result::Result<T, Errno>;
+/// Contents by their paths in the mount.
+type Files = BTreeMap<String, String>;
+
+/// Some programs, and what they were promised.
+trait Workload: Sync {
+    /// How many of them run at the same time.
+    fn programs(&self) -> usize;
+    /// Runs one of them, from its start to its end.
+    fn run(&self) -> BoxFuture<'_, Result<()>>;
+    /// Checks the files that the under-store has in the end.
+    fn check(&self, stored: &Files) -> std::result::Result<(), Violation>;
+}
+
+pub(crate) async fn run() {
+    let is_calm = chance(50);
+    let client = form(if is_calm { Size { masters: 1, workers: choose(&[1, 2]) } } else { Size::random() }).await;
+    for directory in [log::DIRECTORY, claims::DIRECTORY] {
+        client.0.mkdir(&format!("/{PREFIX}{directory}"), true).await.expect("no fault has begun");
+    }
+    for (path, content) in [(counter::PATH, "0"), (claims::SOURCE, claims::SOURCE)] {
+        let path = format!("/{PREFIX}{path}");
+        let write = client.0.write_file(&path, content.as_bytes(), CreateOptions::default());
+        Box::pin(write).await.expect("no fault has begun");
+    }
+    let workloads: [Box<dyn Workload + Send>; 4] = [
+        Box::new(log::Log::default()),
+        Box::new(counter::Counter::new()),
+        Box::new(claims::Claims::new(is_calm)),
+        Box::new(tree::Trees::new(is_calm)),
+    ];
+    run_under_faults(&workloads, is_calm).await;
+    wait_for(|| (0..HOSTS).all(|host| kernel(host).is_idle()).then_some(())).await;
+    wait_until_quiet().await;
+    let stored = stored_files();
+    workloads.iter().try_for_each(|workload| workload.check(&stored)).unwrap_or_else(fail);
+}
+
+async fn run_under_faults(workloads: &[Box<dyn Workload + Send>], is_calm: bool) {
+    let has_faults = &AtomicBool::new(true);
+    let mut programs = Vec::new();
+    for workload in workloads {
+        programs.extend((0..workload.programs()).map(|_| repeat(&**workload, has_faults, is_calm).boxed()));
+    }
+    for host in 0..HOSTS {
+        cluster().start(Machine::Mount(host));
+        kernel(host).set_crash_percent(choose(&[2, 10]));
+    }
+    let faults = async {
+        let of_cluster =
+            if is_calm { sleep_ms(faults::PERIOD_MS..faults::PERIOD_MS + 1).boxed() } else { faults::inject().boxed() };
+        join(of_cluster, join_all((0..HOSTS).map(upgrade))).await;
+        (0..HOSTS).for_each(|host| kernel(host).set_crash_percent(0));
+        event("faults ended", format_args!("the programs end"));
+        has_faults.store(false, Ordering::Relaxed);
+    };
+    join(join_all(programs), faults).await;
+}
+
+async fn repeat(workload: &(dyn Workload + Send), has_faults: &AtomicBool, is_calm: bool) {
+    while has_faults.load(Ordering::Relaxed) {
+        match workload.run().await {
+            Ok(()) => {}
+            Err(errno) if !is_calm && PASSING_ERRORS.contains(&errno) => {
+                event("program failed", format_args!("{errno}"))
+            }
+            Err(errno) => fail(Violation::WrongAnswer(format!("no fault explains: {errno}"))),
+        }
+        pause().await;
+    }
+}
+
+/// A server that is upgraded ends between two calls. If the mount is too busy for that, it stays.
+async fn upgrade(host: usize) {
+    sleep_ms(0..faults::PERIOD_MS).await;
+    for _ in 0..100 {
+        if kernel(host).is_idle() {
+            event("mount upgraded", format_args!("mount-{host}"));
+            return kernel::restart(host).await;
+        }
+        sleep_ms(4..6).await;
+    }
+}
+
+fn stored_files() -> Files {
+    let store = cluster().store.lock();
+    let files = store.bucket.objects.iter().filter(|(key, _)| !key.ends_with('/'));
+    let text = |content: &[u8]| String::from_utf8_lossy(content).into_owned();
+    files.filter_map(|(key, stored)| Some((key.strip_prefix(PREFIX)?.to_owned(), text(&stored.content)))).collect()
+}
+
+/// The host of the next program.
+fn any_host() -> &'static Kernel {
+    kernel(random_index(HOSTS))
+}
+
+/// The time in which a program does something else.
+async fn pause() {
+    sleep_ms(0..choose(&[1, 30, 300])).await;
+}

@@ -1,0 +1,224 @@
+//! One program after the other changes a small tree, each on any host. Every answer and every content must be that of a
+//! local disk. After a failure the tree is in doubt, so the programs go on in a new one.
+
+use citius_mount::OpenFlags;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+
+use super::kernel::Kernel;
+use super::system_calls::Descriptor;
+use super::{Files, Result, Workload, any_host, pause};
+use crate::Violation;
+use crate::executor::{chance, choose, event, fail, now_us, random, random_index};
+
+/// The two names that the subdirectory of a tree has in turn.
+const SUBDIRECTORIES: [&str; 2] = ["d", "e"];
+
+pub(super) struct Trees {
+    is_calm: bool,
+    /// `None` during a change, and after one has failed.
+    current: Mutex<Option<Tree>>,
+}
+
+/// The model.
+struct Tree {
+    root: String,
+    /// An index into [`SUBDIRECTORIES`].
+    subdirectory: usize,
+    files: Files,
+}
+
+#[derive(Debug)]
+enum Change {
+    Replace { path: String, text: String },
+    Append { path: String, text: String },
+    Edit { path: String, offset: u64, text: String },
+    Truncate { path: String, length: u64 },
+    Rename { from: String, to: String, overwrite: bool },
+    Link { from: String, to: String },
+    Unlink { path: String },
+    RenameDirectory { from: String, to: String },
+}
+
+impl Tree {
+    async fn create() -> Result<Tree> {
+        let tree = Tree { root: format!("tree-{}", now_us()), subdirectory: 0, files: Files::new() };
+        any_host().mkdir(&tree.root).await?;
+        any_host().mkdir(&tree.directory(0)).await?;
+        Ok(tree)
+    }
+
+    fn directory(&self, index: usize) -> String {
+        format!("{}/{}", self.root, SUBDIRECTORIES[index])
+    }
+
+    fn any_path(&self) -> String {
+        let directory = if chance(50) { self.root.clone() } else { self.directory(self.subdirectory) };
+        format!("{directory}/{}", choose(&["a", "b"]))
+    }
+
+    /// Mostly the path of a file that exists.
+    fn likely_file(&self) -> String {
+        let existing = self.files.keys().nth(random_index(self.files.len() + 1));
+        existing.cloned().unwrap_or_else(|| self.any_path())
+    }
+
+    /// An empty file may be published after its close, so only a calm history knows that it exists.
+    fn draw_change(&self, is_calm: bool) -> Change {
+        let path = self.likely_file();
+        let other = std::iter::repeat_with(|| self.any_path()).find(|other| *other != path).unwrap_or_default();
+        let text = format!("<{}>", now_us());
+        match random(0..if self.files.is_empty() { 3 } else { 13 }) {
+            0 if is_calm => Change::Replace { path: other, text: String::new() },
+            0..3 => Change::Replace { path: other, text },
+            3 => Change::Append { path, text },
+            4 => Change::Edit { path, offset: random(0..20), text },
+            5 => Change::Truncate { path, length: random(0..20) },
+            6..9 => Change::Rename { from: path, to: other, overwrite: chance(70) },
+            9 => Change::Link { from: path, to: other },
+            10 => Change::Unlink { path },
+            _ => Change::RenameDirectory {
+                from: self.directory(self.subdirectory),
+                to: self.directory(1 - self.subdirectory),
+            },
+        }
+    }
+
+    /// Executes a change as a local disk does, but a link is a copy.
+    fn apply(&mut self, change: &Change) -> Result<()> {
+        match change {
+            Change::Replace { path, text } => drop(self.files.insert(path.clone(), text.clone())),
+            Change::Append { path, text } => self.file(path)?.push_str(text),
+            Change::Edit { path, offset, text } => {
+                let content = self.file(path)?;
+                let range = *offset as usize..*offset as usize + text.len();
+                resize(content, content.len().max(range.end));
+                content.replace_range(range, text);
+            }
+            Change::Truncate { path, length } => resize(self.file(path)?, *length as usize),
+            Change::Rename { from, to, overwrite } => {
+                self.copy(from, to, *overwrite)?;
+                self.files.remove(from);
+            }
+            Change::Link { from, to } => self.copy(from, to, false)?,
+            Change::Unlink { path } => drop(self.files.remove(path).ok_or(Errno::NOENT)?),
+            Change::RenameDirectory { from, to } => {
+                let files = std::mem::take(&mut self.files).into_iter();
+                self.files = files.map(|(path, content)| (path.replace(from, to), content)).collect();
+                self.subdirectory = 1 - self.subdirectory;
+            }
+        }
+        Ok(())
+    }
+
+    fn file(&mut self, path: &str) -> Result<&mut String> {
+        self.files.get_mut(path).ok_or(Errno::NOENT)
+    }
+
+    fn copy(&mut self, from: &str, to: &str, overwrite: bool) -> Result<()> {
+        let content = self.file(from)?.clone();
+        if !overwrite && self.files.contains_key(to) {
+            return Err(Errno::EXIST);
+        }
+        self.files.insert(to.to_owned(), content);
+        Ok(())
+    }
+}
+
+impl Change {
+    async fn execute(&self, kernel: &'static Kernel) -> Result<()> {
+        let writing = OpenFlags { can_write: true, ..OpenFlags::default() };
+        let file = match self {
+            Change::Replace { path, .. } => {
+                kernel.open_or_create(path, OpenFlags { truncates: true, ..writing }).await?
+            }
+            Change::Append { path, .. } => kernel.open(path, OpenFlags { appends: true, ..writing }).await?,
+            Change::Edit { path, .. } | Change::Truncate { path, .. } => kernel.open(path, writing).await?,
+            Change::Rename { from, to, overwrite } => return kernel.rename(from, to, *overwrite).await,
+            Change::Link { from, to } => return kernel.link(from, to).await,
+            Change::Unlink { path } => return kernel.unlink(path).await,
+            Change::RenameDirectory { from, to } => {
+                return kernel
+                    .rename(from, to, true)
+                    .await
+                    .inspect(|()| event("directory renamed", format_args!("{to}")));
+            }
+        };
+        let changed = self.change_content(&file).await;
+        pause().await;
+        file.close().await.and(changed)
+    }
+
+    async fn change_content(&self, file: &Descriptor) -> Result<()> {
+        match self {
+            Change::Replace { text, .. } if !text.is_empty() => file.write(Some(0), text.clone()).await,
+            Change::Append { text, .. } => file.write(None, text.clone()).await,
+            Change::Edit { offset, text, .. } => file.write(Some(*offset), text.clone()).await,
+            Change::Truncate { length, .. } => file.truncate(*length).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Trees {
+    pub(super) fn new(is_calm: bool) -> Trees {
+        Trees { is_calm, current: Mutex::default() }
+    }
+
+    async fn change_and_read(&self) -> Result<()> {
+        let current = self.current.lock().take();
+        let mut tree = match current {
+            Some(tree) => tree,
+            None => Tree::create().await?,
+        };
+        let change = tree.draw_change(self.is_calm);
+        let answer = Box::pin(change.execute(any_host())).await;
+        let expected = tree.apply(&change);
+        compare(&change, answer, expected)?;
+        let path = tree.likely_file();
+        let expected = tree.file(&path).cloned();
+        *self.current.lock() = Some(tree);
+        match (any_host().read_file(&path).await, expected) {
+            (Ok(read), Ok(written)) if read != written => {
+                fail(Violation::DataLost(format!("{path} reads as {read:?} instead of {written:?}")));
+                Ok(())
+            }
+            (answer, expected) => compare(&path, answer.map(drop), expected.map(drop)),
+        }
+    }
+}
+
+impl Workload for Trees {
+    fn programs(&self) -> usize {
+        1
+    }
+
+    fn run(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.change_and_read())
+    }
+
+    fn check(&self, stored: &Files) -> std::result::Result<(), Violation> {
+        let Some(Tree { root, files, .. }) = &*self.current.lock() else { return Ok(()) };
+        let mut stored = stored.clone();
+        stored.retain(|path, _| path.split('/').next() == Some(root));
+        if stored == *files { Ok(()) } else { Err(Violation::StoreDiffers(format!("{stored:?} instead of {files:?}"))) }
+    }
+}
+
+/// An answer about names must be that of the model. Returns any other error.
+fn compare(call: &dyn std::fmt::Debug, answer: Result<()>, expected: Result<()>) -> Result<()> {
+    match answer {
+        _ if answer == expected => {}
+        Ok(()) | Err(Errno::NOENT | Errno::EXIST) => {
+            fail(Violation::WrongAnswer(format!("{call:?} gave {answer:?} instead of {expected:?}")));
+        }
+        Err(errno) => return Err(errno),
+    }
+    Ok(())
+}
+
+fn resize(content: &mut String, length: usize) {
+    content.truncate(length);
+    content.extend(std::iter::repeat_n('\0', length - content.len()));
+}
