@@ -72,7 +72,8 @@ pub enum Scenario {
     /// Faults of all kinds, on one to five masters
     #[default]
     Random,
-    /// Programs use two mounts, whose servers die or are upgraded; half of the histories also have the faults of `random`
+    /// Programs use two mounts, whose servers die or are upgraded; half of the histories also have the faults of
+    /// `random`
     Mounts,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,

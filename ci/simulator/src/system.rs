@@ -4,7 +4,8 @@
 //! `select!` tries first, the order of a standard `HashMap`, nonces and file keys all follow the seed, and the code under test
 //! needs no parameter for them. madsim does the same. Other threads get the answers of the kernel.
 //!
-//! rustix bypasses the C library, and calls the kernel's vDSO. So that function is overwritten with a jump, as in Shadow.
+//! rustix bypasses the C library, and calls the kernel's vDSO. So that function is overwritten with a jump, as in
+//! Shadow.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};

@@ -17,8 +17,8 @@
 //! - The leader votes only after it has given up its term, which is final.
 //! - The membership changes by one voter at a time, so the majorities before and after a change overlap.
 //!
-//! On a starved machine or link, each message and each sync may take seconds. Then the pauses between elections grow until
-//! one fits, and the winner gets more time for its lease, the slower its election was.
+//! On a starved machine or link, each message and each sync may take seconds. Then the pauses between elections grow
+//! until one fits, and the winner gets more time for its lease, the slower its election was.
 //!
 //! openraft's own timers are off. Its followers answer a heartbeat only after their pending fsync, so a slow disk ends the
 //! lease; they vote at once after a restart; and a failover takes two leases.
@@ -45,8 +45,8 @@ const RETRY_TICKS: RangeInclusive<u32> = 3..=6;
 const RETRY_DOUBLINGS_MAX: u32 = 5;
 /// Ticks without a lease before the leader resigns.
 const LEASELESS_TICKS_MAX: u32 = 30;
-/// Those ticks do not count for so many round trips after an election: another one would be just as slow. Later the leader
-/// makes way again, because the other members may have become fast.
+/// Those ticks do not count for so many round trips after an election: another one would be just as slow. Later the
+/// leader makes way again, because the other members may have become fast.
 const GRACE_ROUND_TRIPS: u32 = 20;
 /// Ticks for which entries may wait without a commit before the leader resigns: a disk may hang.
 const STALLED_TICKS_MAX: u32 = 300;
@@ -269,8 +269,8 @@ impl Election {
         is_granted
     }
 
-    /// A majority has granted the pre-votes that were asked for in `term`. Returns whether openraft may call an election
-    /// now. If so, [`Election::end_vote`] must follow.
+    /// A majority has granted the pre-votes that were asked for in `term`. Returns whether openraft may call an
+    /// election now. If so, [`Election::end_vote`] must follow.
     pub(crate) fn begin_election(&mut self, term: u64, asked_at: Instant, now: Instant) -> bool {
         let can_begin = self.term == term && self.on_pre_vote(now) && self.begin_vote(now);
         if can_begin {

@@ -1,5 +1,5 @@
-//! Checks a history against docs/guarantees.md, docs/mount.md and docs/s3.md, using only what clients saw, and names the
-//! kind of a violation.
+//! Checks a history against docs/guarantees.md, docs/mount.md and docs/s3.md, using only what clients saw, and names
+//! the kind of a violation.
 
 mod entries;
 mod model;

@@ -295,7 +295,8 @@ impl Descriptor {
         kernel.call(Kind::Fsync, &node, move |vfs, _| async move { vfs.sync(node, handle).await }).await
     }
 
-    /// Takes an exclusive lock on the whole file, of `flock` or else of `fcntl`. Fails with `EAGAIN` instead of waiting.
+    /// Takes an exclusive lock on the whole file, of `flock` or else of `fcntl`. Fails with `EAGAIN` instead of
+    /// waiting.
     pub(super) async fn try_lock(&self, is_flock: bool) -> Result<()> {
         let Inode { kernel, node, .. } = *self.inode;
         let handle = self.opened.handle;

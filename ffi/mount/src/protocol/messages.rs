@@ -245,7 +245,8 @@ impl Device {
     }
 
     /// Drops the cached attributes of a node. With `pages` also its content, which waits for its reads and writes.
-    /// Returns whether the kernel knows the node. If so, it ignores the attributes in all replies that are on their way.
+    /// Returns whether the kernel knows the node. If so, it ignores the attributes in all replies that are on their
+    /// way.
     pub(crate) fn invalidate(&self, node: NodeId, pages: bool) -> bool {
         let range = Reply::default().u64s(&[node.0, if pages { 0 } else { u64::MAX }, 0]);
         self.send(NOTIFY_INVALIDATE_INODE, 0, &range).is_ok()

@@ -433,7 +433,8 @@ impl Server {
     }
 
     /// The kernel would learn a greater length by itself, but ignores the reply if any notification overtakes it, and
-    /// ends the read at the old length. Under a lock that would lose data, so it is given the last byte, and so the length.
+    /// ends the read at the old length. Under a lock that would lose data, so it is given the last byte, and so the
+    /// length.
     async fn drop_stale_pages(self: &Arc<Self>, node: NodeId) {
         let refresh = async {
             if let Some((offset, byte)) = Box::pin(self.vfs.last_locked_byte(node)).await {
@@ -457,8 +458,8 @@ impl Server {
     }
 }
 
-/// Bytes that a handle cannot read back need no copy in the page cache. But only with that copy does the kernel end each
-/// synchronous write with one fsync, however many requests it has taken.
+/// Bytes that a handle cannot read back need no copy in the page cache. But only with that copy does the kernel end
+/// each synchronous write with one fsync, however many requests it has taken.
 fn open_flags(flags: OFlags, request: &Request, attempt: Attempt) -> OpenFlags {
     OpenFlags {
         can_write: flags.intersects(OFlags::WRONLY | OFlags::RDWR),

@@ -181,7 +181,8 @@ impl Editor<'_> {
         let published =
             draft.publish_with(|write, length| vfs.note_publication(id, write, length)).await.map_err(Error::of_draft);
         if is_dirty {
-            // The call may go on to give up locks. The next process must not find a failed draft then, and try it again.
+            // The call may go on to give up locks. The next process must not find a failed draft then, and try it
+            // again.
             self.update_node();
         }
         published

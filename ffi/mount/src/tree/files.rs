@@ -197,7 +197,8 @@ impl Editor<'_> {
             (Standing::Replaced, Attempt::Last) if !flags.is_appender() => Err(Errno::STALE.into()),
             // It had the name at the lookup, or it is reached through a descriptor.
             _ if length.is_some() => Ok(()),
-            // It was renamed twice during this open. The kernel does not pass O_CREAT on, which nearly all appenders set.
+            // It was renamed twice during this open. The kernel does not pass O_CREAT on, which nearly all appenders
+            // set.
             _ if flags.is_appender()
                 && let Some(path) = vfs.last_path(self.id) =>
             {

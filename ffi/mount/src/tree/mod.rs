@@ -15,8 +15,8 @@
 //! | `leases` | the names and attributes that the kernel caches until they are recalled |
 //! | `locks` | `flock` and `fcntl` |
 //!
-//! A call locks its paths, then an open file, then advisory locks. The table of nodes is never locked while it waits. The kernel checks
-//! permissions before a call, and the master during it.
+//! A call locks its paths, then an open file, then advisory locks. The table of nodes is never locked while it waits.
+//! The kernel checks permissions before a call, and the master during it.
 
 mod acls;
 mod attributes;

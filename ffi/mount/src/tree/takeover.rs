@@ -216,7 +216,8 @@ impl Editor<'_> {
         file
     }
 
-    /// Returns the key and the length that the draft has got, if the previous process was publishing it and has succeeded.
+    /// Returns the key and the length that the draft has got, if the previous process was publishing it and has
+    /// succeeded.
     async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<(FileKey, u64)>> {
         self.find_last_path(user, record).await?;
         let Some(Unanswered::Publication { write, length }) = record.unanswered else { return Ok(None) };

@@ -19,7 +19,8 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 use std::sync::Arc;
 
-/// The longest wait of `fstat`, or of a read at the end of a file, for news. Cached files stay readable without a master.
+/// The longest wait of `fstat`, or of a read at the end of a file, for news. Cached files stay readable without a
+/// master.
 const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Within this time after an open, `fstat` only asks for the length of what the program is about to read.
 const FIRST_STAT_TIMEOUT: Duration = Duration::from_secs(2);
