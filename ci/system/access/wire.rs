@@ -55,7 +55,7 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(create(s.get("new")))),
     ("writer dir:wx", |s| op(create(s.fill("{new}/a/b")))),
     ("writer file:w", |s| op(create(s.get("file")))),
-    ("writer dir:wx", |s| op(O::CreateReserved(citius_wire::ReservedCreate { path: s.get("new"), write_type: WriteType::MustCache, holder: ClientId([1; 16]) }.into()))),
+    ("writer dir:wx", |s| op(O::CreateReserved(citius_client::raw::wire::ReservedCreate { path: s.get("new"), write_type: WriteType::MustCache, holder: ClientId([1; 16]) }.into()))),
     ("writer file:w", |s| op(O::AnnounceClose { path: s.get("file"), is_closing: false })),
     ("writer dir:wx", |s| op(O::Mkdir { path: s.get("new"), parents: false })),
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),

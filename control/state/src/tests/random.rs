@@ -500,6 +500,7 @@ fn name_of(change: &Change) -> &'static str {
         Change::Workers(_) => "Workers",
         Change::Create(_) => "Create",
         Change::CreateMany(_) => "CreateMany",
+        Change::CreateReserved { .. } => "CreateReserved",
         Change::Renew { .. } => "Renew",
         Change::Complete { .. } => "Complete",
         Change::Abort { .. } => "Abort",
