@@ -213,4 +213,5 @@ def test_a_delete_does_not_download_an_open_file(fuse, bucket, cluster, director
             assert os.pread(file.fileno(), 10, 0) == DATA[:10]
             with raises(errno.ESTALE):
                 os.pread(file.fileno(), 10, 7 * len(DATA))
+            here.upgrade()
         cluster.run("mount", "rm", f"{directory}/slow")

@@ -93,6 +93,18 @@ def test_files_belong_to_their_caller_whom_the_audit_log_names(cluster, director
         wait_for_audit(cluster, user=f"{uid}", by=f"host-{os.path.basename(directory)}", action="create", path=f"{directory}/d/f", result="Ok")
 
 
+@on_a_folder
+def test_a_descriptor_does_not_follow_to_a_file_that_only_another_user_may_read(shared, there, users):
+    ada, _, eve = users
+    run(ada, ": >f", shared.path)
+    with start(eve, "exec 3<f; echo open; read; head -c 9 <&3", shared.path) as reader:
+        reader.stdout.readline()
+        run(ada, "cat f", shared.path)
+        shell(f"umask 077; echo private >g; chown {ada} g; mv g f", there.path)
+        assert run(ada, "cat f", shared.path) == "private\n"
+        assert "private" not in reader.communicate("\n")[0]
+
+
 def test_the_master_refuses_what_the_kernel_allows_and_another_user_has_cached(cluster, directory, shared, users):
     ada, bo, eve = users
     run(ada, "umask 007; mkdir d; mkdir -m 775 open; echo a | tee d/f closed held open/f; chmod 664 d/f open/f; head -c 9M /dev/zero >large", shared.path)

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import fcntl
 import os
 import subprocess
 
@@ -55,6 +56,49 @@ def test_a_name_keeps_its_inode_number_and_a_descriptor_follows_only_appends(her
             assert ((here / "f").read_text(), (here / "f").stat().st_ino) == (content, number)
             assert [entry.inode() for entry in os.scandir(here.path)] == [number]
             assert os.pread(old.fileno(), 9, 0) == b"12"
+
+
+def test_a_descriptor_does_not_follow_a_second_run_with_the_same_beginning(here, there):
+    shell("echo header >f; echo 1 >>f", there.path)
+    with open(here / "f", "rb", buffering=0) as first:
+        assert first.read() == b"header\n1\n"
+        shell("echo header >f; echo second >>f", there.path)
+        assert (here / "f").read_text() == "header\nsecond\n"
+        assert os.pread(first.fileno(), 99, 0) == b"header\n1\n"
+
+
+@on_a_folder
+def test_a_mount_sees_its_own_appends_after_another_host_has_cut_the_log(here, there):
+    (there / "log").write_text("old")
+    with open(here / "log", "ab", buffering=0) as log:
+        os.truncate(there / "log", 0)
+        assert (here / "log").read_text() == ""
+        log.write(b"new")
+        assert (here / "log").read_text() == "new"
+    assert (there / "log").read_text() == "new"
+
+
+@on_a_folder
+@pytest.mark.parametrize("rename", ["mv d e", "mv d/f d/g"])
+def test_an_older_version_follows_a_rename_by_its_own_mount(here, there, rename):
+    shell("mkdir d; printf 1 >d/f", here.path)
+    with open(here / "d/f", "rb", buffering=0) as old:
+        (there / "d/f").write_text("2")
+        assert (here / "d/f").read_text() == "2"
+        shell(rename, here.path)
+        fcntl.flock(old, fcntl.LOCK_EX)
+        assert os.pread(old.fileno(), 9, 0) == b"2"
+
+
+@on_a_folder
+def test_an_older_version_does_not_change_the_next_file_of_its_name(here, there):
+    (here / "f").write_text("1")
+    with open(here / "f", "rb", buffering=0) as old:
+        (there / "f").write_text("2")
+        shell("cat f; rm f; printf 3 >f", here.path)
+        os.fchmod(old.fileno(), 0o777)
+        assert os.pread(old.fileno(), 9, 0) == b"1"
+    assert shell("cat f; stat -c %a f", there.path) == "3644\n"
 
 
 @on_a_folder

@@ -1,13 +1,41 @@
 //! The published version that an open file reads.
 //!
-//! Versions that only add bytes to their predecessors form a *series*, which has the key of its first version. Later
-//! ones name it in a property, so a reader can tell an append by another host from a replacement.
+//! Versions that only add bytes to their predecessors form a [`Series`]. Each names it in a property, so a reader can
+//! tell an append by another host from a replacement.
 
+use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status};
+use citius_wire::MountId;
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-pub(super) const SERIES_PROPERTY: &str = "appended-to";
+const SERIES_PROPERTY: &str = "appended-to";
+
+/// The versions that have grown from one version, each from the one before.
+#[derive(Clone, Copy)]
+pub(super) struct Series {
+    /// The key of that version. It comes back whenever an object store gets the same bytes again.
+    root: FileKey,
+    /// A hash of the key of the write that has added the first bytes, which never comes back.
+    id: u64,
+}
+
+impl Series {
+    /// That of a write which adds bytes to `base`, open as `file`.
+    pub(super) fn after(base: FileVersion, file: &AsyncFile, write: FileKey) -> Self {
+        Self { root: Self::of(file).map_or(base.key, |series| series.root), id: base.series_after(write) }
+    }
+
+    pub(super) fn to_property(self) -> (String, String) {
+        (SERIES_PROPERTY.to_owned(), format!("{} {}", self.root, self.id))
+    }
+
+    fn of(file: &AsyncFile) -> Option<Self> {
+        let (_, value) = file.properties().iter().find(|(name, _)| name == SERIES_PROPERTY)?;
+        let (root, id) = value.split_once(' ')?;
+        Some(Self { root: FileKey::from_hex(root)?, id: id.parse().ok()? })
+    }
+}
 
 /// Identifies the content of a file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,22 +44,14 @@ pub struct FileVersion {
     pub key: FileKey,
     /// Its length in bytes.
     pub length: u64,
-    /// The key of the earliest version that it has grown from, or else its own.
-    pub series: FileKey,
+    /// The id of its series, if it was made by adding bytes to another version.
+    pub series: Option<u64>,
 }
 
 impl FileVersion {
     /// The version that a file has open.
     pub fn of(file: &AsyncFile) -> Self {
-        let info = file.info();
-        let named = file.properties().iter().find(|(name, _)| name == SERIES_PROPERTY);
-        let series = named.and_then(|(_, key)| FileKey::from_hex(key)).unwrap_or(info.version);
-        Self { key: info.version, length: info.length, series }
-    }
-
-    /// Whether it was made by adding bytes to another version.
-    pub fn has_grown(self) -> bool {
-        self.series != self.key
+        Self { key: file.info().version, length: file.len(), series: Series::of(file).map(|series| series.id) }
     }
 
     /// Whether a file has this content, perhaps under the key that it got when it was persisted.
@@ -41,14 +61,22 @@ impl FileVersion {
 
     /// Whether a file is known to begin with this content.
     pub async fn is_start_of(self, file: &AsyncFile) -> bool {
-        let later = Self::of(file);
-        if self.length == 0 || later.series == self.series {
-            return later.length >= self.length;
-        }
-        // The first version of the series may have got another key when it was persisted.
         let client = &file.0.client;
-        let is_same = crate::read::version::is_same_content(client, self.series, later.series, client.deadline());
-        later.has_grown() && later.length >= self.length && Box::pin(is_same).await
+        match Series::of(file) {
+            _ if file.len() < self.length => false,
+            _ if self.length == 0 => true,
+            Some(Series { id, .. }) if self.series == Some(id) => true,
+            // This version may have got another key when it was persisted.
+            Some(Series { root, .. }) => {
+                root == self.key || Box::pin(is_same_content(client, self.key, root, client.deadline())).await
+            }
+            None => false,
+        }
+    }
+
+    /// The id of the series of a write that adds bytes to it.
+    pub(super) fn series_after(self, write: FileKey) -> u64 {
+        self.series.unwrap_or_else(|| u128::from_le_bytes(FileKey::of_version(MountId(0), "", &write.0).0) as u64)
     }
 }
 

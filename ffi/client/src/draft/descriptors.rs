@@ -1,6 +1,7 @@
 //! A draft behind the descriptors of a mount. It outlives failures and deletes, switches to newer versions, and carries
 //! attributes. These calls have the errors of the draft's other calls.
 
+use super::base::{Base, FileVersion};
 use super::spool::Need;
 use super::state::{Phase, Step};
 use super::{CHUNK_BYTES, Draft, Owner, SpoolSpace, TrackedFile};
@@ -112,7 +113,7 @@ impl Draft {
         let copy = async {
             let options = CreateOptions { overwrite: !self.state.is_exclusive(), ..self.options };
             let written = self.file.client.copy_with_key(source, &self.file.path, options, on_create).await?;
-            self.reset(Some(self.published_as(written.version, written.length)));
+            self.reset(Some(Base::new(FileVersion { key: written.version, length: written.length, series: None })));
             let attributes = Attributes { modified_ms: None, ..core::mem::take(&mut self.attributes) };
             self.store_attributes(attributes).await
         };

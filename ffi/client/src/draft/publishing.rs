@@ -2,7 +2,7 @@
 //! starts again from the spool.
 
 use super::attempts::Attempts;
-use super::base::{Base, FileVersion, SERIES_PROPERTY};
+use super::base::{Base, FileVersion, Series};
 use super::state::{Found, Phase, State, Verdict};
 use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
@@ -49,7 +49,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Lets appended bytes follow the file through renames. If it has just left its path, they go to the next file there.
+    /// Lets appended bytes follow the file through renames. If it has just left its path, they go to the next file
+    /// there.
     ///
     /// # Errors
     /// Any status that the master returns.
@@ -116,9 +117,9 @@ impl Draft {
         Ok(())
     }
 
-    /// The version that its content has become under this key and length.
-    pub(super) fn published_as(&self, key: FileKey, length: u64) -> Base {
-        Base::new(FileVersion { key, length, series: self.extended_version().map_or(key, |base| base.series) })
+    /// The version that a write of its content has become, under this key and length.
+    pub(super) fn published_as(&self, write: FileKey, key: FileKey, length: u64) -> Base {
+        Base::new(FileVersion { key, length, series: self.extended_version().map(|base| base.series_after(write)) })
     }
 
     /// The holder for which its name is reserved, if it is.
@@ -139,7 +140,8 @@ impl Draft {
         Retries { attempts: Attempts::new(config.timeout), runtime: config.runtime, began: config.runtime.now() }
     }
 
-    /// Prepares for another writer, if that may succeed and the spool has all that it needs. Otherwise returns the error.
+    /// Prepares for another writer, if that may succeed and the spool has all that it needs. Otherwise returns the
+    /// error.
     async fn start_over(&mut self, error: Error, retries: &mut Retries) -> Result<(), Error> {
         let is_spooled = self.state.is_spooled() && (self.spool.bytes() > 0 || self.spool.has_room(1));
         if self.state.has_failed() || !is_spooled || !self.is_dirty() {
@@ -285,7 +287,7 @@ impl Draft {
             Box::pin(self.name_series(write)).await;
             before_close(write, self.length());
             let key = self.close_writer(write, retries).await?;
-            self.reset(Some(self.published_as(key, self.length())));
+            self.reset(Some(self.published_as(write, key, self.length())));
         } else {
             // Another client has created the file too, and this one has added nothing.
             self.abort_writer().await;
@@ -297,7 +299,8 @@ impl Draft {
     /// Tells readers of the base that they can follow this write. If that fails, they take it for a replacement.
     async fn name_series(&self, write: FileKey) {
         let Some(base) = self.extended_version() else { return };
-        let properties = vec![(SERIES_PROPERTY.to_owned(), base.series.to_string())];
+        let Ok(Some(file)) = self.file.content().await else { return };
+        let properties = vec![Series::after(base, file, write).to_property()];
         let terms = WriteTerms { properties, ..WriteTerms::default() };
         drop(self.file.client.change_objects(ObjectChange::SetTerms(write, terms)).await);
     }

@@ -79,11 +79,11 @@ impl Draft {
     ///
     /// # Errors
     /// If some of its attributes may still be missing. The content is safe.
-    pub async fn finish_publication(&mut self, key: FileKey, length: u64) -> Result<(), Error> {
+    pub async fn finish_publication(&mut self, write: FileKey, key: FileKey, length: u64) -> Result<(), Error> {
         let has_appended = self.has_only_appended();
         let attributes = core::mem::take(&mut self.attributes);
         self.is_rebased |= length != self.length();
-        self.reset(Some(self.published_as(key, length)));
+        self.reset(Some(self.published_as(write, key, length)));
         self.store_attributes(attributes).await?;
         if has_appended { self.prepare_appends().await } else { Ok(()) }
     }

@@ -208,7 +208,10 @@ impl Editor<'_> {
         let vfs = self.vfs;
         if let Some(open) = self.open.as_mut().filter(|open| vfs.config.acts_for_callers && !open.is_private()) {
             open.tracked_mut().switch_client(vfs.client());
-            vfs.nodes.lock().update(self.id, |node| node.record.file_uid = vfs.caller.uid)?;
+            vfs.nodes.lock().update(self.id, |Node { record, .. }| {
+                record.has_several_users |= record.handles > 0 && record.file_uid != vfs.caller.uid;
+                record.file_uid = vfs.caller.uid;
+            })?;
         }
         Ok(())
     }
@@ -250,9 +253,9 @@ impl Editor<'_> {
             {
                 match file {
                     Some(file) if version.is(&file).await => open.tracked_mut().read_through(file),
-                    // The open goes on to switch to the newer version.
-                    Some(_) if record.follows_locks() && !record.has_locks || open.has_only_appended() => {}
-                    Some(file) if record.backing.is_none() && version.is_start_of(&file).await => {}
+                    // The open goes on to compare the versions. Another user's file follows only by its stable id.
+                    Some(_) if record.follows_locks() && !record.has_locks || record.stable_id.is_some() => {}
+                    Some(_) if open.has_only_appended() => {}
                     // The rights on its path now say nothing about the content that the node has.
                     newer if is_foreign => {
                         match newer {

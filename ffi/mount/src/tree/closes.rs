@@ -99,6 +99,7 @@ impl Vfs {
             record.handles = handles;
             record.writers = writers;
             record.has_editors &= writers > 0;
+            record.has_several_users &= handles > 0;
             record.uses_locks &= handles > 0;
             record.has_locks &= handles > 0;
             record.released_by = call.id;

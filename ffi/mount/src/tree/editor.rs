@@ -64,6 +64,14 @@ impl Editor<'_> {
         self.opened()?.draft_mut().ok_or_else(super::passthrough::refusal_of_change)
     }
 
+    /// Goes on as a file that is only read.
+    pub(super) fn drop_draft(&mut self) {
+        *self.open = match self.open.take() {
+            Some(OpenFile::Drafting(draft)) => Some(OpenFile::Reading(draft.into_file())),
+            other => other,
+        };
+    }
+
     /// Whether the file is open, and has never been published.
     pub(super) fn is_new(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.tracked().version().is_none())
@@ -118,10 +126,7 @@ impl Drop for Editor<'_> {
             *self.open = None;
         } else if record.writers == 0 && !record.is_private && record.saved_as.is_none() {
             drop(nodes);
-            *self.open = match self.open.take() {
-                Some(OpenFile::Drafting(draft)) => Some(OpenFile::Reading(draft.into_file())),
-                other => other,
-            };
+            self.drop_draft();
         }
     }
 }

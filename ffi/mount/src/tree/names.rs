@@ -105,7 +105,7 @@ impl Vfs {
             }
             deleted => deleted?,
         }
-        self.finish_removal(parent, victim).await
+        self.finish_removal((parent, name), victim).await
     }
 
     /// Renames a file or directory. Its open files are published first, and stay open.
@@ -120,22 +120,33 @@ impl Vfs {
         self.edit(source.node).await?.publish_for_new_name().await?;
         let (change, mut moved) = (self.name_change(from.0, call), Vec::new());
         for (id, path) in self.open_at_or_below(&old) {
-            let mut file = self.edit(id).await?;
-            file.publish().await?;
-            let is_current = change.has_reached(0) || matches!(file.opened()?.newer_version().await, Ok(None));
+            let mut is_current = self.path((id, None)).is_some();
+            if is_current {
+                let mut file = self.edit(id).await?;
+                file.publish().await?;
+                is_current = change.has_reached(0) || matches!(file.opened()?.newer_version().await, Ok(None));
+            }
             moved.push((id, format!("{new}{}", &path[old.len()..]), is_current));
         }
         let victim = self.prepare_removal(to, &new, &change).await?;
         Box::pin(self.rename_in_cluster(&change, [&old, &new], source.metadata.kind(), overwrite)).await?;
-        self.finish_removal(to.0, victim).await?;
+        self.finish_removal(to, victim).await?;
         for (id, path, was_current) in moved {
-            self.edit(id).await?.tracked()?.follow_rename(path, was_current).await;
+            // The path of an older version is not locked, so it may have been closed.
+            if let Ok(mut file) = self.edit(id).await
+                && let Ok(tracked) = file.tracked()
+            {
+                tracked.follow_rename(path, was_current).await;
+            }
         }
         let mut nodes = self.nodes.lock();
         nodes.change(from.0, |parent| parent.record.metadata.touch())?;
         nodes.change(source.node, |node| {
             (node.record.metadata.changed_ns, node.record.renamed_by) = (now_ns(), call.id)
         })?;
+        for id in nodes.older_versions(from) {
+            nodes.set_former_place(id, Some((to.0, to.1.to_owned())));
+        }
         nodes.relocate(source.node, Some((to.0, to.1.to_owned())));
         Ok(())
     }
@@ -176,9 +187,10 @@ impl Vfs {
         Box::pin(self.look_up_locked(parent, name, path)).await
     }
 
+    /// Includes those that keep an older version.
     fn open_at_or_below(&self, top: &str) -> Vec<(NodeId, String)> {
         let open: Vec<_> = self.nodes.lock().open().map(|node| node.record.id).collect();
-        let named = open.into_iter().filter_map(|id| Some((id, self.path((id, None))?)));
+        let named = open.into_iter().filter_map(|id| Some((id, self.last_path(id)?)));
         named.filter(|(_, path)| is_at_or_below(path, top)).collect()
     }
 
@@ -202,13 +214,17 @@ impl Vfs {
         file.announce_permissions().await?;
         if file.record()?.backing.is_none() && file.open.is_some() {
             // A full spool must not keep users from deleting. Reads report what is missing.
-            drop(Box::pin(file.keep_content(path)).await);
+            let record = file.record()?;
+            if Box::pin(file.keep_content(path)).await.is_err() && record.writers == 0 && !record.is_private {
+                // A part of a file cannot be saved for the next server, so an upgrade would wait for its close.
+                file.drop_draft();
+            }
             file.update_node();
         }
         Ok(Some(file))
     }
 
-    async fn finish_removal(&self, parent: NodeId, victim: Option<Editor<'_>>) -> Result<()> {
+    async fn finish_removal(&self, (parent, name): Name<'_>, victim: Option<Editor<'_>>) -> Result<()> {
         if let Some(mut file) = victim {
             if let Some(open) = &mut *file.open {
                 open.unlink().await;
@@ -218,6 +234,16 @@ impl Vfs {
                 }
             }
             self.nodes.lock().relocate(file.id, None);
+        }
+        let older = self.nodes.lock().older_versions((parent, name));
+        for id in older {
+            // One with a stable id asks the master, because another host may have moved it away in time.
+            if let Ok(mut file) = self.edit(id).await
+                && let Some(open) = file.open.as_mut().filter(|open| open.tracked().stable_id().is_none())
+            {
+                open.unlink().await;
+            }
+            self.nodes.lock().set_former_place(id, None);
         }
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())
     }
@@ -235,7 +261,7 @@ impl Editor<'_> {
         if is_at_hand {
             return Ok(copy.await?);
         }
-        Ok(Deadline::on(client.config().runtime, DOWNLOAD_TIMEOUT).timeout(copy).await.unwrap_or(Ok(()))?)
+        Ok(Deadline::on(client.config().runtime, DOWNLOAD_TIMEOUT).timeout(copy).await.ok_or(Errno::TIMEDOUT)??)
     }
 
     /// Many programs ignore the result of `close`, and then commit the file by a rename or link. So that fails if the draft was

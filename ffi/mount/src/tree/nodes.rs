@@ -317,6 +317,13 @@ impl Nodes {
         }
     }
 
+    /// The open nodes that have lost this name to a newer version.
+    pub(super) fn older_versions(&self, (parent, name): (NodeId, &str)) -> Vec<NodeId> {
+        let had_name =
+            |record: &&Record| record.former_place.as_ref().is_some_and(|it| (it.0, &*it.1) == (parent, name));
+        self.open().map(|node| &node.record).filter(had_name).map(|record| record.id).collect()
+    }
+
     pub(super) fn set_former_place(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
         if let Some(node) = self.by_id.get_mut(&id).filter(|node| node.record.former_place != place) {
             node.record.former_place = place;
@@ -466,7 +473,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         let mut nodes = take_over(&file);
         let [new, old] = ["new", "old"].map(|name| nodes.insert(NodeId::ROOT, name, Metadata::default()));
-        let version = citius_client::FileVersion { key: FileKey([1; 16]), length: 7, series: FileKey([1; 16]) };
+        let version = citius_client::FileVersion { key: FileKey([1; 16]), length: 7, series: None };
         nodes.update(old, |node| node.record.version = Some(version)).unwrap();
         [new, old].iter().for_each(|id| nodes.update(*id, |node| node.record.is_private = true).unwrap());
 

@@ -96,7 +96,7 @@ impl Editor<'_> {
         }
         let Some(file) = open.published().await? else { return Ok(()) };
         let age_ms = (now_ns() / NS_PER_MS).saturating_sub(file.info().modified_ms);
-        if FileVersion::of(file).has_grown() && age_ms < LOG_AGE_MS_MAX {
+        if FileVersion::of(file).series.is_some() && age_ms < LOG_AGE_MS_MAX {
             return Ok(());
         }
         let Ok(descriptor) = Box::pin(file.descriptor()).await else { return Ok(()) };

@@ -80,6 +80,8 @@ pub(super) struct Record {
     pub(super) writers: u32,
     /// Whether one of the writers may do more than append.
     pub(super) has_editors: bool,
+    /// Whether its open file has acted for more than one user.
+    pub(super) has_several_users: bool,
     /// The ids of its last calls of these kinds.
     pub(super) opened_by: u64,
     pub(super) released_by: u64,
@@ -118,6 +120,11 @@ impl Record {
     /// Whether the end of this process would lose some of its content.
     pub(super) fn is_unsaved(&self) -> bool {
         self.is_private && self.saved_as.is_none()
+    }
+
+    /// Whether it is open for writing, but only to append.
+    pub(super) fn has_only_appenders(&self) -> bool {
+        self.writers > 0 && !self.has_editors
     }
 
     /// Whether its handles go on with the newest version at each lock.

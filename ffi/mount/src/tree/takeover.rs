@@ -191,8 +191,8 @@ impl Editor<'_> {
         let draft = self.draft()?;
         draft.restore(*saved);
         match published {
-            Ok(Some((key, length))) => {
-                if let Err(error) = draft.finish_publication(key, length).await {
+            Ok(Some((write, key, length))) => {
+                if let Err(error) = draft.finish_publication(write, key, length).await {
                     tracing::warn!(%error, "a file that the previous server has published may lack its mode or time");
                 }
             }
@@ -216,12 +216,12 @@ impl Editor<'_> {
         file
     }
 
-    /// Returns the key and the length that the draft has got, if the previous process was publishing it and has
-    /// succeeded.
-    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<(FileKey, u64)>> {
+    /// Returns the write that the previous process was publishing, with the key and the length that the draft has got,
+    /// if that has succeeded.
+    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<(FileKey, FileKey, u64)>> {
         self.find_last_path(user, record).await?;
         let Some(Unanswered::Publication { write, length }) = record.unanswered else { return Ok(None) };
-        Ok(user.client().outcome_of_write(write).await?.map(|key| (key, length)))
+        Ok(user.client().outcome_of_write(write).await?.map(|key| (write, key, length)))
     }
 
     async fn find_last_path(&self, user: &Vfs, record: &Record) -> Result<()> {

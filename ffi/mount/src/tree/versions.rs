@@ -75,11 +75,15 @@ impl Response {
         match occasion {
             _ if record.backing.is_some() => Self::GiveWay,
             Occasion::Lock => Self::Follow,
+            // This may be another file, which only one of the users may read.
+            _ if record.has_several_users && record.stable_id.is_none() => Self::GiveWay,
             // An edit that was prepared on the shorter version would overwrite the added bytes unnoticed.
             _ if news.is_longer_version && !record.has_editors => Self::Follow,
             Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
+            // The next appends go to the newest version, and all processes of the mount must see them.
+            Occasion::Open if news.has_only_appended || record.has_only_appenders() => Self::Follow,
             // Between its locks, a program expects the content to change.
-            Occasion::Open if news.has_only_appended || record.uses_locks && !record.has_locks => Self::Follow,
+            Occasion::Open if record.uses_locks && !record.has_locks => Self::Follow,
             Occasion::Stat | Occasion::Open => Self::GiveWay,
         }
     }
