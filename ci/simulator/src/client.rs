@@ -45,7 +45,13 @@ pub(crate) struct Client(pub(crate) AsyncClient);
 impl Client {
     /// Tries until a master answers. `timeout` limits each later call.
     pub(crate) async fn connect(timeout: Duration) -> Client {
+        Self::connect_as(Config::default().interface, timeout).await
+    }
+
+    /// The same for a kind of program that the master treats differently.
+    pub(crate) async fn connect_as(interface: &'static str, timeout: Duration) -> Client {
         let config = Config {
+            interface,
             timeout,
             transfer_timeout: timeout,
             local: Local::Never,

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use citius_client::{CreateOptions, Status, WriteType};
+use citius_wire::Interface;
 use futures::TryStreamExt;
 use futures::future::{join, join_all};
 use http::{HeaderMap, HeaderValue, Method, header};
@@ -38,7 +39,7 @@ const COMPLETIONS_MAX: usize = 3;
 static ENDPOINTS: Mutex<[Option<Arc<dyn S3>>; HOSTS]> = Mutex::new([const { None }; HOSTS]);
 
 pub(crate) async fn start(host: usize) {
-    let calls = citius_s3::calls_only(Client::connect(LONG_TIMEOUT).await.0);
+    let calls = citius_s3::calls_only(Client::connect_as(Interface::S3.name(), LONG_TIMEOUT).await.0);
     ENDPOINTS.lock()[host] = Some(calls);
 }
 

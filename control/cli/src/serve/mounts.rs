@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(absolute_uri("FILE:x y").unwrap(), format!("{here}/x y"));
         assert_eq!(absolute_uri("S3A://Bucket").unwrap(), "s3a://Bucket");
         // `mount ls` once displayed the path as typed, including `..`.
-        assert_eq!(absolute_uri("./src/../tests").unwrap(), format!("{here}/tests"));
+        assert_eq!(absolute_uri("./src/serve/..").unwrap(), format!("{here}/src"));
         assert_eq!(absolute_uri("file:src/..").unwrap(), here);
         assert_eq!(absolute_uri("file:///x").unwrap(), "file:///x");
         assert_eq!(absolute_uri("s3://b/p").unwrap(), "s3://b/p");
