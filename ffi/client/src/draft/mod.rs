@@ -6,9 +6,9 @@
 //!  writer  ───────────▶                  has the result up to its position
 //! ```
 //!
-//! Bytes that come in order go on to the cluster's writer. An under-store does not give the parts of an upload back, so the spool
-//! keeps a spare copy while it has room: a change of streamed bytes then starts a new writer. Without that copy, the file can still
-//! grow to any length.
+//! Bytes that come in order go on to the cluster's writer. An under-store does not give the parts of an upload back, so
+//! the spool keeps a spare copy while it has room: a change of streamed bytes then starts a new writer. Without that
+//! copy, the file can still grow to any length.
 //!
 //! | file | contents |
 //! |---|---|
@@ -20,12 +20,14 @@
 //!
 //! Invariants:
 //! - After a change has failed or was cancelled, nothing is published.
-//! - A publication never drops what another client has published since the base, unless the draft was emptied first. Appended bytes
-//!   go after the other's version, also if that has renamed the file; any other change fails with `Conflict`.
+//! - A publication never drops what another client has published since the base, unless the draft was emptied first.
+//!   Appended bytes go after the other's version, also if that has renamed the file; any other change fails with
+//!   `Conflict`.
 //! - A draft with a stable id never changes, or switches to, another file that has taken its path.
 //!
-//! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file, unless it adds a
-//! little to a pending version: that costs what is added. One that only adds bytes costs a log entry for its series.
+//! Budget: a new file costs what it costs the client. Each further publication reads and writes the whole file, unless
+//! it adds a little to a pending version: that costs what is added. One that only adds bytes costs a log entry for its
+//! series.
 
 mod attempts;
 mod base;

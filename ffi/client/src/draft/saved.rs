@@ -1,4 +1,5 @@
-//! A draft as the next process of a mount finds it. Its writer has died, so it streams its content again, from the spool.
+//! A draft as the next process of a mount finds it. Its writer has died, so it streams its content again, from the
+//! spool.
 
 use super::spool::Spool;
 use super::state::State;
@@ -49,7 +50,8 @@ impl Draft {
     /// Saves its changes with a note of its owner, and returns the number of their file. `None` if it has none, if
     /// there is no note, or if the spool lacks some of them.
     ///
-    /// The number changes with each new base. The owner removes the file with the previous one, after it has stored both.
+    /// The number changes with each new base. The owner removes the file with the previous one, after it has stored
+    /// both.
     pub fn save(&mut self, note: impl FnOnce() -> Option<Vec<u8>>) -> Option<u64> {
         let is_needed = self.is_private() || self.spool.bytes() > 0;
         let has_lost_base = self.state.is_unlinked() && !self.spool.gaps(0..self.state.kept()).is_empty();

@@ -1,9 +1,12 @@
 //! The users that a shared mount acts for. Each has a client of its own, and so its own cache of the master's answers.
 //!
-//! Nodes, drafts and the kernel's caches are shared. These rules keep them from showing a user what the master would not:
-//! - The kernel keeps no attributes and no listings, so it asks for each directory of a path, in the name of the caller. A node answers
-//!   only the users to whom the master has just shown it. Names stay cached: a refused lookup would detach them for all users.
-//! - Pages and backing files are reached only by an open, which the master must allow also if another user has the file open.
+//! Nodes, drafts and the kernel's caches are shared. These rules keep them from showing a user what the master would
+//! not:
+//! - The kernel keeps no attributes and no listings, so it asks for each directory of a path, in the name of the
+//!   caller. A node answers only the users to whom the master has just shown it. Names stay cached: a refused lookup
+//!   would detach them for all users.
+//! - Pages and backing files are reached only by an open, which the master must allow also if another user has the file
+//!   open.
 //! - A handle acts for the user who has opened it. A draft is published for the user who has made its first change.
 
 use super::editor::Editor;
@@ -20,7 +23,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Root can read the token of the mount, so it has the rights of that. So has everybody on a mount that acts for nobody.
+/// Root can read the token of the mount, so it has the rights of that. So has everybody on a mount that acts for
+/// nobody.
 pub(super) const ROOT_UID: u32 = 0;
 /// Users with a client. A further one replaces the one that has been idle for the longest time.
 pub(super) const USERS_MAX: usize = 256;
@@ -62,7 +66,8 @@ pub(super) struct Viewer {
 }
 
 impl Vfs {
-    /// The same mount with the rights of a user of this host, if it [acts for its callers](super::Config::acts_for_callers).
+    /// The same mount with the rights of a user of this host, if it [acts for its
+    /// callers](super::Config::acts_for_callers).
     ///
     /// # Errors
     /// `EACCES` if the cluster does not let it act for that user; `EUSERS` if too many others have files open.
@@ -123,7 +128,8 @@ impl Vfs {
         if index < USERS_MAX {
             connected.push((Arc::clone(&new), self.now()));
         } else {
-            let busy: HashSet<_> = nodes.open().flat_map(|it| [it.record.file_uid, it.record.locks_uid]).collect();
+            let busy: HashSet<_> =
+                nodes.open().flat_map(|node| [node.record.file_uid, node.record.locks_uid]).collect();
             let is_idle = |caller: &Arc<Caller>| Arc::strong_count(caller) == 1 && !busy.contains(&caller.uid);
             let idle = (0..USERS_MAX).filter(|at| is_idle(&connected[*at].0));
             index = idle.min_by_key(|at| connected[*at].1).ok_or(Errno::USERS)?;
@@ -146,7 +152,8 @@ impl Vfs {
         Ok(Some(user).filter(|user| !user.is_superuser()))
     }
 
-    /// The master allows an empty change of attributes to the owner and to those who may write, and names them in its audit log.
+    /// The master allows an empty change of attributes to the owner and to those who may write, and names them in its
+    /// audit log.
     pub(super) async fn authorize_write(&self, path: &str) -> Result<()> {
         let is_checked = self.config.kernel_checks_modes && !self.config.acts_for_callers;
         if is_checked || self.restricted_user().await?.is_none() {
@@ -158,8 +165,8 @@ impl Vfs {
         }
     }
 
-    /// Waits for the new files of a directory that are being published after their close. Otherwise the question of another user
-    /// would show all users a change of its time that no call explains.
+    /// Waits for the new files of a directory that are being published after their close. Otherwise the question of
+    /// another user would show all users a change of its time that no call explains.
     pub(super) async fn wait_for_closed_files(&self, directory: Option<NodeId>) {
         let Some(directory) = directory.filter(|_| self.config.acts_for_callers) else { return };
         let is_closed = |Node { record, is_closing, .. }: &&Node| {
@@ -189,7 +196,9 @@ impl Vfs {
             FileType::Directory => node.record.metadata.changed_ns == viewer.changed_ns,
             _ => node.changed_at <= viewer.asked_at,
         };
-        node.viewers.iter().any(|it| it.uid == self.caller.uid && is_unchanged(it) && self.now() < it.until)
+        node.viewers
+            .iter()
+            .any(|viewer| viewer.uid == self.caller.uid && is_unchanged(viewer) && self.now() < viewer.until)
     }
 }
 

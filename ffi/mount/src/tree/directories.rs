@@ -165,8 +165,10 @@ impl Vfs {
                 let known = self.nodes.lock().child(id, &info.path).map(|node| (node.record.id, node.record.handles));
                 let is_usable = is_fresh && known.is_none_or(|(_, handles)| handles == 0);
                 let found = is_usable.then(|| enter(info)).flatten();
-                let node =
-                    found.map(|it| it.node).or(known.map(|(node, _)| node)).unwrap_or_else(|| id.of_child(&info.path));
+                let node = found
+                    .map(|entry| entry.node)
+                    .or(known.map(|(node, _)| node))
+                    .unwrap_or_else(|| id.of_child(&info.path));
                 DirEntry { name: info.path.clone(), offset, node, mode: Metadata::of(info, &self.config).mode, found }
             }),
         };

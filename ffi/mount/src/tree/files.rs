@@ -23,7 +23,8 @@ pub struct Write<'a> {
     pub bytes: &'a [u8],
     /// `None` appends.
     pub offset: Option<u64>,
-    /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle does.
+    /// The process whose close publishes them, as an owner of locks. If it is unknown, any close of a writable handle
+    /// does.
     pub author: Option<u64>,
     /// A file has one such call at a time. `None` for the pages of a mapping, which can be written twice.
     pub call: Option<Call>,
@@ -55,7 +56,8 @@ impl Vfs {
         file.add_handle(flags, call).await
     }
 
-    /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now on.
+    /// Creates a file and opens it. Other hosts see it once it is published, but cannot create it exclusively from now
+    /// on.
     pub async fn create(&self, new: NewNode<'_>, flags: OpenFlags, call: Call) -> Result<(Entry, Opened)> {
         let ([path], _guard) = self.lock_names([(new.parent, Some(new.name))], Access::Use).await?;
         if call.is_resent {
@@ -85,7 +87,8 @@ impl Vfs {
         Ok((self.nodes.lock().get(id)?.entry(), opened))
     }
 
-    /// Writes all bytes. After a failure the file is as it was last published, and none of its handles can write or close it.
+    /// Writes all bytes. After a failure the file is as it was last published, and none of its handles can write or
+    /// close it.
     pub async fn write(&self, id: NodeId, handle: Handle, write: Write<'_>) -> Result<()> {
         if write.offset.is_some_and(|offset| offset.saturating_add(write.bytes.len() as u64) > FILE_BYTES_MAX) {
             return Err(Errno::FBIG.into());
@@ -111,8 +114,8 @@ impl Vfs {
         if write.call.is_none() && !expects_close { file.announce_close().await } else { Ok(()) }
     }
 
-    /// Has the under-store copy all of a file into a new, empty one, which that publishes. Returns the length, or fails with
-    /// `EOPNOTSUPP` if the caller should read and write instead.
+    /// Has the under-store copy all of a file into a new, empty one, which that publishes. Returns the length, or fails
+    /// with `EOPNOTSUPP` if the caller should read and write instead.
     pub async fn copy(&self, from: NodeId, to: NodeId, handle: Handle, bytes_max: u64) -> Result<u64> {
         let ([_, path], _guard) = self.lock_paths([(from, None), (to, None)], Access::Use).await;
         let source = self.edit(from).await?.opened()?.published().await?.cloned();

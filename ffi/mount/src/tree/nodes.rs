@@ -145,9 +145,14 @@ impl Node {
     /// Records that its draft is lost.
     pub(super) fn fail(&mut self, error: Error) {
         let record = &mut self.record;
-        (record.epoch, record.has_failed, record.has_stale_pages) = (record.epoch.wrapping_add(1), true, true);
-        (self.failure, self.source_of_times, record.is_private) = (Some(error), None, false);
-        (record.saved_as, record.unanswered) = (None, None);
+        self.failure = Some(error);
+        self.source_of_times = None;
+        record.epoch = record.epoch.wrapping_add(1);
+        record.has_failed = true;
+        record.has_stale_pages = true;
+        record.is_private = false;
+        record.saved_as = None;
+        record.unanswered = None;
         // A file without a name has nothing to go back to. Its readers must get an error, and not an early end.
         record.version.take_if(|_| record.place.is_none());
         record.metadata.length = record.version.map_or(record.metadata.length, |version| version.length);
@@ -319,8 +324,9 @@ impl Nodes {
 
     /// The open nodes that have lost this name to a newer version.
     pub(super) fn older_versions(&self, (parent, name): (NodeId, &str)) -> Vec<NodeId> {
-        let had_name =
-            |record: &&Record| record.former_place.as_ref().is_some_and(|it| (it.0, &*it.1) == (parent, name));
+        let had_name = |record: &&Record| {
+            record.former_place.as_ref().is_some_and(|(directory, former)| *directory == parent && former == name)
+        };
         self.open().map(|node| &node.record).filter(had_name).map(|record| record.id).collect()
     }
 

@@ -1,8 +1,8 @@
 //! Chooses the files that the kernel reads straight from the memory of a worker.
 //!
-//! The kernel wants all handles of a node to have the same backing file, or none, and a backing file never changes. So the first
-//! handle decides, and a node that is passed through keeps its version. A writer that replaces the file gets a new
-//! node. Any other is refused, because the readers could neither see its changes nor be told of them.
+//! The kernel wants all handles of a node to have the same backing file, or none, and a backing file never changes. So
+//! the first handle decides, and a node that is passed through keeps its version. A writer that replaces the file gets
+//! a new node. Any other is refused, because the readers could neither see its changes nor be told of them.
 
 use super::editor::Editor;
 use super::metadata::{NS_PER_MS, now_ns};
@@ -42,7 +42,9 @@ pub trait BackingFiles: Send + Sync {
 impl Vfs {
     /// Closes the backing file of a node without handles, so that the worker can evict it.
     pub(super) fn close_unused_backing(&self, nodes: &mut Nodes, id: NodeId) {
-        if let Some(backing) = nodes.get(id).ok().and_then(|it| it.record.backing.filter(|_| it.record.handles == 0)) {
+        if let Some(backing) =
+            nodes.get(id).ok().and_then(|node| node.record.backing.filter(|_| node.record.handles == 0))
+        {
             self.config.backing_files.close(backing);
             drop(nodes.update(id, |node| node.record.backing = None));
         }
@@ -75,7 +77,8 @@ impl Editor<'_> {
         }
     }
 
-    /// If the node is passed through, gives its name to one that is not, and fails with `ESTALE` so that the caller finds that.
+    /// If the node is passed through, gives its name to one that is not, and fails with `ESTALE` so that the caller
+    /// finds that.
     pub(super) fn leave_to_readers(&self) -> Result<()> {
         let record = self.record()?;
         if record.backing.is_none() {

@@ -67,7 +67,8 @@ impl Vfs {
             return Ok(interval_ms != 0);
         }
         let mounts = Box::pin(self.client().mounts()).await?;
-        *self.sync_intervals.lock() = mounts.iter().map(|it| (it.mount, (it.sync_interval_ms, self.now()))).collect();
+        *self.sync_intervals.lock() =
+            mounts.iter().map(|info| (info.mount, (info.sync_interval_ms, self.now()))).collect();
         Ok(mounts.iter().any(|it| it.mount == mount && it.sync_interval_ms != 0))
     }
 }
