@@ -64,11 +64,12 @@ fn working_bucket_passes_all_steps_and_lists_features() {
         "replace",
         "large write",
         "rename",
+        "conditions",
         "clean up",
     ];
     assert_eq!(steps, expected);
     let seen = checkup["abilities"].as_array().unwrap().iter().filter(|ability| ability["seen"] == true).count();
-    assert_eq!(seen, 2, "{checkup}");
+    assert_eq!(seen, 11, "{checkup}");
     // The same check by a master, with the path of a mount and text output.
     let master = bucket.local();
     let text = master.text(&["mount", "check", "/data", "--write"]);

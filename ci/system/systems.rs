@@ -304,8 +304,8 @@ mod more {
     use super::*;
     use crate::support::citius;
     use citius_testbed::servers::{
-        Azurite, CephFs, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs, HdfsPair, Kdc, Keystone, Minio,
-        NameNode, Protection, Sftp, Swift, Tokens, Webdav,
+        Azurite, CephFs, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, HdfsPair, Kdc, Keystone,
+        Minio, NameNode, Protection, Rclone, S3Proxy, Sftp, Swift, Tokens, Webdav,
     };
     use citius_testbed::{is_subprocess, run_in_subprocess};
 
@@ -326,6 +326,24 @@ mod more {
     fn lifecycle_on_minio() {
         let (server, system) = System::start(Minio::start(), |server| server.s3().mount("day"));
         system.run_lifecycle("minio", &format!("MinIO {}", server.version()), true);
+    }
+
+    #[test]
+    fn lifecycle_on_garage() {
+        let (server, system) = System::start(Garage::start(), |server| server.s3().mount("day"));
+        system.run_lifecycle("garage", &format!("Garage {}", server.version()), true);
+    }
+
+    #[test]
+    fn lifecycle_on_s3proxy() {
+        let (server, system) = System::start(S3Proxy::start(), |server| server.s3().mount("day"));
+        system.run_lifecycle("s3proxy", &format!("S3Proxy {}", server.version()), true);
+    }
+
+    #[test]
+    fn lifecycle_on_rclone() {
+        let (server, system) = System::start(Rclone::start(), |server| server.s3().mount("day"));
+        system.run_lifecycle("rclone", &format!("rclone {}", server.version()), true);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! handles keys, markers, uploads and conditions, without a server and with every fault that a server or a network can
 //! have.
 //!
-//! Listings are in key order, conditions are always checked, and each write gives its key a new version.
+//! Listings are in key order, conditions are checked, and each write gives its key a new version.
 //! [`EmulatedStore`] selects whose other behaviour is emulated.
 
 use std::{
@@ -24,7 +24,11 @@ use citius_object_stores::object::{
     Content, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, NewObject, Object, ObjectStore,
     Properties, Protocol, ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart, version_text,
 };
-use citius_understore::{Call, Condition, ConditionalWrite, Error, FileId, Part, Result, Traffic, UnderStore};
+use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
+use citius_understore::{
+    Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, FileId, Part, Result, Traffic,
+    UnderStore,
+};
 
 /// Limits of the bucket: small, so that small tests reach them.
 const RULES: Rules = Rules {
@@ -51,6 +55,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const DIGEST_BYTES_MAX: u64 = 256 << 10;
 /// Uploads per page of a listing.
 const UPLOADS_PAGE: usize = 100;
+/// The beginning of the token of an empty page.
+const AFTER_EMPTY_PAGE: &str = "\0empty page:";
 
 /// The requests of an object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -164,6 +170,8 @@ pub struct Bucket {
     state: Arc<Mutex<State>>,
     traffic: Traffic,
     emulated: EmulatedStore,
+    has_empty_pages: bool,
+    ignores_copy_conditions: bool,
     hook: Arc<Hook>,
     damage_counts: Arc<DamageCounts>,
 }
@@ -188,6 +196,8 @@ impl Bucket {
             state: Arc::default(),
             traffic: Traffic::default(),
             emulated: EmulatedStore::default(),
+            has_empty_pages: false,
+            ignores_copy_conditions: false,
             hook: Arc::new(hook),
             damage_counts: Arc::default(),
         }
@@ -197,6 +207,18 @@ impl Bucket {
     #[must_use]
     pub fn emulating(self, emulated: EmulatedStore) -> Self {
         Self { emulated, ..self }
+    }
+
+    /// Sends an empty page before each page of keys, as Amazon does while it skips delete markers.
+    #[must_use]
+    pub fn with_empty_pages(self) -> Self {
+        Self { has_empty_pages: true, ..self }
+    }
+
+    /// Accepts and ignores the condition on the target of a copy, as MinIO does.
+    #[must_use]
+    pub fn ignoring_copy_conditions(self) -> Self {
+        Self { ignores_copy_conditions: true, ..self }
     }
 
     /// Another client of the same bucket, with faults and corruption counters of its own.
@@ -315,6 +337,24 @@ fn unless_lost<T>(fault: RequestFault, key: &str, answer: T) -> Result<T> {
     }
 }
 
+/// A page without keys, whose token holds its own start.
+fn empty_page(from: &ListStart) -> Keys {
+    let token = match from {
+        ListStart::First => AFTER_EMPTY_PAGE.to_owned(),
+        ListStart::After(key) => format!("{AFTER_EMPTY_PAGE}key {key}"),
+        ListStart::Token(token) => format!("{AFTER_EMPTY_PAGE}token {token}"),
+    };
+    Keys { keys: Vec::new(), next: Some(token) }
+}
+
+fn start_of_empty_page(token: &str) -> ListStart {
+    match token[AFTER_EMPTY_PAGE.len()..].split_once(' ') {
+        None => ListStart::First,
+        Some(("key", key)) => ListStart::After(key.to_owned()),
+        Some((_, token)) => ListStart::Token(token.to_owned()),
+    }
+}
+
 fn to_etag(version: u64) -> String {
     format!("\"{version:016x}\"")
 }
@@ -377,6 +417,22 @@ impl Protocol for Bucket {
 
     async fn check(&self, prefix: &str) -> Result<()> {
         self.apply_fault(Request::Keys, prefix).await.map(drop)
+    }
+
+    fn check_key(&self, key: &str) -> Result<()> {
+        match self.emulated == EmulatedStore::Azure && has_dot_segments(key) {
+            true => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
+            false => Ok(()),
+        }
+    }
+
+    fn needs_probes(&self) -> bool {
+        self.ignores_copy_conditions
+    }
+
+    async fn probe(&self, request: ConditionalRequest, _prefix: &str) -> Result<ConditionCheck> {
+        let is_copy = matches!(request, ConditionalRequest::CreatingCopy | ConditionalRequest::ReplacingCopy);
+        Ok(if is_copy && self.ignores_copy_conditions { ConditionCheck::Ignored } else { ConditionCheck::Checked })
     }
 
     async fn head(&self, key: &str) -> Result<Head> {
@@ -446,8 +502,13 @@ impl Protocol for Bucket {
 
     async fn keys(&self, ask: &ListQuery<'_>) -> Result<Keys> {
         let fault = self.apply_fault(Request::Keys, ask.prefix).await?;
+        let start = match ask.from {
+            ListStart::Token(token) if token.starts_with(AFTER_EMPTY_PAGE) => start_of_empty_page(token),
+            from if self.has_empty_pages => return unless_lost(fault, ask.prefix, empty_page(from)),
+            from => from.clone(),
+        };
         let mut state = self.state.lock();
-        let from = match ask.from {
+        let from = match &start {
             ListStart::First => Bound::Included(ask.prefix),
             ListStart::After(key) | ListStart::Token(key) => Bound::Excluded(key.as_str()),
         };
@@ -467,7 +528,7 @@ impl Protocol for Bucket {
             // Skips keys below a common prefix that was already listed, on this page or on the one before the token.
             let is_folded = |prefix: &Option<String>| prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix));
             if is_folded(&folded)
-                || matches!(ask.from, ListStart::Token(token) if token.ends_with('/') && key.starts_with(token))
+                || matches!(&start, ListStart::Token(token) if token.ends_with('/') && key.starts_with(token))
             {
                 continue;
             }
@@ -535,7 +596,7 @@ impl Protocol for Bucket {
         if to_etag(source.version) != object.version {
             return Err(Error::VersionChanged { path: from.to_owned() });
         }
-        state.compare(to, condition)?;
+        state.compare(to, if self.ignores_copy_conditions { &Condition::Any } else { condition })?;
         state.put(to, source.content, source.file_id);
         unless_lost(fault, from, state.objects[to].object())
     }

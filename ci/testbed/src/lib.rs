@@ -35,7 +35,7 @@ use citius_object_stores::OBJECT_STORES;
 use citius_understore::{Backend, Error, FOLDERS, MountSpec, Registry, Result, UnderStore};
 
 pub use bucket::{Bucket, EmulatedStore, Request, RequestFault};
-pub use conformance::{Outcome, Point, Report, conformance, points};
+pub use conformance::{Outcome, Point, Report, conformance, conformance_except, points};
 pub use fault::{Fault, FaultyStore, Operation};
 pub use fuse::FuseFolder;
 pub use memory::MemoryStore;

@@ -16,7 +16,7 @@ use citius_testbed::{
     servers::{self},
 };
 use citius_understore::{Condition, Error, FileId, MountSpec, StorePath, UnderStore};
-use scripted::{answer, header, refusal};
+use scripted::{answer, answer_probe, header, refusal};
 
 /// A listing without keys.
 const NOTHING: &str = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
@@ -62,6 +62,9 @@ fn bucket(quirk: Quirk) -> (Arc<dyn UnderStore>, Objects) {
     let stored = Objects::new(Mutex::new([("/b/from".to_owned(), ("content", ETAG))].into()));
     let (objects, mut seen) = (Arc::clone(&stored), HashSet::new());
     let respond = move |head: &str| {
+        if let Some(answer) = answer_probe(head) {
+            return answer;
+        }
         let head = head.to_ascii_lowercase();
         let (method, rest) = head.split_once(' ').unwrap();
         let path = rest.split(['?', ' ']).next().unwrap().to_owned();

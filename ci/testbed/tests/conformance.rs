@@ -2,24 +2,48 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+#[cfg(feature = "all-servers")]
+mod escaped;
+
 use std::sync::Arc;
 
-use citius_testbed::{MemoryStore, Report, SuiteResult, check_patiently, conformance, servers::SeaweedFs};
-use citius_understore::{LocalStore, MountSpec, StorePath, UnderStore};
+use citius_testbed::{
+    MemoryStore, Report, SuiteResult, check_patiently, conformance,
+    servers::{S3Bucket, SeaweedFs},
+};
+use citius_understore::{LocalStore, MountSpec, Probe, StorePath, UnderStore, diagnose_open};
 
 /// Number of points in the suite. This detects points that were dropped by mistake.
 const POINTS: usize = 46;
 
 /// Runs the suite on a store and records the result. `system` is its name in docs/under-stores.md.
 async fn check_contract(system: &str, server: &str, store: Arc<dyn UnderStore>, skips: &[&str]) {
-    println!("{system}: {server}");
-    let report: Report = conformance(store).await;
-    println!("{report}");
+    check_report(system, server, &conformance(store).await, skips);
+}
+
+fn check_report(system: &str, server: &str, report: &Report, skips: &[&str]) {
+    println!("{system}: {server}\n{report}");
     assert_eq!(report.failures().count(), 0, "{report}");
     let skipped: Vec<_> = report.skipped().map(|point| point.name).collect();
     assert_eq!(skipped, skips, "{report}");
     assert_eq!(report.passed() + skips.len(), POINTS);
-    SuiteResult::contract(system, server, &report).save();
+    SuiteResult::contract(system, server, report).save();
+}
+
+/// Checks the conditions that `mount check --write` finds the server itself to check, and that it leaves no object.
+/// `expected` has a `y` or a `-` for each of `ConditionalRequest::ALL`.
+async fn check_conditions(bucket: &S3Bucket, expected: &str) {
+    let store = citius_testbed::open(&bucket.mount("probed")).unwrap();
+    check_patiently(&*store).await.unwrap();
+    let diagnosis = diagnose_open(&store, false, Probe::Write).await;
+    assert_eq!(diagnosis.failure(), None, "{diagnosis:?}");
+    let answers = diagnosis.abilities.iter().filter(|ability| ability.name.contains(" checks "));
+    let found: String = answers.map(|ability| if ability.answer == "yes" { 'y' } else { '-' }).collect();
+    assert_eq!(found, expected, "{diagnosis:?}");
+    let is_atomic = diagnosis.abilities[0].answer == "yes, in one step";
+    assert_eq!(is_atomic, expected.starts_with('y'), "{diagnosis:?}");
+    let left = bucket.send(http::Method::GET, "?list-type=2&prefix=probed%2F.", &[], "".into()).await.unwrap();
+    assert!(!String::from_utf8_lossy(left.body()).contains("<Key>"), "{left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,6 +93,7 @@ async fn s3_bucket_and_prefix() {
         check_patiently(&*store).await.unwrap();
         check_contract("s3", &name, store, &["backslashes_in_names", "descriptors_show_one_version"]).await;
     }
+    check_conditions(server.s3(), "yyyyyyyy").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,8 +116,8 @@ async fn webdav_of_seaweedfs() {
 mod more {
     use bytes::Bytes;
     use citius_testbed::{
-        SplitStore,
-        servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs},
+        SplitStore, conformance_except,
+        servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, Rclone, S3Proxy},
     };
     use citius_understore::{Condition, Error, FileId, VersionToken};
 
@@ -156,6 +181,80 @@ mod more {
             check_patiently(&*store).await.unwrap();
             check_contract("minio", &name, store, skips).await;
         }
+        server.stop().unwrap();
+    }
+
+    /// Mounts a prefix, which is the harder case.
+    async fn run_on_prefix(bucket: &S3Bucket, faults: &[(&str, &'static str)]) -> Report {
+        let store = citius_testbed::open(&bucket.mount("deep/pre fix%")).unwrap();
+        check_patiently(&*store).await.unwrap();
+        conformance_except(store, faults).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn s3_of_garage() {
+        let server = Garage::start().await.unwrap();
+        check_conditions(server.s3(), "------y-").await;
+        let faults = [(
+            "writes_of_one_path_leave_one_whole_body",
+            "of two large writes of one file at once, the server can end one; its writer is told to write again",
+        )];
+        let report = run_on_prefix(server.s3(), &faults).await;
+        let skips = [
+            "one_creator_wins",
+            "one_replacer_wins",
+            "writes_of_one_path_leave_one_whole_body",
+            "descriptors_show_one_version",
+        ];
+        check_report("garage", &format!("Garage {}", server.version()), &report, &skips);
+        server.stop().unwrap();
+    }
+
+    /// Like Amazon, Garage keeps any key as it is.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn odd_keys_of_garage() {
+        let server = Garage::start().await.unwrap();
+        for key in escaped::odd_keys() {
+            let target = format!("/p%2F{}", percent_encoding::utf8_percent_encode(&key, citius_store_http::STRICT));
+            server.s3().send(http::Method::PUT, &target, &[], key.into()).await.unwrap();
+        }
+        let [store, reader] = [(); 2].map(|()| citius_testbed::open(&server.s3().mount("p")).unwrap());
+        escaped::check_odd_keys(&*store, &*reader).await;
+        server.stop().unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn s3_of_s3proxy() {
+        let server = S3Proxy::start().await.unwrap();
+        check_conditions(server.s3(), "yyyy--yy").await;
+        let faults = [
+            ("missing_paths", "the server answers 500 for a path below a file"),
+            ("names_of_the_greatest_length", "the server answers 500 for a file with so long a name"),
+        ];
+        let report = run_on_prefix(server.s3(), &faults).await;
+        let skips = ["missing_paths", "names_of_the_greatest_length", "descriptors_show_one_version"];
+        check_report("s3proxy", &format!("S3Proxy {}", server.version()), &report, &skips);
+        server.stop().unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn s3_of_rclone() {
+        let server = Rclone::start().await.unwrap();
+        check_conditions(server.s3(), "--------").await;
+        let faults = [(
+            "writes_of_one_path_leave_one_whole_body",
+            "the server writes files in place, so two writers at once can mix their content",
+        )];
+        let report = run_on_prefix(server.s3(), &faults).await;
+        let skips = [
+            "listing_begins_where_it_is_asked",
+            "copy_within_the_store",
+            "one_creator_wins",
+            "one_replacer_wins",
+            "writes_of_one_path_leave_one_whole_body",
+            "descriptors_show_one_version",
+        ];
+        check_report("rclone", &format!("rclone {}", server.version()), &report, &skips);
         server.stop().unwrap();
     }
 

@@ -1,6 +1,9 @@
-//! Directories in a bucket that other programs have filled: without markers, or with those of other tools.
+//! Directories in a bucket that other programs have filled: without markers, with those of other tools, or with keys
+//! that are no paths.
 
 #![allow(clippy::unwrap_used)]
+
+mod escaped;
 
 use std::sync::{
     Arc,
@@ -8,7 +11,7 @@ use std::sync::{
 };
 
 use citius_testbed::{Bucket, EmulatedStore, Request, RequestFault};
-use citius_understore::{Condition, Depth, StorePath, UnderStore};
+use citius_understore::{Condition, Depth, Error, FileId, StorePath, UnderStore};
 use futures::{TryStreamExt, future::try_join_all};
 
 fn path(text: &str) -> StorePath {
@@ -93,9 +96,95 @@ async fn trees_are_listed_like_their_directories() {
         }
         bucket.put_object("top/d5/a-b//no-name", "x");
         let directories = store.list_trees_from(&path("d1")).unwrap().try_concat().await.unwrap();
-        assert_eq!(directories.len(), 999 * 4 - 1);
+        assert_eq!(directories.len(), 999 * 4);
         for (dir, entries) in directories {
             assert_eq!(entries, store.list(&dir, "").try_next().await.unwrap().unwrap().entries, "{dir}");
         }
     }
+}
+
+/// Regression: an empty first page was taken for the end of its listing, so a directory with files did not exist.
+#[tokio::test]
+async fn empty_pages_decide_nothing() {
+    for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
+        let bucket = Bucket::default().emulating(emulated).with_empty_pages();
+        for (key, content) in [("t/d", ""), ("t/d/a", "x"), ("t/d/b", "x"), ("t/e/f", "x")] {
+            bucket.put_object(key, content);
+        }
+        let store = bucket.mount("");
+        for dir in ["t", "t/d", "t/e"].map(path) {
+            assert!(!store.stat(&dir).await.unwrap().is_file(), "{dir}");
+            assert!(!store.stat_by_listing(&dir).await.unwrap().is_file(), "{dir}");
+            store.mkdir(&dir).await.unwrap_err();
+            store.delete_dir(&dir, Depth::Empty).await.unwrap_err();
+        }
+        assert_eq!(names(&*store, "t").await, ["d/", "e/"]);
+        store.rename(&path("t/d"), &path("t/e"), &Condition::MustNotExist).await.unwrap_err();
+        store.rename(&path("t/d"), &path("t/g"), &Condition::MustNotExist).await.unwrap();
+        assert_eq!(names(&*store, "t/g").await, ["a", "b"]);
+        store.delete_dir(&path("t"), Depth::Recursive).await.unwrap();
+        assert_eq!(bucket.all_keys(), [""; 0], "{emulated:?}");
+    }
+}
+
+/// Regression: such objects were not listed, so `cp -r` left them out, and `rm -r` could not remove their directory.
+#[tokio::test]
+async fn keys_that_are_no_paths_have_escaped_names() {
+    for (mounted, prefix) in [("", ""), ("p", "p/")] {
+        let bucket = Bucket::default();
+        for key in escaped::odd_keys() {
+            bucket.put_object(&format!("{prefix}{key}"), key);
+        }
+        escaped::check_odd_keys(&*bucket.mount(mounted), &*bucket.mount(mounted)).await;
+    }
+}
+
+/// Regression: the object `page/` was taken for the marker of an empty directory, and deleted with it.
+#[tokio::test]
+async fn rmdir_deletes_no_object_with_content() {
+    let bucket = Bucket::default();
+    bucket.put_object("page/", "content");
+    let store = bucket.mount("");
+    assert!(matches!(store.delete_dir(&path("page"), Depth::Empty).await, Err(Error::NotEmpty { .. })));
+    assert_eq!(names(&*store, "page").await, ["\t"]);
+    store.delete_file(&path("page/\t")).await.unwrap();
+    assert_eq!(names(&*store, "page").await, [""; 0]);
+    store.delete_dir(&path("page"), Depth::Empty).await.unwrap();
+    assert_eq!(bucket.all_keys(), [""; 0]);
+}
+
+/// A second path to an object would have other permissions, and a new odd key might be that of another object.
+#[tokio::test]
+async fn escaped_names_exist_only_where_they_are_listed() {
+    let bucket = Bucket::default();
+    for (key, content) in [("d/", ""), ("d/f", "x"), ("odd//f", "x")] {
+        bucket.put_object(key, content);
+    }
+    let store = bucket.mount("");
+    for name in ["d\t", "d\t/f", "d/f\t", "d/\t", "d/\t/f", "d/..\t/new", "d/new\t0A", "\t"].map(path) {
+        let refusals = [
+            store.stat(&name).await.err(),
+            store.list(&name, "").try_next().await.err(),
+            store.mkdir_missing(&name).await.err(),
+            store.stage(&name, FileId([1; 16]), None).await.err(),
+            store.rename(&path("d/f"), &name, &Condition::Any).await.err(),
+        ];
+        assert!(
+            refusals.iter().all(|error| matches!(error, Some(Error::InvalidName { .. }))),
+            "{name:?}: {refusals:?}"
+        );
+    }
+    store.rename(&path("d/f"), &path("odd/\t/g"), &Condition::MustNotExist).await.unwrap();
+    assert_eq!(bucket.all_keys(), ["d/", "odd//f", "odd//g"]);
+}
+
+/// The directory with the empty name comes first, although its keys come behind all of these.
+#[tokio::test]
+async fn escaped_names_keep_their_places_in_long_listings() {
+    let bucket = Bucket::default();
+    (0..2500).for_each(|number| bucket.put_object(&format!("d/.part-{number:04}"), "x"));
+    ["d//f", "d/./f", "d/.part", "d/.part/f"].iter().for_each(|key| bucket.put_object(key, "x"));
+    let listed = names(&*bucket.mount(""), "d").await;
+    assert_eq!(listed[..5], ["\t/", ".\t/", ".part", ".part\t/", ".part-0000"]);
+    assert_eq!(listed.len(), 2504);
 }

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use citius_testbed::{Bucket, EmulatedStore, Request, RequestFault, conformance};
 use citius_understore::{
-    Condition, Depth, Error, FileId, Outcome, PAGE_ENTRIES_MAX, Page, Probe, StagedBody, StorePath, diagnose_open,
+    Condition, Depth, Error, FileId, Outcome, PAGE_ENTRIES_MAX, Probe, StagedBody, StorePath, diagnose_open,
 };
 use files::{collecting_sink, path};
 use futures::{StreamExt, TryStreamExt};
@@ -78,7 +78,11 @@ async fn object_cannot_be_mounted_as_a_directory() {
 async fn diagnosis_reports_names_that_a_listing_leaves_out() {
     let bucket = Bucket::default();
     bucket.put_object("d/fine", "content");
-    (0..9).for_each(|number| bucket.put_object(&format!("d/odd\n{number}"), "content"));
+    // These names leave no room for the escape of a hidden directory.
+    for key in (0..9).map(|number| format!("d/{}", number.to_string().repeat(255))) {
+        bucket.put_object(&format!("{key}/hidden"), "content");
+        bucket.put_object(&key, "content");
+    }
     let reported = async |prefix: &str| {
         let diagnosis = diagnose_open(&bucket.mount(prefix), true, Probe::Read).await;
         let list = diagnosis.steps.into_iter().find(|step| step.name == "list").unwrap();
@@ -86,8 +90,8 @@ async fn diagnosis_reports_names_that_a_listing_leaves_out() {
         words
     };
     let words = reported("d").await;
-    assert!(words.starts_with("1 name; 9 cannot be shown: ") && words.ends_with(", …"), "{words}");
-    assert_eq!(words.matches("control character").count(), 8, "{words}");
+    assert!(words.starts_with("10 names on the first page; 9 cannot be shown: ") && words.ends_with(", …"), "{words}");
+    assert_eq!(words.matches("longer than 255 bytes").count(), 8, "{words}");
     assert!(reported("e").await.contains("nothing is below it yet"));
 }
 
@@ -193,67 +197,33 @@ async fn listing_starts_after_the_given_name() {
     assert_eq!((names.len(), names[0].as_str()), (COUNT - 2, "part-0002"));
 }
 
-/// Regression: a directory that contained only such keys was listed as empty, without a warning. It could not be
-/// deleted, and a recursive deletion removed objects that were never listed.
-#[tokio::test]
-async fn keys_with_empty_components_are_reported() {
-    let bucket = Bucket::default();
-    for key in ["/logs/a", "d//x", "d/f"] {
-        bucket.put_object(key, Bytes::from_static(b"x"));
-    }
-    let store = bucket.mount("");
-    let list = async |dir: &str, after: &str| {
-        let pages: Vec<_> = store.list(&path(dir), after).try_collect().await.unwrap();
-        let reported =
-            |page: &Page| (page.entries.len(), page.refused.iter().map(|refusal| refusal.name.clone()).collect());
-        pages.iter().map(reported).collect::<Vec<(usize, Vec<String>)>>()
-    };
-    assert_eq!(list("", "").await, [(1, vec!["/".to_owned()])]);
-    assert_eq!(list("d", "").await, [(1, vec!["/".to_owned()])]);
-    // Reported only once: not in a listing that continues after a name.
-    assert_eq!(list("d", "a").await, [(1, vec![])]);
-}
-
 /// Regression: renaming a directory replaced all objects whose keys end in a slash by empty markers, and deleted the
 /// originals.
 #[tokio::test]
-async fn content_of_a_directory_marker_is_reported_and_renamed() {
+async fn content_of_a_directory_marker_is_renamed() {
     let content = Bytes::from_static(b"a page");
     let bucket = Bucket::default();
     for key in ["page/", "page/a", "page/sub/"] {
         bucket.put_object(key, content.clone());
     }
     let store = bucket.mount("");
-    let pages: Vec<_> = store.list(&path("page"), "").try_collect().await.unwrap();
-    let reported: Vec<_> = pages.iter().flat_map(|page| &page.refused).map(|refusal| refusal.name.as_str()).collect();
-    assert_eq!(reported, ["."]);
     store.rename(&path("page"), &path("moved"), &Condition::MustNotExist).await.unwrap();
     assert_eq!(bucket.all_keys(), ["moved/", "moved/a", "moved/sub/"]);
     assert!(bucket.all_keys().iter().all(|key| bucket.object(key).unwrap() == content));
 }
 
-/// Regression: URLs cannot contain such names. Deleting `d/../x` with its directory deleted `x` instead.
+/// Regression: Azure's URLs cannot contain such names. Deleting `d/../x` with its directory deleted `x` instead.
 #[tokio::test]
-async fn directory_with_dot_components_is_not_renamed() {
-    for (emulated, odd) in
-        [(EmulatedStore::Amazon, "d/../../x"), (EmulatedStore::Azure, "d/../../x"), (EmulatedStore::Azure, "d/./a")]
-    {
-        let bucket = Bucket::default().emulating(emulated);
-        let all = ["a", odd, "d/a"];
-        all.iter().for_each(|key| bucket.put_object(key, Bytes::from_static(b"x")));
+async fn directory_with_keys_that_no_url_can_name_is_not_changed() {
+    for odd in ["d/../../x", "d/./a"] {
+        let bucket = Bucket::default().emulating(EmulatedStore::Azure);
+        ["a", odd, "d/a"].iter().for_each(|key| bucket.put_object(key, Bytes::from_static(b"x")));
         let store = bucket.mount("");
         let error = store.rename(&path("d"), &path("e"), &Condition::MustNotExist).await.unwrap_err();
         assert!(matches!(error, Error::InvalidName { .. }) && error.to_string().contains(odd), "{error}");
-        assert_eq!(bucket.all_keys().len(), 3, "{:?}", bucket.all_keys());
         let deleted = store.delete_dir(&path("d"), Depth::Recursive).await;
-        if emulated == EmulatedStore::Amazon {
-            // Amazon's bulk deletion sends keys in a document, not in a URL.
-            deleted.unwrap();
-            assert_eq!(bucket.all_keys(), ["a"]);
-        } else {
-            assert!(matches!(deleted, Err(Error::InvalidName { .. })), "{deleted:?}");
-            assert_eq!(bucket.all_keys().len(), 3, "{:?}", bucket.all_keys());
-        }
+        assert!(matches!(deleted, Err(Error::InvalidName { .. })), "{deleted:?}");
+        assert_eq!(bucket.all_keys().len(), 3, "{:?}", bucket.all_keys());
     }
 }
 

@@ -3,6 +3,9 @@
 //! `CITIUS_RECORD_DIR=DIR CITIUS_WRITE_DOCS=1 ci/test --all` saves the result of every suite in DIR, replaces the
 //! record, ci/record/under-stores.json, with these results only, and generates the page. This test program runs after
 //! those that save results. Without the variables, the test compares the record with the page.
+//!
+//! To add a system without a whole run, run its suites with `CITIUS_RECORD_DIR=DIR`, and then this program with
+//! `CITIUS_WRITE_DOCS=add` too. The results in DIR then join those of the record.
 
 #![allow(clippy::unwrap_used)]
 
@@ -80,6 +83,27 @@ const ROWS: &[Row] = &[
         options: "as Amazon S3",
         credentials: "as Amazon S3",
         proof: Proof::Runs(&["minio"]),
+    },
+    Row {
+        name: "Garage",
+        uris: "`s3://bucket/prefix` with `aws_endpoint`",
+        options: "as Amazon S3",
+        credentials: "as Amazon S3",
+        proof: Proof::Runs(&["garage"]),
+    },
+    Row {
+        name: "S3Proxy",
+        uris: "`s3://bucket/prefix` with `aws_endpoint`",
+        options: "as Amazon S3",
+        credentials: "as Amazon S3",
+        proof: Proof::Runs(&["s3proxy"]),
+    },
+    Row {
+        name: "rclone serve s3",
+        uris: "`s3://bucket/prefix` with `aws_endpoint`",
+        options: "as Amazon S3",
+        credentials: "as Amazon S3",
+        proof: Proof::Runs(&["rclone"]),
     },
     Row {
         name: "Google Cloud Storage",
@@ -232,7 +256,7 @@ can do; [mount-options.md](mount-options.md) has the options, and
   (`ci/testbed/src/conformance`). Points that a system cannot keep are named below; where one is, Citius knows
   it, and says so.
 - **day**: mount, cold read, second read (without a request; a folder of this machine is looked at again, and not read), change
-  underneath, write, rename, delete, `kill -9`, unmount, by the command line (`control/cli/tests/citius/systems.rs`). Where nothing can be written, that every change is refused.
+  underneath, write, rename, delete, `kill -9`, unmount, by the command line (`ci/system/systems.rs`). Where nothing can be written, that every change is refused.
 
 Every system that Citius reaches over a network has the options of traffic, and those over HTTPS that of certificates; what this
 machine has mounted takes none.
@@ -259,16 +283,18 @@ fn index_results(runs: impl IntoIterator<Item = SuiteResult>) -> Record {
     runs.into_iter().filter(is_shown).map(|result| ((result.system.clone(), result.suite), result)).collect()
 }
 
-/// The recorded results. When the page is generated, these are only the results of the current run: a suite that was
-/// removed or failed proves nothing.
+/// The recorded results. When the page is generated, these are as a rule only the results of the current run: a suite
+/// that was removed or failed proves nothing.
 fn record(path: &Path) -> Record {
+    let recorded = || serde_json::from_str::<Vec<SuiteResult>>(&fs::read_to_string(path).unwrap()).unwrap();
     let Some(folder) = env::var_os(RECORD_DIR_VARIABLE).filter(|_| is_update()) else {
-        return index_results(serde_json::from_str::<Vec<SuiteResult>>(&fs::read_to_string(path).unwrap()).unwrap());
+        return index_results(recorded());
     };
+    let kept = if env::var_os("CITIUS_WRITE_DOCS").is_some_and(|how| how == "add") { recorded() } else { Vec::new() };
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let of_suites = paths.filter(|path| path.extension().is_some_and(|it| it == "json"));
     let files = of_suites.map(|path| fs::read_to_string(path).unwrap());
-    index_results(files.map(|text| serde_json::from_str(&text).unwrap()))
+    index_results(kept.into_iter().chain(files.map(|text| serde_json::from_str(&text).unwrap())))
 }
 
 /// A summary of the results of several systems.

@@ -13,7 +13,7 @@ use citius_testbed::{
 };
 use citius_understore::{Condition, Error, FileId, MountSpec, Result, StorePath, UnderStore};
 use http::Method;
-use scripted::{Requests, answer, header};
+use scripted::{Requests, answer, answer_probe, header};
 
 type Headers = &'static [(&'static str, &'static str)];
 
@@ -71,6 +71,9 @@ fn serve(spec: impl Fn(&str) -> MountSpec, headers: Headers) -> (Arc<dyn UnderSt
     let version = [("etag", "\"1-1\""), ("x-goog-generation", "1")];
     let mut has_target = false;
     let endpoint = servers::scripted(64, move |head| {
+        if let Some(answer) = answer_probe(head) {
+            return answer;
+        }
         sender.send(head.to_ascii_lowercase()).unwrap();
         let (method, url) = head.split(" HTTP/").next().unwrap().split_once(' ').unwrap();
         match (method, url.rsplit('/').next().unwrap()) {

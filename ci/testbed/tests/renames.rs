@@ -215,3 +215,57 @@ async fn the_success_marker_of_a_directory_is_copied_after_its_data() {
     bucket.mount("").rename(&path("d"), &path("e"), &Condition::MustNotExist).await.unwrap_err();
     assert_eq!(bucket.all_keys(), ["d/_SUCCESS", "d/part-0"]);
 }
+
+/// An empty object, one that fits into a PUT, and one that needs an upload.
+const LENGTHS: [usize; 3] = [0, 10, 3 << 20];
+
+fn creates_the_target(request: Request) -> bool {
+    matches!(request, Request::Copy | Request::Put | Request::CompleteUpload)
+}
+
+/// Regression: on a store that checks the conditions of writes only, a rename looked at its target and then copied. It
+/// replaced the file that another program had created in between.
+#[tokio::test]
+async fn rename_replaces_nothing_where_copies_ignore_conditions() {
+    for len in LENGTHS {
+        for (from, to, has_target) in [("d/f", "e/f", false), ("d/f", "e/f", true), ("d", "e", false)] {
+            let bucket = Bucket::default().ignoring_copy_conditions();
+            bucket.put_object("d/f", vec![7; len]);
+            if has_target {
+                bucket.put_object("e/f", "old");
+            }
+            let other = bucket.clone();
+            let hook = move |request, _: &str| {
+                if creates_the_target(request) {
+                    other.put_object("e/f", "theirs");
+                }
+                RequestFault::None
+            };
+            let store = bucket.client_with_faults(hook).mount("");
+            let condition = if has_target { Condition::Any } else { Condition::MustNotExist };
+            let refused = store.rename(&path(from), &path(to), &condition).await;
+            assert!(matches!(refused, Err(Error::AlreadyExists { .. } | Error::Conflict { .. })), "{refused:?}");
+            assert_eq!(bucket.object("e/f").unwrap(), "theirs", "{from}, {len} bytes");
+            assert_eq!(bucket.object("d/f").unwrap().len(), len);
+            assert_eq!(bucket.pending_uploads(), 0);
+        }
+    }
+}
+
+/// The write that stands in for a copy is recognized after its answer was lost, as a copy is.
+#[tokio::test]
+async fn rename_by_a_write_is_finished_after_a_lost_answer() {
+    for len in LENGTHS {
+        let bucket = Bucket::with_faults(|request, _| match request {
+            Request::Put | Request::CompleteUpload => RequestFault::AnswerLost,
+            _ => RequestFault::None,
+        });
+        let bucket = bucket.ignoring_copy_conditions();
+        bucket.put_object("from", vec![7; len]);
+        let store = bucket.mount("");
+        store.rename(&path("from"), &path("to"), &Condition::MustNotExist).await.unwrap_err();
+        store.finish_rename(&path("from"), &path("to"), NOW_MS).await.unwrap();
+        assert_eq!(bucket.all_keys(), ["to"]);
+        assert!(bucket.object("to").unwrap() == vec![7; len]);
+    }
+}

@@ -16,11 +16,11 @@ use citius_testbed::{
     servers::{self, SeaweedFs},
 };
 use citius_understore::{
-    Condition, ConditionalWrite, Depth, Error, Failure, FileId, MountSpec, OrphanedWrite, Outcome, Probe, Settled,
-    StagedBody, StagedRecord, StorePath, UnderStore, diagnose,
+    Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Error, Failure, FileId, MountSpec,
+    OrphanedWrite, Outcome, Probe, Settled, StagedBody, StagedRecord, StorePath, UnderStore, diagnose,
 };
 use futures::TryStreamExt;
-use scripted::{answer, header, refusal, scripted};
+use scripted::{answer, answer_probe, header, refusal, scripted};
 
 fn path(text: &str) -> StorePath {
     StorePath::parse(text).unwrap()
@@ -49,7 +49,7 @@ async fn on_one_server() {
     check_reads_never_mix_versions(&server).await;
     check_settle_waits_for_a_pending_small_put(&server).await;
     check_second_seal_extends_the_deadline(&server).await;
-    check_unsupported_keys_are_reported(&server).await;
+    check_odd_keys_are_escaped(&server).await;
     check_secrets_are_redacted(&server).await;
     check_bulk_delete(&server).await;
     check_large_rename(&server).await;
@@ -273,37 +273,23 @@ async fn check_second_seal_extends_the_deadline(server: &SeaweedFs) {
     staged.publish(&Condition::MustNotExist).await.unwrap();
 }
 
-async fn check_unsupported_keys_are_reported(server: &SeaweedFs) {
+async fn check_odd_keys_are_escaped(server: &SeaweedFs) {
     // Created by another program, with keys that our own paths reject.
     let store = open(&server.s3().mount("odd")).unwrap();
     put(&store, "fine", b"x", 1).await;
-    let raw = object_store::aws::AmazonS3Builder::new()
-        .with_endpoint(server.s3().endpoint())
-        .with_bucket_name(server.s3().name())
-        .with_access_key_id(server.s3().keys().0)
-        .with_secret_access_key(server.s3().keys().1)
-        .with_allow_http(true)
-        .build()
-        .unwrap();
-    let http = object_store::client::HttpConnector::connect(
-        &object_store::client::ReqwestConnector::default(),
-        &object_store::ClientOptions::new().with_allow_http(true),
-    )
-    .unwrap();
-    let credential = raw.credentials().get_credential().await.unwrap();
-    for key in ["odd/new%0Aline", "odd/ctl%01x"] {
-        let url = format!("{}/{}/{key}", server.s3().endpoint(), server.s3().name());
-        let mut request = http::Request::put(url).body(Bytes::from_static(b"y").into()).unwrap();
-        object_store::aws::AwsAuthorizer::new(&credential, "s3", "us-east-1")
-            .try_authorize(&mut request, None)
-            .unwrap();
-        assert!(http.execute(request).await.unwrap().status().is_success());
+    for key in ["/odd/new%0Aline", "/odd/ctl%01x"] {
+        server.s3().send(http::Method::PUT, key, &[], Bytes::from_static(b"y")).await.unwrap();
     }
     let pages: Vec<_> = store.list(&StorePath::root(), "").try_collect().await.unwrap();
-    assert_eq!(pages.len(), 1);
-    assert_eq!(pages[0].entries.iter().map(|entry| entry.name.as_str()).collect::<Vec<_>>(), ["fine"]);
-    let refused: Vec<_> = pages[0].refused.iter().map(|refusal| refusal.name.as_str()).collect();
-    assert_eq!(refused, ["ctl\\u{1}x", "new\\nline"]);
+    let names: Vec<_> = pages.iter().flat_map(|page| &page.entries).map(|entry| entry.name.as_str()).collect();
+    assert_eq!(names, ["ctl\t01x", "fine", "new\t0Aline"]);
+    store.rename(&path("new\t0Aline"), &path("d/line"), &Condition::MustNotExist).await.unwrap();
+    store.delete_file(&path("ctl\t01x")).await.unwrap();
+    // This server reads `d//line` as `d/line`, which must not become a second path.
+    for other in ["d/\t/line", "d/.\t/line", "d/..\t/fine"] {
+        let refused = store.stat(&path(other)).await;
+        assert!(matches!(refused, Err(Error::InvalidName { .. })), "{other:?}: {refused:?}");
+    }
 }
 
 async fn check_secrets_are_redacted(server: &SeaweedFs) {
@@ -392,6 +378,9 @@ async fn rename_keeps_the_source_when_the_copy_differs() {
         let (sender, requests) = channel();
         let mut is_copied = false;
         let endpoint = servers::scripted(64, move |head| {
+            if let Some(answer) = answer_probe(head) {
+                return answer;
+            }
             let request = head.split_once('?').map_or(head, |(path, _)| path).split(" HTTP/").next().unwrap();
             sender.send(request.to_owned()).unwrap();
             match request {
@@ -498,6 +487,26 @@ async fn conditions_hold_on_stores_that_ignore_or_reject_them() {
             ConditionSupport::Honored => assert_eq!(requests, ["put /b/next"]),
             _ => assert_eq!(requests, ["head /b/next", "put /b/next"], "{support:?}"),
         }
+    }
+}
+
+/// Regression: a store that ignores conditions was said to check them, because Citius itself had refused the write.
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_ask_the_store_itself_and_only_once() {
+    for support in [ConditionSupport::Honored, ConditionSupport::Ignored, ConditionSupport::Rejected] {
+        let (store, requests) = bucket_with_support(support);
+        let expected =
+            if support == ConditionSupport::Honored { ConditionCheck::Checked } else { ConditionCheck::Ignored };
+        for request in [ConditionalRequest::CreatingPut, ConditionalRequest::CreatingCopy] {
+            assert_eq!(store.probe(request).await.unwrap(), expected, "{support:?}, {request:?}");
+            let sent: Vec<String> = requests.try_iter().collect();
+            assert!(sent.iter().all(|request| request.contains("/.citius-probe-")), "{sent:?}");
+            assert!(sent.last().unwrap().starts_with("delete "), "{sent:?}");
+            assert_eq!(store.probe(request).await.unwrap(), expected);
+            assert_eq!(requests.try_iter().count(), 0);
+        }
+        let is_atomic = store.capabilities().create_only == ConditionalWrite::Atomic;
+        assert_eq!(is_atomic, support == ConditionSupport::Honored);
     }
 }
 

@@ -183,9 +183,19 @@ pub fn points() -> usize {
 
 /// Runs every point. The store must not contain anything of value.
 pub async fn conformance(store: Arc<dyn UnderStore>) -> Report {
+    conformance_except(store, &[]).await
+}
+
+/// Like [`conformance`], for a server with known faults that no client can make up for. Each is a point and the reason
+/// why it is reported as skipped.
+pub async fn conformance_except(store: Arc<dyn UnderStore>, faults: &[(&str, &'static str)]) -> Report {
     let mut points = Vec::new();
     let uri = store.uri().to_owned();
     for (name, run) in POINTS {
+        if let Some((_, reason)) = faults.iter().find(|(point, _)| point == name) {
+            points.push(Point { name, outcome: Outcome::Skipped(reason) });
+            continue;
+        }
         let outcome = match Fixture::new(&store, name).await {
             Ok(fixture) => match run(&fixture).await {
                 Ok(()) => Outcome::Passed,

@@ -9,12 +9,15 @@
 //! | `azurite.rs` | [`Azurite`] | Azure Blob |
 //! | `ceph.rs` | [`CephGateway`] | S3, Swift |
 //! | `cephfs.rs` | [`CephFs`] | a mounted folder |
+//! | `garage.rs` | [`Garage`] | S3 |
 //! | `gluster.rs` | [`Gluster`] | a mounted folder |
 //! | `hdfs.rs` | [`Hdfs`] | HDFS and WebHDFS, also with Kerberos |
 //! | `hdfs_pair.rs` | [`HdfsPair`] | HDFS with two name nodes |
 //! | `kdc.rs` | [`Kdc`] | Kerberos |
 //! | `keystone.rs` | [`Keystone`] | Keystone, and Swift with its tokens |
 //! | `minio.rs` | [`Minio`] | S3 |
+//! | `rclone.rs` | [`Rclone`] | S3 |
+//! | `s3proxy.rs` | [`S3Proxy`] | S3 |
 //! | `seaweedfs.rs` | [`SeaweedFs`] | S3, WebDAV |
 //! | `sftp.rs` | [`Sftp`] | SFTP |
 //! | `swift.rs` | [`Swift`] | Swift |
@@ -50,6 +53,7 @@ mod counting_bucket;
 mod counting_proxy;
 mod emulator;
 mod fault_proxy;
+mod garage;
 mod generated_bucket;
 mod gluster;
 mod hadoop;
@@ -63,7 +67,9 @@ mod kdc;
 mod keystone;
 mod minio;
 mod ports;
+mod rclone;
 mod s3_bucket;
+mod s3proxy;
 mod scripted;
 mod seaweedfs;
 mod server;
@@ -85,6 +91,7 @@ pub use counting_bucket::CountingBucket;
 pub use counting_proxy::CountingProxy;
 pub use emulator::{Dialect, Emulator};
 pub use fault_proxy::{FaultProxy, HttpFault};
+pub use garage::Garage;
 pub use generated_bucket::GeneratedBucket;
 pub use gluster::Gluster;
 pub use hdfs::{Hdfs, Protection};
@@ -94,7 +101,9 @@ pub use kdc::Kdc;
 pub use keystone::{Keystone, Login, Tokens};
 pub use minio::Minio;
 pub use ports::Ports;
+pub use rclone::Rclone;
 pub use s3_bucket::S3Bucket;
+pub use s3proxy::S3Proxy;
 pub use scripted::scripted;
 pub use seaweedfs::SeaweedFs;
 pub use server::{Processes, Server};

@@ -86,7 +86,7 @@ impl S3Bucket {
         scope.sign(&mut request, &keys, Some(std::slice::from_ref(&content)), Utc::now()).map_err(io::Error::other)?;
         let answer = call(request.map(|_| content)).await?;
         let words = String::from_utf8_lossy(answer.body());
-        match answer.status().is_success() || words.contains("BucketAlreadyOwnedByYou") {
+        match answer.status().is_success() || words.contains("<Code>BucketAlready") {
             true => Ok(answer),
             false => Err(io::Error::other(format!("{}: {words}", answer.status()))),
         }

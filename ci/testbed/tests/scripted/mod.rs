@@ -38,3 +38,11 @@ pub(crate) fn refusal(status: u16, code: &str, message: &str) -> Vec<u8> {
         format!("<?xml version='1.0' encoding='UTF-8'?><Error><Code>{code}</Code><Message>{message}</Message></Error>");
     answer(status, &[("content-type", "application/xml")], &body)
 }
+
+/// The response of a store that checks all conditions, if the request belongs to a probe of copies.
+pub(crate) fn answer_probe(head: &str) -> Option<Vec<u8>> {
+    const ETAG: &str = "\"probe\"";
+    let is_probe = head.lines().next()?.contains("/.citius-probe-");
+    let holds = header(head, "if-none-match").is_none() && header(head, "if-match").is_none_or(|etag| etag == ETAG);
+    is_probe.then(|| if holds { answer(200, &[("etag", ETAG)], "") } else { refusal(412, "PreconditionFailed", "no") })
+}

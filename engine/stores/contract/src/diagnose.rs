@@ -1,11 +1,13 @@
 //! Checks a mount step by step, for the person who mounts it.
 //!
 //! ```text
-//!  settings ▶ network ▶ keys ▶ bucket ▶ list ▶ read ▶ (if asked) write ▶ create only ▶ replace ▶ large write ▶ rename
+//!  settings ▶ network ▶ keys ▶ bucket ▶ list ▶ read
+//!  if asked: write ▶ create only ▶ replace ▶ large write ▶ rename ▶ conditions
 //! ```
 //! The first step that fails reports the reason and the next step to take; later steps that depend on it are omitted.
 //! With [`Probe::Read`] nothing is changed. [`Probe::Write`] creates, uses and deletes one hidden directory, and tests
-//! whether the store enforces the conditions of writes: some servers accept conditions and ignore them.
+//! whether writes keep their conditions. That does not show who has refused a write, because an adapter checks what its
+//! server ignores. So the last step probes the server itself, with each kind of request.
 
 use citius_wire::Status;
 use std::{
@@ -15,11 +17,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, future::try_join_all};
 
 use crate::{
-    Capabilities, Condition, ConditionalWrite, Depth, Entry, Error, FileId, MountSpec, PATH_BYTES_MAX, Page, Refusal,
-    Registry, Result, Stat, StorePath, UnderStore,
+    Capabilities, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Entry, Error, FileId,
+    MountSpec, PATH_BYTES_MAX, Page, Refusal, Registry, Result, Stat, StorePath, UnderStore,
 };
 
 /// Timeout of one step.
@@ -33,6 +35,11 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// Maximum number of unservable names in the report.
 const REFUSALS_SHOWN_MAX: usize = 8;
+
+const CREATE_ONLY: &str = "create a file only where none is";
+const REPLACE: &str = "replace only the version that was read";
+const ATOMIC: &str = "yes, in one step";
+const RACY: &str = "checked just before the write; another program can write in between";
 
 /// Whether the check may change the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,6 +161,9 @@ async fn diagnose_store(store: &Arc<dyn UnderStore>, read_only: bool, probe: Pro
     // Read this after the check: some adapters learn the abilities of their server from the first request.
     let capabilities = store.capabilities();
     let mut abilities = declared(capabilities);
+    for ability in abilities.iter_mut().filter(|ability| store.needs_probes() && ability.answer == ATOMIC) {
+        ability.answer = "not known for this server: add --write to test it".into();
+    }
     if let Err(error) = checked {
         let at = checked_step(&error);
         // Without keys, the store itself was not contacted yet.
@@ -286,7 +296,7 @@ fn probe_dir() -> Result<StorePath> {
     StorePath::parse(&format!("citius-check-{}-{}", now.as_micros(), std::process::id()))
 }
 
-async fn write_all(store: &Arc<dyn UnderStore>, log: &mut StepLog, abilities: &mut [Ability]) {
+async fn write_all(store: &Arc<dyn UnderStore>, log: &mut StepLog, abilities: &mut Vec<Ability>) {
     let dir = match probe_dir() {
         Ok(dir) => dir,
         Err(error) => return log.failed("write", &error),
@@ -309,7 +319,7 @@ struct WriteProbe<'a> {
     store: &'a Arc<dyn UnderStore>,
     dir: &'a StorePath,
     log: &'a mut StepLog,
-    abilities: &'a mut [Ability],
+    abilities: &'a mut Vec<Ability>,
     serial: u8,
 }
 
@@ -335,11 +345,27 @@ impl WriteProbe<'_> {
             Ok(_) => return self.log.contradicted("write", "the file has other content than was written"),
             Err(error) => return self.log.failed("write", &error),
         }
-        self.condition("create only", "create a file only where none is", &small, &Condition::MustNotExist).await;
+        self.condition("create only", CREATE_ONLY, &small, &Condition::MustNotExist).await;
         self.replace(&small).await;
         self.large(&large).await;
         let renamed = with_timeout(small.as_str(), self.store.rename(&small, &moved, &Condition::MustNotExist)).await;
         self.log.record("rename", renamed, |_| String::new());
+        if self.store.needs_probes() {
+            self.probe_server().await;
+        }
+    }
+
+    /// Adds the conditions that the server itself checks to the abilities.
+    async fn probe_server(&mut self) {
+        let probes = try_join_all(ConditionalRequest::ALL.map(|request| self.store.probe(request)));
+        let checks = with_timeout(self.store.uri(), probes).await;
+        let summary = |checks: &Vec<ConditionCheck>| {
+            let checked = checks.iter().filter(|check| **check == ConditionCheck::Checked).count();
+            format!("the store itself checks {checked} of {} kinds", checks.len())
+        };
+        if let Some(checks) = self.log.record("conditions", checks, summary) {
+            self.abilities.extend(probed(&checks));
+        }
     }
 
     fn file_id(&mut self) -> FileId {
@@ -398,7 +424,6 @@ impl WriteProbe<'_> {
     }
 
     async fn replace(&mut self, path: &StorePath) {
-        const ABILITY: &str = "replace only the version that was read";
         let token = match self.content(path).await {
             Ok((stat, _)) => stat.token,
             Err(error) => return self.log.failed("replace", &error),
@@ -407,7 +432,7 @@ impl WriteProbe<'_> {
         if let Err(error) = self.put(path, &[third], &Condition::Replaces(token.clone())).await {
             return self.log.failed("replace", &error);
         }
-        self.condition("replace", ABILITY, path, &Condition::Replaces(token)).await;
+        self.condition("replace", REPLACE, path, &Condition::Replaces(token)).await;
     }
 
     async fn large(&mut self, path: &StorePath) {
@@ -427,21 +452,55 @@ impl WriteProbe<'_> {
         }
     }
 
+    /// Records a tested ability. Its answer is read again, because the adapter has learned from the writes.
     fn seen(&mut self, name: &str, instead: Option<&'static str>) {
-        if let Some(ability) = self.abilities.iter_mut().find(|ability| ability.name == name) {
-            ability.evidence = Evidence::Observed;
-            if let Some(other) = instead {
-                ability.answer = other.into();
-            }
+        let learned = declared(self.store.capabilities()).into_iter().find(|ability| ability.name == name);
+        let shown = self.abilities.iter_mut().find(|ability| ability.name == name);
+        if let Some((shown, learned)) = shown.zip(learned) {
+            shown.answer = instead.map_or(learned.answer, Cow::from);
+            shown.evidence = Evidence::Observed;
         }
     }
+}
+
+/// Describes the results of the probes, which have the order of [`ConditionalRequest::ALL`].
+fn probed(checks: &[ConditionCheck]) -> Vec<Ability> {
+    use ConditionalRequest::*;
+
+    let is_checked = |request: ConditionalRequest| checks[request as usize] == ConditionCheck::Checked;
+    let rename = match [CreatingCopy, CreatingPut, CreatingCompletion].map(is_checked) {
+        [true, _, _] => "yes, by a conditional copy",
+        [false, true, true] => "yes, by a conditional write of its content",
+        [false, true, false] => "yes if it is small; for a large file, another program can write in between",
+        [false, false, _] => RACY,
+    };
+    let requests = ConditionalRequest::ALL.into_iter().zip(checks).map(|(request, check)| {
+        let name = match request {
+            CreatingPut => "a put checks that no object exists",
+            ReplacingPut => "a put checks the version that it replaces",
+            CreatingCompletion => "a multipart upload checks that no object exists",
+            ReplacingCompletion => "a multipart upload checks the version that it replaces",
+            CreatingCopy => "a copy checks that no object exists",
+            ReplacingCopy => "a copy checks the version that it replaces",
+            CopyOfVersion => "a copy checks the version of its source",
+            DeletionOfVersion => "a deletion checks the version",
+        };
+        let answer = match check {
+            ConditionCheck::Checked => "yes",
+            ConditionCheck::Ignored => "no: the store ignores the condition",
+            ConditionCheck::Unknown => "not known: the store did not allow the test",
+        };
+        (name, answer)
+    });
+    let answers = [("rename a file only to a free name", rename)].into_iter().chain(requests);
+    answers.map(|(name, answer)| Ability { name, answer: answer.into(), evidence: Evidence::Observed }).collect()
 }
 
 /// Describes the documented abilities of a system.
 pub fn declared(capabilities: Capabilities) -> Vec<Ability> {
     let condition = |how| match how {
-        ConditionalWrite::Atomic => "yes, in one step",
-        ConditionalWrite::Racy => "checked just before the write; another program can write in between",
+        ConditionalWrite::Atomic => ATOMIC,
+        ConditionalWrite::Racy => RACY,
         ConditionalWrite::Unsupported => "no: delete the existing file first",
     };
     let yes = |is| if is { "yes" } else { "no" };
@@ -473,8 +532,8 @@ pub fn declared(capabilities: Capabilities) -> Vec<Ability> {
             .into();
     }
     let answers = [
-        ("create a file only where none is", condition(create_only)),
-        ("replace only the version that was read", condition(replace)),
+        (CREATE_ONLY, condition(create_only)),
+        (REPLACE, condition(replace)),
         ("both, for writes of many parts", condition(large_writes)),
         (
             "rename a directory",

@@ -61,9 +61,9 @@ pub use staged::{
     ordered_parts, staging_path, staging_path_beside, steady_now_ms,
 };
 pub use store::{
-    Capabilities, Condition, ConditionalWrite, Depth, Entry, EventQueue, Kind, LocalReads, LocalStat, MovedFile,
-    PAGE_ENTRIES_MAX, Page, Pages, ReadSink, Refusal, Seen, SmallFile, Stat, TOKEN_BYTES_MAX, TreePages, UnderStore,
-    VersionToken,
+    Capabilities, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Entry, EventQueue, Kind,
+    LocalReads, LocalStat, MovedFile, PAGE_ENTRIES_MAX, Page, Pages, ReadSink, Refusal, Seen, SmallFile, Stat,
+    TOKEN_BYTES_MAX, TreePages, UnderStore, VersionToken,
 };
 pub use traffic::{
     Call, Failure, Idempotency, Operation, RequestPermit, Traffic, TrafficError, TrafficSettings, Verdict,

@@ -11,8 +11,9 @@
 //!   [`NameOrder::resolve`].
 //!
 //! Stores that list in name order (SeaweedFS) pass through unchanged. A name that is both an object and a directory is
-//! returned once: as the object, or as the directory if the object is empty. An empty object is therefore held until its
-//! directory cannot follow any more. Keys are relative to the listed directory, and the key of a directory ends in a slash.
+//! returned as the object and then as a hidden directory, or only as the directory if the object is empty. An empty
+//! object is therefore held until its directory cannot follow any more. Keys are relative to the listed directory, and
+//! the key of a directory ends in a slash. A name may be empty.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,9 +30,10 @@ pub struct NameOrder<T> {
     /// Prefixes of the cursor for which the store has said whether they are directories.
     resolved: BTreeSet<String>,
     ready: VecDeque<(String, Entry<T>)>,
-    /// The last name returned, so that each is returned once.
-    last: Option<String>,
-    shadowed: Vec<String>,
+    /// The last name returned, so that each is returned once, and whether a directory of that name was returned.
+    last: Option<(String, bool)>,
+    /// Held objects that hide a directory.
+    hiding: BTreeSet<String>,
 }
 
 /// An object or a subdirectory.
@@ -43,6 +45,8 @@ pub enum Entry<T> {
     Empty(T),
     /// A subdirectory.
     Dir,
+    /// A subdirectory with the name of the object that was returned just before it.
+    HiddenDir,
 }
 
 impl<T> Default for NameOrder<T> {
@@ -53,7 +57,7 @@ impl<T> Default for NameOrder<T> {
             resolved: BTreeSet::new(),
             ready: VecDeque::new(),
             last: None,
-            shadowed: Vec::new(),
+            hiding: BTreeSet::new(),
         }
     }
 }
@@ -130,22 +134,19 @@ impl<T> NameOrder<T> {
         self.ready.len()
     }
 
-    /// Takes the names of directories that an object of the same name hides, since the last call.
-    pub fn take_shadowed(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.shadowed)
-    }
-
     fn hold(&mut self, name: String, entry: Entry<T>) {
         match (self.held.get(&name), &entry) {
-            (Some(Entry::Object(_)), Entry::Dir) => self.shadowed.push(name),
-            (Some(Entry::Object(_)), _) | (Some(Entry::Dir), Entry::Dir | Entry::Empty(_)) => {}
+            (Some(Entry::Object(_)), Entry::Dir) => {
+                self.hiding.insert(name);
+            }
             (Some(Entry::Dir), Entry::Object(_)) => {
-                self.shadowed.push(name.clone());
+                self.hiding.insert(name.clone());
                 self.held.insert(name, entry);
             }
             (None | Some(Entry::Empty(_)), _) => {
                 self.held.insert(name, entry);
             }
+            (Some(_), _) => {}
         }
     }
 
@@ -167,21 +168,28 @@ impl<T> NameOrder<T> {
         entry: &Entry<T>,
     ) -> impl Iterator<Item = &'a str> + use<'a, T> {
         // A byte below the slash is ASCII, so `at` is a character boundary.
-        let shorter = name.bytes().enumerate().skip(1).filter(|(_, byte)| *byte < b'/').map(|(at, _)| &name[..at]);
+        let shorter = name.bytes().enumerate().filter(|(_, byte)| *byte < b'/').map(|(at, _)| &name[..at]);
         let dirs = shorter.chain(matches!(entry, Entry::Empty(_)).then_some(name));
         dirs.filter(|dir| !is_past(&self.cursor, dir) && !self.resolved.contains(*dir))
     }
 
     fn emit(&mut self, name: String, entry: Entry<T>) {
-        if self.last.as_ref() == Some(&name) {
-            // The object was returned already, and its directory follows.
-            if matches!(entry, Entry::Dir) {
-                self.shadowed.push(name);
+        let is_dir = matches!(entry, Entry::Dir);
+        match self.last.as_mut().filter(|(last, _)| *last == name) {
+            Some((_, has_dir)) => {
+                if is_dir && !std::mem::replace(has_dir, true) {
+                    self.ready.push_back((name, Entry::HiddenDir));
+                }
             }
-            return;
+            None => {
+                self.last = Some((name.clone(), is_dir));
+                let hidden = self.hiding.take(&name);
+                self.ready.push_back((name, entry));
+                if let Some(name) = hidden {
+                    self.emit(name, Entry::Dir);
+                }
+            }
         }
-        self.last = Some(name.clone());
-        self.ready.push_back((name, entry));
     }
 }
 
@@ -195,8 +203,6 @@ fn is_past(cursor: &str, prefix: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -208,19 +214,16 @@ mod tests {
 
     /// Naive reference: sorts everything by name at once, each object before the directory.
     fn naive(keys: &[String]) -> Vec<(String, bool)> {
-        let mut names = BTreeMap::new();
-        for key in keys {
-            match key.strip_suffix('/') {
-                Some(name) => {
-                    names.entry(name.to_owned()).or_insert(true);
-                }
-                None if is_empty(key) && keys.contains(&format!("{key}/")) => {}
-                None => {
-                    names.insert(key.clone(), false);
-                }
-            }
-        }
-        names.into_iter().collect()
+        let names = keys.iter().filter_map(|key| match key.strip_suffix('/') {
+            Some(name) => Some((name.to_owned(), true)),
+            None if is_empty(key) && keys.contains(&format!("{key}/")) => None,
+            None => Some((key.clone(), false)),
+        });
+        names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn is_dir(entry: &Entry<()>) -> bool {
+        matches!(entry, Entry::Dir | Entry::HiddenDir)
     }
 
     fn run(keys: &[String], may_ask: bool) -> (Vec<(String, bool)>, usize) {
@@ -235,24 +238,24 @@ mod tests {
             }
             for name in order.unresolved_names() {
                 assert!(may_ask, "a small listing needs no requests");
-                let is_dir = keys.contains(&format!("{name}/"));
-                order.resolve(name, is_dir);
+                let has_keys = keys.contains(&format!("{name}/"));
+                order.resolve(name, has_keys);
             }
             held_max = held_max.max(order.held.len());
             while let Some((name, entry)) = order.pop() {
-                out.push((name, entry == Entry::Dir));
+                out.push((name, is_dir(&entry)));
             }
         }
         order.finish();
         while let Some((name, entry)) = order.pop() {
-            out.push((name, entry == Entry::Dir));
+            out.push((name, is_dir(&entry)));
         }
         (out, held_max)
     }
 
     proptest! {
         #[test]
-        fn matches_naive_sort(keys in prop::collection::btree_set("[a-c][ a-c.0-]{0,4}/?", 0..60)) {
+        fn matches_naive_sort(keys in prop::collection::btree_set("[ a-c.0-]{0,5}/?", 0..60)) {
             let by_key: Vec<String> = keys.iter().cloned().collect();
             prop_assert_eq!(run(&by_key, false).0, naive(&by_key));
             // The order of stores that sort by name. They have real directories, and no marker of the same name.
@@ -295,7 +298,7 @@ mod tests {
                 }
             }
             order.finish();
-            let out: Vec<_> = std::iter::from_fn(|| order.pop()).map(|(name, entry)| (name, entry == Entry::Dir)).collect();
+            let out: Vec<_> = std::iter::from_fn(|| order.pop()).map(|(name, entry)| (name, is_dir(&entry))).collect();
             let all: BTreeSet<String> = keys.into_iter().chain(marked.into_iter().map(|name| name + "/")).collect();
             prop_assert_eq!(out, naive(&all.into_iter().collect::<Vec<_>>()));
         }
@@ -321,7 +324,7 @@ mod tests {
         }
         order.finish();
         let names: Vec<_> = std::iter::from_fn(|| order.pop()).collect();
-        assert_eq!(names, [("a".to_owned(), Entry::Object(1)), ("a-b".to_owned(), Entry::Object(2))]);
-        assert_eq!(order.take_shadowed(), ["a"]);
+        let expected = [("a", Entry::Object(1)), ("a", Entry::HiddenDir), ("a-b", Entry::Object(2))];
+        assert_eq!(names, expected.map(|(name, entry)| (name.to_owned(), entry)));
     }
 }

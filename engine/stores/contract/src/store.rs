@@ -1,7 +1,7 @@
 //! The contract of an under-store: what every adapter guarantees, whatever system is behind it.
 //!
 //! - Paths are [`StorePath`]s relative to the mount. A path names a file or a directory. Where a store allows both
-//!   under one name, the file wins unless it is empty, and the listing reports the hidden directory as a [`Refusal`].
+//!   under one name, the file wins unless it is empty, and the hidden directory is listed under an escaped name.
 //! - A directory stays until it is removed, also if the store has only keys and its last entry is deleted or renamed.
 //! - A [`VersionToken`] is opaque, and equal only for equal content. Every read carries one, and fails with
 //!   [`Error::VersionChanged`](crate::Error::VersionChanged) rather than return bytes of another version.
@@ -156,6 +156,53 @@ pub enum ConditionalWrite {
     Unsupported,
 }
 
+/// A kind of request to an object store, with its condition. Stores have gained these conditions one at a time, and
+/// most accept those that they do not check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConditionalRequest {
+    /// A PUT, if no object is at its key.
+    CreatingPut,
+    /// A PUT, if a given version is at its key.
+    ReplacingPut,
+    /// The completion of a multipart upload, if no object is at its key.
+    CreatingCompletion,
+    /// The completion of a multipart upload, if a given version is at its key.
+    ReplacingCompletion,
+    /// A copy, if no object is at its target.
+    CreatingCopy,
+    /// A copy, if a given version is at its target.
+    ReplacingCopy,
+    /// A copy, if its source has a given version.
+    CopyOfVersion,
+    /// A deletion, if the object has a given version.
+    DeletionOfVersion,
+}
+
+impl ConditionalRequest {
+    /// All kinds, in the order of their declaration.
+    pub const ALL: [Self; 8] = [
+        Self::CreatingPut,
+        Self::ReplacingPut,
+        Self::CreatingCompletion,
+        Self::ReplacingCompletion,
+        Self::CreatingCopy,
+        Self::ReplacingCopy,
+        Self::CopyOfVersion,
+        Self::DeletionOfVersion,
+    ];
+}
+
+/// The result of a probe: a request whose condition does not hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConditionCheck {
+    /// The store checks the condition.
+    Checked,
+    /// The store ignores the condition, or does not understand it.
+    Ignored,
+    /// The store did not allow the probe.
+    Unknown,
+}
+
 /// The abilities of an adapter. The adapter and its callers plan by it, and `citius mount check` shows it. Adapters of a
 /// protocol compute it from what they know about the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,7 +228,7 @@ pub struct Capabilities {
     pub descriptors: bool,
     /// Maximum length of a file in bytes; `None` if only the store knows.
     pub file_bytes_max: Option<u64>,
-    /// Whether names can contain ASCII control characters.
+    /// Whether new names can contain ASCII control characters. Object stores keep these for escaped names.
     pub control_characters: bool,
     /// Other characters that names cannot contain, besides the slash and NUL.
     pub refused_characters: &'static str,
@@ -289,6 +336,19 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     /// Finds out within seconds whether the mount works: the connection, the keys, the bucket or folder, the
     /// permissions.
     async fn check(&self) -> Result<()>;
+
+    /// Whether no documentation says which conditions the server checks, as with the many that are compatible with S3.
+    /// [`Self::capabilities`] then assume the best until a write or a probe has shown otherwise.
+    fn needs_probes(&self) -> bool {
+        false
+    }
+
+    /// Finds out whether the server itself checks the condition of a kind of request, if it [needs
+    /// probes](Self::needs_probes). The first call for each kind writes and deletes hidden objects.
+    async fn probe(&self, request: ConditionalRequest) -> Result<ConditionCheck> {
+        let _ = request;
+        Ok(ConditionCheck::Unknown)
+    }
 
     /// Returns the metadata of a path.
     async fn stat(&self, path: &StorePath) -> Result<Stat>;

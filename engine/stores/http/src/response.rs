@@ -111,10 +111,15 @@ impl BufferedResponse {
     }
 
     /// Parses the XML document of a successful response. Checks its root element, because a login page, for example,
-    /// would otherwise look like an empty document.
+    /// would otherwise look like an empty document. Required fields do as well, and servers differ in some names.
     pub fn document<T: Document>(&self, shown: &str) -> Result<T> {
         let text = std::str::from_utf8(&self.body).map_err(|error| Error::store(shown, error))?;
         if root_of(text).as_deref() != Some(T::ROOT) {
+            if T::HAS_REQUIRED_FIELDS
+                && let Ok(document) = quick_xml::de::from_str(text)
+            {
+                return Ok(document);
+            }
             let reason = format!("expected a {} document but received something else; check the endpoint", T::ROOT);
             return Err(Error::store(shown, reason));
         }
@@ -127,6 +132,8 @@ impl BufferedResponse {
 pub trait Document: for<'de> Deserialize<'de> {
     /// The name of the root element.
     const ROOT: &'static str;
+    /// Whether no other document has the fields that this one requires, so that its root element may have any name.
+    const HAS_REQUIRED_FIELDS: bool = false;
 }
 
 /// Returns the name of the root element.
@@ -186,16 +193,23 @@ pub fn header_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// Returns the range of bytes that a response contains, and whether that is the whole object. Partial responses have a
 /// Content-Range (RFC 9110, 14.4); others begin with the first byte.
 fn range_of(status: StatusCode, headers: &HeaderMap) -> Option<(Range<u64>, bool)> {
+    let partial = header_of(headers, header::CONTENT_RANGE.as_str()).and_then(parse_content_range);
     if status == StatusCode::PARTIAL_CONTENT {
-        let text = header_of(headers, header::CONTENT_RANGE.as_str())?.strip_prefix("bytes ")?;
-        let (span, total) = text.split_once('/').unwrap_or((text, "*"));
-        let (first, last) = span.split_once('-')?;
-        let (first, last): (u64, u64) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
-        let range = first..last.checked_add(1).filter(|end| first < *end)?;
-        let is_whole = range.start == 0 && total.trim().parse() == Ok(range.end);
-        return Some((range, is_whole));
+        return partial;
     }
-    Some((0..header_of(headers, header::CONTENT_LENGTH.as_str())?.parse().ok()?, true))
+    let len = header_of(headers, header::CONTENT_LENGTH.as_str())?.parse().ok()?;
+    // rclone sends a range with the status 200. The length shows that the body is only that range.
+    partial.filter(|(range, _)| range.end - range.start == len).or(Some((0..len, true)))
+}
+
+fn parse_content_range(text: &str) -> Option<(Range<u64>, bool)> {
+    let text = text.strip_prefix("bytes ")?;
+    let (span, total) = text.split_once('/').unwrap_or((text, "*"));
+    let (first, last) = span.split_once('-')?;
+    let (first, last): (u64, u64) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    let range = first..last.checked_add(1).filter(|end| first < *end)?;
+    let is_whole = range.start == 0 && total.trim().parse() == Ok(range.end);
+    Some((range, is_whole))
 }
 
 #[cfg(test)]
@@ -241,6 +255,7 @@ mod tests {
         assert_eq!(range(206, &[("content-range", "bytes 0-9/10")]), Some((0..10, true)));
         assert_eq!(range(206, &[("content-range", "bytes 0-0/*")]), Some((0..1, false)));
         assert_eq!(range(200, &[("content-length", "7"), ("content-range", "bytes 5-9/10")]), Some((0..7, true)));
+        assert_eq!(range(200, &[("content-length", "5"), ("content-range", "bytes 5-9/10")]), Some((5..10, false)));
         for bad in ["bytes */10", "bytes 9-5/10", "bytes 0-18446744073709551615/*", "octets 0-1/2", "bytes 1"] {
             assert_eq!(range(206, &[("content-range", bad)]), None, "{bad}");
         }

@@ -153,6 +153,8 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
     match store.stat(path).await {
         Ok(stat) => Ok(Some(stat)),
         Err(error) if is_missing(&error) => Ok(None),
+        // An escaped name is valid only while its object exists.
+        Err(StoreError::InvalidName { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }

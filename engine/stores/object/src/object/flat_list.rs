@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 
 use super::{
     Inner,
+    escape::is_escaped,
     list::{KEYS_MAX, entries_of, name_of},
     protocol::{Key, Keys, ListQuery, ListStart},
     to_stat,
@@ -16,7 +17,7 @@ use super::{
 use citius_understore::{Entry, Error, Result, Stat, StorePath, TreePages};
 
 /// Keys that stand in for a stat: enough to get past `name.tmp` and its like.
-const STAT_KEYS_MAX: usize = 8;
+pub(super) const STAT_KEYS_MAX: usize = 8;
 /// Keys of incomplete directories at which a listing of trees ends. Large directories are listed as well on their own.
 const HELD_KEYS_MAX: usize = 20 * KEYS_MAX;
 
@@ -28,7 +29,7 @@ fn can_follow(dir: &str, key: &str) -> bool {
 impl Inner {
     /// See [`citius_understore::UnderStore::stat_by_listing`].
     pub(super) async fn stat_by_listing(&self, path: &StorePath) -> Result<Stat> {
-        if path.is_root() || !self.protocol.rules().is_consistent {
+        if path.is_root() || is_escaped(path.as_str()) || !self.protocol.rules().is_consistent {
             return self.stat(path).await;
         }
         let (key, dir_key) = (self.key(path)?, self.dir_key(path)?);
@@ -40,10 +41,11 @@ impl Inner {
         };
         // A listing does not show whether the properties are still the same.
         self.seen_objects.lock().pop(path.as_str());
+        let is_past = keys.iter().any(|found| !can_follow(&key, name_of(found)));
         match keys.iter().find(|it| it.name.as_ref() == Ok(&key)).and_then(|it| it.object.as_ref()) {
             Some(object) if object.len > 0 => to_stat(path.as_str(), object),
             _ if keys.iter().any(|it| name_of(it).starts_with(&dir_key)) => Ok(Stat::dir(0)),
-            None if more.is_none() || keys.iter().any(|it| !can_follow(&key, name_of(it))) => {
+            None if more.is_none() || is_past && self.protocol.lists_in_order() => {
                 Err(Error::NotFound { path: path.to_string() })
             }
             _ => self.stat(path).await,
@@ -62,7 +64,7 @@ struct TreeListing {
 
 /// See [`citius_understore::UnderStore::list_trees_from`].
 pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePages> {
-    if !inner.protocol.rules().is_consistent {
+    if is_escaped(first.as_str()) || !inner.protocol.rules().is_consistent || !inner.protocol.lists_in_order() {
         return None;
     }
     let (prefix, start) = (inner.dir_key(&first.parent()?).ok()?, ListStart::After(inner.key(first).ok()?));
@@ -71,6 +73,9 @@ pub(super) fn trees_from(inner: Arc<Inner>, first: &StorePath) -> Option<TreePag
         let Some(from) = from else { return Ok(None) };
         let query = ListQuery { prefix: &listing.prefix, is_delimited: false, count_max: KEYS_MAX, from: &from };
         let Keys { keys, next } = listing.inner.protocol.keys(&query).await?;
+        if !listing.inner.protocol.lists_in_order() {
+            return Ok(None);
+        }
         let directories = listing.add_page(keys, next.is_none()).await;
         let has_room = listing.incomplete.values().map(Vec::len).sum::<usize>() < HELD_KEYS_MAX;
         let is_new = |next: &String| !matches!(&from, ListStart::Token(token) if token == next);
@@ -91,6 +96,7 @@ impl TreeListing {
             if let Ok(path) = StorePath::parse(&dir[mount_bytes..])
                 && path.as_str() == &dir[mount_bytes..]
                 && !path.is_root()
+                && !is_escaped(path.as_str())
                 && let Some(entries) = entries_of(Arc::clone(&self.inner), path.clone(), keys).await
             {
                 directories.push((path, entries));

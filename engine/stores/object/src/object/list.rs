@@ -3,13 +3,21 @@
 //! A directory is a prefix with keys under it, or a marker: an empty object whose key ends in a slash, or one whose key
 //! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those of
 //! other tools (`markers.rs`).
+//!
+//! ```text
+//!  keys ──▶ segments in their order (NameOrder) ──▶ escaped names, sorted again within a head (escape.rs) ──▶ pages
+//! ```
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet, VecDeque},
+    sync::Arc,
+};
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
     Inner,
+    escape::{escape, escape_hidden, head_of, is_empty_or_dots, segment_before},
     markers::is_folder_marker,
     protocol::{DirectoryMarker, Key, Keys, ListQuery, ListStart, Object},
     to_stat,
@@ -23,9 +31,17 @@ use citius_understore::{
 /// Keys requested per page.
 pub(super) const KEYS_MAX: usize = 1000;
 const REFUSALS_BUFFERED_MAX: usize = PAGE_ENTRIES_MAX;
+/// Empty pages in a row that a listing follows: enough for a hundred million delete markers.
+const EMPTY_PAGES_MAX: usize = 100_000;
+/// Names with the same head that a listing holds to sort them.
+const SAME_HEAD_NAMES_MAX: usize = 100_000;
+/// Entries of a directory that are read and sorted, in about 300 MB, if the store lists them in another order.
+const UNSORTED_KEYS_MAX: usize = 1_000_000;
+const REPEATED_TOKEN: &str = "the store returned the same continuation token twice, so the listing would never end";
 
 impl Inner {
-    /// One page of keys that begin with `prefix`, in order, and the token of the next page.
+    /// The next keys that begin with `prefix`, in order, and the token of the page behind them. There are none only at
+    /// the end of the listing: a store may send empty pages first, as Amazon does while it skips delete markers.
     pub(super) async fn keys(
         &self,
         prefix: &str,
@@ -37,21 +53,56 @@ impl Inner {
             // No key is that long, and some stores refuse such a request.
             return Ok((Vec::new(), None));
         }
-        let Keys { mut keys, next } = self.protocol.keys(&ListQuery { prefix, is_delimited, count_max, from }).await?;
-        // Stores return objects and common prefixes as two sorted lists. Merge them.
-        keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
-        if let (Some(next), ListStart::Token(from)) = (&next, from)
-            && next == from
+        let mut page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max, from }).await?;
+        let mut empty_pages = 0;
+        while page.keys.is_empty()
+            && let Some(token) = page.next
         {
-            return Err(Error::store(
-                prefix,
-                "the store returned the same continuation token twice, so the listing would never end",
-            ));
+            empty_pages += 1;
+            if empty_pages > EMPTY_PAGES_MAX {
+                return Err(Error::store(prefix, format!("the store sent {EMPTY_PAGES_MAX} empty pages in a row")));
+            }
+            // A store may skip only as many deleted keys as the page could hold.
+            let from = &ListStart::Token(token);
+            page = self.page_of_keys(&ListQuery { prefix, is_delimited, count_max: KEYS_MAX, from }).await?;
         }
-        if matches!(from, ListStart::Token(_)) {
+        // Stores return objects and common prefixes as two sorted lists. Merge them.
+        page.keys.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+        Ok((page.keys, page.next))
+    }
+
+    async fn page_of_keys(&self, query: &ListQuery<'_>) -> Result<Keys> {
+        let page = self.protocol.keys(query).await?;
+        if let ListStart::Token(token) = query.from {
+            if page.next.as_ref() == Some(token) {
+                return Err(Error::store(query.prefix, REPEATED_TOKEN));
+            }
             report_progress();
         }
-        Ok((keys, next))
+        // Many servers read `a//` as `a/`. They have no keys with such a prefix, and list those of the other one.
+        let is_odd = query.prefix.split('/').rev().skip(1).any(is_empty_or_dots);
+        if is_odd && page.keys.iter().any(|key| !name_of(key).starts_with(query.prefix)) {
+            return Ok(Keys { keys: Vec::new(), next: None });
+        }
+        Ok(page)
+    }
+
+    /// All keys and common prefixes of a directory in order, from a store that lists in no order and may repeat them.
+    async fn sorted_keys(&self, dir_key: &str) -> Result<Vec<Key>> {
+        let mut sorted = BTreeMap::new();
+        let mut tokens = HashSet::new();
+        let mut from = ListStart::First;
+        while sorted.len() <= UNSORTED_KEYS_MAX {
+            let (keys, next) = self.keys(dir_key, true, KEYS_MAX, &from).await?;
+            sorted.extend(keys.into_iter().map(|key| (name_of(&key).to_owned(), key)));
+            match next {
+                None => return Ok(sorted.into_values().collect()),
+                Some(token) if tokens.insert(token.clone()) => from = ListStart::Token(token),
+                Some(_) => return Err(Error::store(dir_key, REPEATED_TOKEN)),
+            }
+        }
+        let operation = "list so large a directory, because it does not sort its keys";
+        Err(Error::NotSupported { store: self.protocol.endpoint().to_owned(), operation })
     }
 
     /// Whether any key begins with `dir_key`, which ends in a slash, or is empty for the whole bucket.
@@ -74,7 +125,13 @@ struct Listing {
     prefix: String,
     /// Entries up to and including this name are left out.
     after: String,
+    /// The segment behind whose key the listing begins; empty if it begins with the first key.
+    start: String,
     order: NameOrder<Object>,
+    /// The head of the last segment if it has one, and all entries so far with that head.
+    head: Option<String>,
+    same_head: BTreeMap<String, Stat>,
+    entries: VecDeque<Entry>,
     refused: VecDeque<Refusal>,
     /// Start of the next page; `None` after the last one.
     next: Option<ListStart>,
@@ -82,17 +139,16 @@ struct Listing {
 }
 
 /// The pages of a directory behind `after`, in name order.
-///
-/// Keys of names behind `after` are also behind the key `after` itself, because they are the name, or the name and a
-/// slash. A listing that starts at that key therefore misses nothing. It may return names that are not wanted.
 pub(super) fn pages(inner: Arc<Inner>, dir: StorePath, after: String) -> Pages {
-    stream::try_unfold(Some(Listing::new(inner, dir, after)), |state| async move {
-        let Some(state) = state else { return Ok(None) };
-        let mut listing = state?;
-        let page = listing.page().await?;
-        Ok(page.map(|page| (page, Some(Ok(listing)))))
-    })
-    .boxed()
+    let pages = async move {
+        if inner.check_escaped(&dir).await?.is_some_and(|stat| stat.is_file()) {
+            return Err(Error::NotADirectory { path: dir.to_string() });
+        }
+        let next_page =
+            |mut listing: Listing| async move { Ok::<_, Error>(listing.page().await?.map(|page| (page, listing))) };
+        Ok(stream::try_unfold(Listing::new(inner, dir, after)?, next_page))
+    };
+    stream::once(pages).try_flatten().boxed()
 }
 
 /// The entries of a directory whose keys and common prefixes are all known; `None` if one of them cannot be served.
@@ -111,33 +167,39 @@ pub(super) async fn entries_of(inner: Arc<Inner>, dir: StorePath, mut keys: Vec<
 impl Listing {
     fn new(inner: Arc<Inner>, dir: StorePath, after: String) -> Result<Self> {
         let prefix = inner.dir_key(&dir)?;
-        let next = if after.is_empty() { ListStart::First } else { ListStart::After(format!("{prefix}{after}")) };
-        let (order, refused) = (NameOrder::default(), VecDeque::new());
-        Ok(Self { inner, dir, prefix, after, order, refused, next: Some(next), has_entries: false })
+        let start = segment_before(&after).to_owned();
+        let next = if start.is_empty() { ListStart::First } else { ListStart::After(format!("{prefix}{start}")) };
+        Ok(Self {
+            inner,
+            dir,
+            prefix,
+            after,
+            start,
+            order: NameOrder::default(),
+            head: None,
+            same_head: BTreeMap::new(),
+            entries: VecDeque::new(),
+            refused: VecDeque::new(),
+            next: Some(next),
+            has_entries: false,
+        })
     }
 
     /// The next full page, or the last entries.
     async fn page(&mut self) -> Result<Option<Page>> {
-        while self.order.ready() < PAGE_ENTRIES_MAX && self.refused.len() < REFUSALS_BUFFERED_MAX {
-            let Some(from) = self.next.take() else { break };
+        loop {
+            self.name_ordered().await?;
+            if self.entries.len() >= PAGE_ENTRIES_MAX || self.refused.len() >= REFUSALS_BUFFERED_MAX {
+                break;
+            }
+            let Some(from) = self.next.take() else {
+                self.end_head();
+                break;
+            };
             self.fetch(&from).await?;
         }
         let mut page = Page::default();
-        while page.entries.len() < PAGE_ENTRIES_MAX
-            && let Some((name, entry)) = self.order.pop()
-        {
-            let stat = match entry {
-                name_order::Entry::Dir => Ok(Stat::dir(0)),
-                name_order::Entry::Object(object) | name_order::Entry::Empty(object) => to_stat(&name, &object),
-            };
-            match stat {
-                Ok(stat) => page.entries.push(Entry { name, stat }),
-                Err(_) => self.refuse(name, "the store sent no version for it"),
-            }
-        }
-        for name in self.order.take_shadowed() {
-            self.refuse(format!("{name}/"), "an object of the same name hides this directory");
-        }
+        page.entries.extend(self.entries.drain(..PAGE_ENTRIES_MAX.min(self.entries.len())));
         let room = PAGE_ENTRIES_MAX - page.entries.len();
         page.refused.extend(self.refused.drain(..room.min(self.refused.len())));
         if page == Page::default() {
@@ -147,11 +209,64 @@ impl Listing {
         Ok(Some(page))
     }
 
+    /// Names the segments whose places in the order are certain.
+    async fn name_ordered(&mut self) -> Result<()> {
+        while let Some((segment, entry)) = self.order.pop() {
+            let (name, stat) = match entry {
+                name_order::Entry::Object(object) | name_order::Entry::Empty(object) => {
+                    (escape(&segment).into_owned(), to_stat(&segment, &object))
+                }
+                name_order::Entry::Dir if !self.is_hidden_at_start(&segment).await? => {
+                    (escape(&segment).into_owned(), Ok(Stat::dir(0)))
+                }
+                name_order::Entry::Dir | name_order::Entry::HiddenDir => (escape_hidden(&segment), Ok(Stat::dir(0))),
+            };
+            let head = head_of(&segment);
+            if head != self.head.as_deref() {
+                self.end_head();
+                self.head = head.map(str::to_owned);
+            }
+            match (check_component(&name), stat) {
+                _ if name <= self.after => {}
+                (Err(reason), _) => self.refuse(name, reason),
+                (_, Err(_)) => self.refuse(name, "the store sent no version for it"),
+                (_, Ok(stat)) if head.is_none() => self.entries.push_back(Entry { name, stat }),
+                (_, Ok(stat)) if self.same_head.len() < SAME_HEAD_NAMES_MAX => drop(self.same_head.insert(name, stat)),
+                _ => return Err(Error::store(&self.prefix, "too many long names begin alike to sort them")),
+            }
+        }
+        Ok(())
+    }
+
+    fn end_head(&mut self) {
+        self.entries.extend(std::mem::take(&mut self.same_head).into_iter().map(|(name, stat)| Entry { name, stat }));
+    }
+
+    /// Whether a directory is hidden by the object behind which the listing has begun.
+    async fn is_hidden_at_start(&self, segment: &str) -> Result<bool> {
+        if self.start.is_empty() || segment != self.start {
+            return Ok(false);
+        }
+        match self.inner.protocol.head(&format!("{}{segment}", self.prefix)).await {
+            Ok(head) => Ok(head.object.len > 0),
+            Err(error) if error.is_transient() => Err(error),
+            Err(_) => Ok(false),
+        }
+    }
+
     async fn fetch(&mut self, from: &ListStart) -> Result<()> {
-        let (keys, next) = self.inner.keys(&self.prefix, true, KEYS_MAX, from).await?;
+        let (keys, next) = match (self.inner.keys(&self.prefix, true, KEYS_MAX, from).await?, from) {
+            (page, _) if self.inner.protocol.lists_in_order() => page,
+            ((keys, None), ListStart::First) => (keys, None),
+            (_, ListStart::First | ListStart::After(_)) => (self.inner.sorted_keys(&self.prefix).await?, None),
+            // Earlier pages were taken for sorted.
+            (_, ListStart::Token(_)) => {
+                return Err(Error::store(&self.prefix, "the store turned out not to sort its keys; try again"));
+            }
+        };
         self.has_entries |= !keys.is_empty();
         if !self.has_entries && next.is_none() && !self.dir.is_root() {
-            let has_others = !self.after.is_empty() && self.inner.has_keys(&self.prefix).await?;
+            let has_others = !self.start.is_empty() && self.inner.has_keys(&self.prefix).await?;
             if !has_others {
                 self.check_is_directory().await?;
             }
@@ -159,16 +274,23 @@ impl Listing {
         for key in keys {
             self.add(key);
         }
-        for name in self.order.unresolved_names() {
-            let is_wanted = name.as_str() > self.after.as_str();
-            let is_dir = is_wanted && self.inner.has_keys(&format!("{}{name}/", self.prefix)).await?;
-            self.order.resolve(name, is_dir);
+        for segment in self.order.unresolved_names() {
+            let is_dir = segment >= self.start && self.is_directory(&segment).await?;
+            self.order.resolve(segment, is_dir);
         }
         self.next = next.map(ListStart::Token);
         if self.next.is_none() {
             self.order.finish();
         }
         Ok(())
+    }
+
+    async fn is_directory(&self, segment: &str) -> Result<bool> {
+        match self.inner.has_keys(&format!("{}{segment}/", self.prefix)).await {
+            // A store that cannot have such a key may refuse the prefix.
+            Err(Error::InvalidName { .. } | Error::Store { .. }) if is_empty_or_dots(segment) => Ok(false),
+            listed => listed,
+        }
     }
 
     /// Called if no key is under the prefix. Succeeds if the path is a directory whose marker is not under its prefix.
@@ -187,35 +309,24 @@ impl Listing {
         let Some(name) = name.strip_prefix(&self.prefix) else {
             return self.refuse(name, "the store listed a key outside the requested prefix");
         };
-        if name.is_empty() {
-            if self.after.is_empty() && key.object.is_some_and(|object| object.len > 0) {
-                self.refuse(
-                    ".".to_owned(),
-                    "the directory's own key, which ends in a slash, is an object with content",
-                );
-            }
+        let segment = name.strip_suffix('/').unwrap_or(name).to_owned();
+        if segment < self.start {
             return;
-        }
-        let base_name = name.strip_suffix('/').unwrap_or(name);
-        // An empty name, from a key with two slashes in a row, is still reported as refused.
-        if !self.after.is_empty() && base_name <= self.after.as_str() {
-            return;
-        }
-        if let Err(reason) = check_component(base_name) {
-            return self.refuse(name.to_owned(), reason);
-        }
-        if base_name.contains(|c: char| c.is_ascii_control()) {
-            return self.refuse(name.escape_debug().to_string(), "the name contains a control character");
         }
         let has_marker_without_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash;
         match key.object {
-            Some(_) if name.ends_with('/') && has_marker_without_slash => self.order.push_marker(base_name.to_owned()),
+            Some(object) if name.is_empty() && object.len > 0 => {
+                self.order.push(segment, name_order::Entry::Object(object))
+            }
+            // The marker of the listed directory.
+            _ if name.is_empty() => {}
+            Some(_) if name.ends_with('/') && has_marker_without_slash => self.order.push_marker(segment),
             // A marker is listed as an object if the delimiter was not applied to it.
-            Some(_) if name.ends_with('/') => self.order.push(base_name.to_owned(), name_order::Entry::Dir),
+            Some(_) if name.ends_with('/') => self.order.push(segment, name_order::Entry::Dir),
             Some(object) if is_folder_marker(name, &object) => {}
-            Some(object) if object.len == 0 => self.order.push(base_name.to_owned(), name_order::Entry::Empty(object)),
-            Some(object) => self.order.push(base_name.to_owned(), name_order::Entry::Object(object)),
-            None => self.order.push(base_name.to_owned(), name_order::Entry::Dir),
+            Some(object) if object.len == 0 => self.order.push(segment, name_order::Entry::Empty(object)),
+            Some(object) => self.order.push(segment, name_order::Entry::Object(object)),
+            None => self.order.push(segment, name_order::Entry::Dir),
         }
     }
 

@@ -9,6 +9,7 @@
 //! | `dir`, with metadata | Citius and Azure's tools, on Azure | the same |
 //! | `dir`, empty | older tools that mount buckets | is no file while there are keys under `dir/` |
 //! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
+//! | `dir/_$folder$`, empty | Citius, where `dir/` would become a file | makes `dir` a directory, and is not listed |
 //!
 //! All of them go when their directory is deleted or renamed.
 
@@ -26,7 +27,8 @@ use super::{
 };
 use citius_understore::{Error, Result, StorePath};
 
-const FOLDER_SUFFIX: &str = "_$folder$";
+/// The end of the key of an empty object that listings leave out.
+pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
 /// Directories that can get a marker at the same time.
 const MARKER_LOCKS: usize = 32;
 /// How long a series of removals from a directory relies on its marker. Short, because S3A deletes the markers above its files.
@@ -53,6 +55,11 @@ pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
 
+/// Whether the last segment of a key is empty. No marker can be beside such a directory: it would be that of the parent.
+fn has_empty_name(key: &str) -> bool {
+    key.is_empty() || key.ends_with('/')
+}
+
 impl Inner {
     /// Creates a directory marker. If its key ends in a slash, the length limit applies to the key with the slash.
     pub(super) async fn put_marker(&self, dir_key: &str, path: &StorePath) -> Result<()> {
@@ -76,6 +83,11 @@ impl Inner {
         Ok(())
     }
 
+    /// Keeps the directory of a deleted file whose key was that of the directory's marker.
+    pub(super) async fn restore_marker(&self, deleted_key: &str) -> Result<()> {
+        if deleted_key.ends_with('/') { self.protocol.put_marker(deleted_key).await } else { Ok(()) }
+    }
+
     /// Keys that may delete but not write do without.
     async fn ensure_marker(&self, dir: &StorePath) -> Result<()> {
         if self.has_marker(dir).await? {
@@ -85,8 +97,8 @@ impl Inner {
             self.delete_if_empty(&self.key(dir)?).await?;
         }
         match self.put_marker(&self.dir_key(dir)?, dir).await {
-            // A file of the same name hides the directory anyway.
-            Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. }) => Ok(()),
+            // A file of the same name hides the directory anyway, or the store has no room for the name of a marker.
+            Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. } | Error::InvalidName { .. }) => Ok(()),
             put => put,
         }
     }
@@ -99,7 +111,10 @@ impl Inner {
                 let listed = self.keys(&dir_key, false, 1, &ListStart::First).await;
                 listed.map(|(keys, _)| keys.iter().any(|first| first.name.as_ref() == Ok(&dir_key)))
             }
-            DirectoryMarker::WithoutSlash => self.protocol.head(&self.key(dir)?).await.map(|_| false),
+            DirectoryMarker::WithoutSlash => match self.key(dir)? {
+                key if has_empty_name(&key) => Ok(true),
+                key => self.protocol.head(&key).await.map(|_| false),
+            },
         };
         match found {
             // Without permission to list, nothing shows that a marker is missing.
@@ -113,11 +128,14 @@ impl Inner {
     /// object without them would be a file.
     pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
         let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
+        if has_empty_name(key) {
+            return Ok(());
+        }
         try_join(self.delete_if_empty(key), self.delete_if_empty(&format!("{key}{FOLDER_SUFFIX}"))).await.map(drop)
     }
 
     async fn delete_if_empty(&self, key: &str) -> Result<()> {
-        if self.check_length(key, key).is_err() {
+        if self.check_length(key, key).is_err() || self.protocol.check_key(key).is_err() {
             return Ok(());
         }
         match self.protocol.head(key).await {

@@ -6,22 +6,27 @@
 //! Each object has a version, such as an ETag or a generation. Reads send it as a precondition, so that no byte of
 //! another version is returned. The version in the answer is compared as well, because some servers ignore the
 //! precondition. A directory is a prefix with keys under it, or a marker object ([`DirectoryMarker`]). If an object and
-//! a prefix have the same name, the object is served, unless it is empty.
+//! a prefix have the same name, the object has that name, unless it is empty. Keys that are no paths have escaped names.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `protocol.rs` | [`Protocol`]: the requests that each store implements |
 //! | `digest.rs` | checksums of content that is sent and received |
 //! | `list.rs` | listings |
+//! | `escape.rs`, `escaped_paths.rs` | names for keys that are no paths; finds the keys of such names |
 //! | `flat_list.rs` | listings without a delimiter: of many directories at once, and in place of a stat |
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
 //! | `properties.rs` | what an object has besides its content |
 //! | `tree.rs` | renames and deletions |
+//! | `conditional_copy.rs` | copies that replace nothing, also where only writes are checked |
 //! | `rename_recovery.rs` | finishes interrupted renames |
 //! | `write.rs` | stages, publishes and settles writes, and removes orphaned uploads |
 //! | `parts.rs` | part sizes |
 
+mod conditional_copy;
 mod digest;
+mod escape;
+mod escaped_paths;
 mod flat_list;
 mod list;
 mod markers;
@@ -39,8 +44,15 @@ use futures::StreamExt;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-pub(crate) use self::properties::{CONTENT_HEADERS, TagSet};
-use self::{digest::DigestCheck, markers::KnownMarkers, parts::PartSizes, rename_recovery::KnownCopies};
+use self::{
+    conditional_copy::CopyMemory, digest::DigestCheck, escape::is_escaped, escaped_paths::LongSegments,
+    markers::KnownMarkers, parts::PartSizes, rename_recovery::KnownCopies,
+};
+pub(crate) use self::{
+    conditional_copy::random_file_id,
+    markers::FOLDER_SUFFIX,
+    properties::{CONTENT_HEADERS, TagSet},
+};
 pub use self::{
     digest::{Digest, Kind as DigestKind, MD5_READ_BYTES_MAX},
     properties::{NewObject, Properties},
@@ -51,9 +63,9 @@ pub use self::{
     write::retry_while_unavailable,
 };
 use citius_understore::{
-    Call, Capabilities, Condition, Depth, Error, EventQueue, Failure, FileId, Idempotency, Kind, MovedFile, Operation,
-    OrphanedWrite, Pages, ReadSink, Result, Seen, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
-    TreePages, UnderStore, VersionToken,
+    Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Error, EventQueue, Failure, FileId,
+    Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink, Result, Seen, Settled, Staged,
+    StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore, VersionToken,
 };
 
 /// Objects whose last HEAD answer is kept for a rename that follows.
@@ -74,7 +86,9 @@ struct Inner {
     traffic: Traffic,
     protocol: Box<dyn Protocol>,
     copies: KnownCopies,
+    copy_memory: CopyMemory,
     markers: KnownMarkers,
+    long_segments: LongSegments,
     /// By path.
     seen_objects: Mutex<LruCache<String, Object>>,
 }
@@ -94,9 +108,18 @@ impl fmt::Debug for Inner {
 impl ObjectStore {
     /// Mounts a prefix of the bucket that `protocol` accesses. The prefix has no slash at either end.
     pub fn new(uri: String, prefix: String, traffic: Traffic, protocol: Box<dyn Protocol>) -> Self {
-        let (copies, markers) = (KnownCopies::default(), KnownMarkers::default());
-        let seen_objects = Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX));
-        Self { inner: Arc::new(Inner { uri, prefix, traffic, protocol, copies, markers, seen_objects }) }
+        let inner = Inner {
+            uri,
+            prefix,
+            traffic,
+            protocol,
+            copies: KnownCopies::default(),
+            copy_memory: CopyMemory::default(),
+            markers: KnownMarkers::default(),
+            long_segments: LongSegments::default(),
+            seen_objects: Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX)),
+        };
+        Self { inner: Arc::new(inner) }
     }
 }
 
@@ -128,9 +151,9 @@ impl Inner {
 
     /// The key of a path.
     fn key(&self, path: &StorePath) -> Result<String> {
-        self.capabilities().check_name(path)?;
         let key = match path.as_str() {
             "" => self.prefix.clone(),
+            escaped if is_escaped(escaped) => self.prefix_key() + &self.unescape_path(path)?,
             path => self.prefix_key() + path,
         };
         self.check_length(&key, path.as_str())?;
@@ -154,19 +177,17 @@ impl Inner {
 
     /// The key of a directory with its slash, which is also the prefix of its entries. Empty for a whole bucket.
     fn dir_key(&self, path: &StorePath) -> Result<String> {
-        let mut key = self.key(path)?;
-        if !key.is_empty() {
-            key.push('/');
-        }
-        Ok(key)
+        let key = self.key(path)?;
+        Ok(if path.is_root() { self.prefix_key() } else { key + "/" })
     }
 
     /// The key of a file; an error for the root.
     fn object_key(&self, path: &StorePath) -> Result<String> {
-        if path.is_root() {
-            return Err(Error::IsADirectory { path: "/".into() });
+        match self.key(path)? {
+            _ if path.is_root() => Err(Error::IsADirectory { path: "/".into() }),
+            key if key.is_empty() => Err(Error::IsADirectory { path: path.to_string() }),
+            key => Ok(key),
         }
-        self.key(path)
     }
 
     async fn head(&self, path: &StorePath) -> Result<Head> {
@@ -194,6 +215,7 @@ impl Inner {
         landing: &mut dyn ReadSink,
     ) -> Result<()> {
         let changed = || Error::VersionChanged { path: path.to_string() };
+        self.find_long_segments(path).await?;
         let key = self.object_key(path)?;
         if range.is_empty() {
             // An HTTP range cannot be empty. The version is still checked.
@@ -305,6 +327,9 @@ impl Inner {
         if path.is_root() {
             return Ok(Stat::dir(0));
         }
+        if let Some(stat) = self.check_escaped(path).await? {
+            return Ok(stat);
+        }
         let empty = match self.head(path).await {
             Ok(head) if head.object.len > 0 => return to_stat(path.as_str(), &head.object),
             Ok(head) => Some(head.object),
@@ -346,6 +371,14 @@ impl UnderStore for ObjectStore {
             true => Err(Error::NotAFolder { path: uri.clone() }),
             false => Ok(()),
         }
+    }
+
+    fn needs_probes(&self) -> bool {
+        self.inner.protocol.needs_probes()
+    }
+
+    async fn probe(&self, request: ConditionalRequest) -> Result<ConditionCheck> {
+        self.inner.probe(request).await
     }
 
     async fn stat(&self, path: &StorePath) -> Result<Stat> {
@@ -393,6 +426,7 @@ impl UnderStore for ObjectStore {
     }
 
     async fn mkdir_missing(&self, path: &StorePath) -> Result<()> {
+        self.inner.check_escaped(path).await?;
         self.inner.put_marker(&self.inner.dir_key(path)?, path).await
     }
 
@@ -417,6 +451,7 @@ impl UnderStore for ObjectStore {
     }
 
     async fn delete_seen(&self, path: &StorePath, seen: &Seen, depth: Depth) -> Result<()> {
+        self.inner.find_long_segments(path).await?;
         match &seen.source {
             Some(token) => self.inner.delete_file(path, token).await,
             None => self.delete_dir(path, depth).await,
@@ -428,6 +463,7 @@ impl UnderStore for ObjectStore {
             return self.inner.stat(from).await;
         }
         check_outside(from, to)?;
+        self.inner.check_escaped(to).await?;
         if self.inner.stat(from).await?.is_file() {
             return self.inner.rename_file(from, to, condition).await;
         }
@@ -442,6 +478,8 @@ impl UnderStore for ObjectStore {
         condition: &Condition,
     ) -> Result<Vec<MovedFile>> {
         check_outside(from, to)?;
+        self.inner.find_long_segments(from).await?;
+        self.inner.check_escaped(to).await?;
         self.inner.rename_seen(from, to, seen, condition).await
     }
 
@@ -455,15 +493,18 @@ impl UnderStore for ObjectStore {
     }
 
     async fn stage(&self, path: &StorePath, file_id: FileId, len_hint: Option<u64>) -> Result<Box<dyn Staged>> {
+        self.inner.check_escaped(path).await?;
         Ok(Box::new(write::StagedObject::new(&self.inner, path.clone(), file_id, len_hint)?))
     }
 
     async fn publish(&self, record: &StagedRecord, condition: &Condition) -> Result<VersionToken> {
         let new = NewObject { file_id: record.file_id, properties: Properties::default() };
+        self.inner.find_long_segments(&record.path).await?;
         self.inner.publish_upload(record, &new, condition).await
     }
 
     async fn settle(&self, record: &StagedRecord) -> Result<Settled> {
+        self.inner.find_long_segments(&record.path).await?;
         self.inner.settle(record).await
     }
 
@@ -599,7 +640,7 @@ mod tests {
     #[test]
     fn refuses_unsupported_names() {
         let inner = mounted("s3://b/prefix");
-        for bad in ["a\nb", "a\x7f", &vec!["x".repeat(250); 5].join("/")] {
+        for bad in ["a\nb", "a\t0a", &vec!["x".repeat(250); 5].join("/")] {
             let refused = inner.key(&StorePath::parse(bad).unwrap());
             assert!(matches!(refused, Err(Error::InvalidName { .. })), "{bad:?}");
         }

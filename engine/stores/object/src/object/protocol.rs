@@ -15,7 +15,11 @@ use super::{
     digest::Digest,
     properties::{NewObject, Properties},
 };
-use citius_understore::{COPY, Call, Condition, ConditionalWrite, Error, EventQueue, FileId, Part, Result};
+use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
+use citius_understore::{
+    COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Part,
+    Result,
+};
 
 /// Length, version and time of an object.
 #[derive(Debug, Clone)]
@@ -98,7 +102,7 @@ pub struct ListQuery<'a> {
 pub struct Keys {
     /// Keys and common prefixes.
     pub keys: Vec<Key>,
-    /// Token of the next page; `None` on the last one.
+    /// Token of the next page; `None` on the last one. A page without keys may have one too.
     pub next: Option<String>,
 }
 
@@ -199,6 +203,27 @@ pub trait Protocol: Send + Sync {
     /// Checks address, credentials, bucket and permissions by listing keys under a prefix.
     async fn check(&self, prefix: &str) -> Result<()>;
 
+    /// Whether only probes can show which conditions the store checks. If not, it checks those of copies as [`Rules`]
+    /// says of PUTs.
+    fn needs_probes(&self) -> bool {
+        false
+    }
+
+    /// Finds out once whether the store checks the condition of a kind of request. The keys of the probe's own objects
+    /// begin with `prefix`.
+    async fn probe(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
+        let _ = (request, prefix);
+        Ok(ConditionCheck::Unknown)
+    }
+
+    /// Refuses a key that no URL can name. As a rule, that is one with `.` or `..` between slashes.
+    fn check_key(&self, key: &str) -> Result<()> {
+        match has_dot_segments(key) {
+            true => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
+            false => Ok(()),
+        }
+    }
+
     /// The object at a key.
     ///
     /// # Errors
@@ -217,6 +242,11 @@ pub trait Protocol: Send + Sync {
     /// `VersionChanged` if the object has another version.
     async fn properties(&self, key: &str, version: &str) -> Result<Properties>;
 
+    /// Whether each page of a listing continues the order of the one before it, as far as the answers so far show.
+    fn lists_in_order(&self) -> bool {
+        true
+    }
+
     /// Lists a page of keys.
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys>;
 
@@ -226,7 +256,8 @@ pub trait Protocol: Send + Sync {
     /// `AlreadyExists` or `Conflict` if the condition does not hold, as far as [`Rules`] promises an atomic check.
     async fn put(&self, key: &str, content: Vec<Bytes>, new: &NewObject, condition: &Condition) -> Result<String>;
 
-    /// Puts an empty object that marks a directory. `key` ends in a slash.
+    /// Puts an empty object that marks a directory. `key` ends in a slash. A store that cannot hold such a key gets a
+    /// hidden object in the directory.
     async fn put_marker(&self, key: &str) -> Result<()>;
 
     /// Deletes a key if it has this version. A missing key is no error. If the store cannot compare versions, the

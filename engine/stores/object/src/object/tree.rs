@@ -5,7 +5,8 @@
 //! failure leaves the source complete, and the call can be repeated. Finished copies are remembered and not made again.
 //!
 //! Budget, behind the caller's stats: a file is renamed by one copy and one delete, and deleted by one request. In a directory, each
-//! object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs` and the protocols add their own.
+//! object takes one copy, and up to 1,000 share a listing and a delete. `markers.rs`, `conditional_copy.rs`
+//! and the protocols add their own.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -18,7 +19,6 @@ use super::{
     protocol::{DirectoryMarker, Key, ListStart, Object},
     to_stat, token_of, version_text,
 };
-use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
 use citius_understore::{
     Condition, Depth, Error, MovedFile, Result, SUCCESS_MARKER, Seen, Stat, StorePath, VersionToken,
 };
@@ -73,7 +73,7 @@ struct MovedKey {
 impl Inner {
     /// Copies one object, only if it still has this version, and checks the copy.
     async fn copy(&self, from_key: &str, object: &Object, to_key: &str, condition: &Condition) -> Result<Object> {
-        let copy = match self.protocol.copy(from_key, object, to_key, condition).await {
+        let copy = match Box::pin(self.copy_if(from_key, object, to_key, condition)).await {
             Err(error @ (Error::Conflict { .. } | Error::WrongCopy { .. })) => {
                 return self.confirm_copy(from_key, object, to_key, error).await;
             }
@@ -103,7 +103,13 @@ impl Inner {
     pub(super) async fn delete_file(&self, path: &StorePath, token: &VersionToken) -> Result<()> {
         let version = version_text(token).ok_or_else(|| Error::VersionChanged { path: path.to_string() })?;
         self.keep_parent(path, None).await?;
-        self.protocol.delete_seen(&self.object_key(path)?, version).await
+        let key = self.object_key(path)?;
+        match self.protocol.check_key(&key) {
+            Ok(()) => self.protocol.delete_seen(&key, version).await?,
+            // A bulk deletion names its keys in a document.
+            Err(_) => self.protocol.delete_all_seen(&[(key.clone(), version.to_owned())]).await?,
+        }
+        self.restore_marker(&key).await
     }
 
     pub(super) async fn delete_dir(&self, path: &StorePath, depth: Depth) -> Result<()> {
@@ -131,7 +137,7 @@ impl Inner {
             let (keys, more) = self.keys(dir_key, false, KEYS_MAX, &from).await?;
             for Key { name, object } in keys {
                 match (name, object) {
-                    (Ok(key), _) if key == dir_key => {}
+                    (Ok(key), Some(object)) if key == dir_key && object.len == 0 => {}
                     (Ok(key), Some(object)) if is_folder_marker(&key, &object) && is_entry(&key) => {
                         hidden.push((key, object.version))
                     }
@@ -181,9 +187,10 @@ impl Inner {
 
     /// Deletes only the copied version. A newer one belongs to another writer.
     async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
-        self.protocol.delete(&self.object_key(from)?, Some(&source.version)).await?;
+        let from_key = self.object_key(from)?;
+        self.protocol.delete(&from_key, Some(&source.version)).await?;
         self.copies.forget(&self.object_key(to)?);
-        Ok(())
+        self.restore_marker(&from_key).await
     }
 
     pub(super) async fn rename_file(&self, from: &StorePath, to: &StorePath, condition: &Condition) -> Result<Stat> {
@@ -238,6 +245,10 @@ impl Inner {
         begun: &MoveBegun,
     ) -> Result<Vec<MovedFile>> {
         let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
+        if to_key.starts_with(&from_key) {
+            // The source is a hidden directory, and the target is below the object that hides it.
+            return Err(Error::NotADirectory { path: to.to_string() });
+        }
         let mut next = ListStart::First;
         let (mut deletions, mut moved) = (Vec::new(), Vec::new());
         // Readers take these for the sign that the directory is complete.
@@ -288,6 +299,10 @@ impl Inner {
     }
 
     async fn copy_all(&self, dir_key: &str, objects: &[MovedKey], condition: &Condition) -> Result<Vec<MovedFile>> {
+        if let Some(first) = objects.first() {
+            // A probe that fails would otherwise be repeated by each copy in turn.
+            self.copy_method(&first.object, condition).await?;
+        }
         let copies = objects.iter().map(|it| async move {
             Ok(self.moved_file(&it.key[dir_key.len() - 1..], &it.object, &self.copy_into_dir(it, condition).await?))
         });
@@ -333,7 +348,7 @@ impl Inner {
         let rest = key
             .strip_prefix(from_key)
             .ok_or_else(|| Error::store(&key, "the store listed a key outside the requested prefix"))?;
-        check_dot_segments(&key)?;
+        self.protocol.check_key(&key)?;
         let target = format!("{to_key}{rest}");
         self.check_length(&target, &target)?;
         Ok(MovedKey { key, object, target })
@@ -406,7 +421,7 @@ impl Inner {
         let (batched, single): (Vec<_>, Vec<_>) =
             objects.into_iter().partition(|(key, _)| keys_max > 1 && key.chars().all(is_valid_in_xml));
         let in_urls = single.iter().map(|(key, _)| key).chain(markers.iter().map(|(key, _)| key));
-        in_urls.map(String::as_str).try_for_each(check_dot_segments)?;
+        in_urls.map(String::as_str).try_for_each(|key| self.protocol.check_key(key))?;
         let batches: Vec<_> =
             batched.chunks(keys_max.max(1)).map(|batch| self.protocol.delete_all_seen(batch)).collect();
         run_all(BULK_DELETES_IN_FLIGHT_MAX, batches).await?;
@@ -486,14 +501,6 @@ async fn run_all<T>(
         }
     }
     result.map(|()| answers)
-}
-
-/// Refuses a key with `.` or `..` between slashes, which no URL can contain, before its directory is changed.
-fn check_dot_segments(key: &str) -> Result<()> {
-    if has_dot_segments(key) {
-        return Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() });
-    }
-    Ok(())
 }
 
 /// Whether XML can contain a character and return it unchanged.

@@ -114,16 +114,17 @@ impl StagedObject {
             self.collect_part().await?;
         }
         self.next_number += 1;
-        let upload = self.parts_of(upload_id);
+        let upload = self.upload_target(upload_id);
+        let inner = Arc::clone(&self.inner);
         let buffered = std::mem::take(&mut self.buffered);
         self.buffered_bytes = 0;
-        let send = async move { upload.send(number, buffered).await.map(|part| vec![part]) };
+        let send = async move { inner.send_part(&upload, number, buffered).await.map(|part| vec![part]) };
         self.in_flight.push(tokio::spawn(send));
         Ok(())
     }
 
-    fn parts_of(&self, upload_id: String) -> PartSender {
-        PartSender { inner: Arc::clone(&self.inner), key: self.key.clone(), upload_id, new: Arc::clone(&self.new) }
+    fn upload_target(&self, upload_id: String) -> UploadTarget {
+        UploadTarget { key: self.key.clone(), upload_id, new: Arc::clone(&self.new) }
     }
 
     /// Sends everything except the publication itself. Returns the upload and its parts, or `None` for a small PUT.
@@ -190,6 +191,7 @@ impl Staged for StagedObject {
     async fn copy(&mut self, from: &StorePath, token: &VersionToken, len: u64) -> Result<()> {
         assert!(self.sealed.is_none() && self.len == 0, "a copy must be the whole content of a write");
         self.inner.capabilities().check_len(&self.path, len)?;
+        self.inner.find_long_segments(from).await?;
         let changed = || Error::VersionChanged { path: from.to_string() };
         let (from_key, version) = (self.inner.object_key(from)?, version_text(token).ok_or_else(changed)?.to_owned());
         let properties = self.inner.protocol.properties(&from_key, &version).await?;
@@ -203,8 +205,9 @@ impl Staged for StagedObject {
             return self.write(content.into()).await;
         }
         let upload_id = self.upload_id().await?;
-        let upload = self.parts_of(upload_id);
-        self.in_flight.push(tokio::spawn(async move { upload.copy(&from_key, &object).await }));
+        let upload = self.upload_target(upload_id);
+        let inner = Arc::clone(&self.inner);
+        self.in_flight.push(tokio::spawn(async move { inner.copy_into_upload(&upload, &from_key, &object).await }));
         self.len = len;
         Ok(())
     }
@@ -291,30 +294,34 @@ pub async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(mut call:
     }
 }
 
-/// Fills an upload, in a task of its own.
-struct PartSender {
-    inner: Arc<Inner>,
-    key: String,
-    upload_id: String,
-    new: Arc<NewObject>,
+/// An upload that is being filled.
+pub(super) struct UploadTarget {
+    pub(super) key: String,
+    pub(super) upload_id: String,
+    pub(super) new: Arc<NewObject>,
 }
 
-impl PartSender {
-    async fn send(&self, number: u32, content: Vec<Bytes>) -> Result<Part> {
-        let Self { inner, key, upload_id, new } = self;
+impl Inner {
+    async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Bytes>) -> Result<Part> {
+        let UploadTarget { key, upload_id, new } = upload;
         let len = content.iter().map(|bytes| bytes.len() as u64).sum();
-        inner.traffic.pace_write(len).await;
+        self.traffic.pace_write(len).await;
         let part =
-            retry_while_unavailable(|| inner.protocol.put_part(key, upload_id, number, content.clone(), new)).await?;
-        inner.traffic.count_written(len);
+            retry_while_unavailable(|| self.protocol.put_part(key, upload_id, number, content.clone(), new)).await?;
+        self.traffic.count_written(len);
         Ok(part)
     }
 
     /// Makes the parts of a copy. If the store cannot, they are read and sent.
-    async fn copy(&self, from: &str, object: &Object) -> Result<Vec<Part>> {
-        let (protocol, rules) = (&self.inner.protocol, self.inner.protocol.rules());
+    pub(super) async fn copy_into_upload(
+        &self,
+        upload: &UploadTarget,
+        from: &str,
+        object: &Object,
+    ) -> Result<Vec<Part>> {
+        let rules = self.protocol.rules();
         if rules.copies_parts {
-            match protocol.copy_parts(from, object, &self.key, &self.upload_id).await {
+            match self.protocol.copy_parts(from, object, &upload.key, &upload.upload_id).await {
                 Err(Error::NotSupported { .. }) => {}
                 copied => return copied,
             }
@@ -326,15 +333,13 @@ impl PartSender {
             let range = start..object.len.min(start + sizes.part_bytes(number));
             start = range.end;
             parts.push(async move {
-                let content = retry_while_unavailable(|| self.inner.read_piece(from, object, &range)).await?;
-                self.send(number, vec![content.into()]).await
+                let content = retry_while_unavailable(|| self.read_piece(from, object, &range)).await?;
+                self.send_part(upload, number, vec![content.into()]).await
             });
         }
         stream::iter(parts).buffered(sizes.in_flight_max(number)).try_collect().await
     }
-}
 
-impl Inner {
     /// Sends the single PUT of a small write before its deadline.
     async fn put_small(
         &self,

@@ -6,15 +6,20 @@ use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::dialect::Dialect;
+use super::{dialect::Dialect, v4::SLASH_SIGNED_DECODED};
 use crate::object::DigestKind;
-use citius_store_http::{self as web, BufferedResponse, STRICT, STRICT_PATH, ServiceClient, StreamedResponse};
+use citius_store_http::{
+    self as web, BufferedResponse, STRICT, ServiceClient, StreamedResponse, encode_path, has_dot_segments,
+};
 use citius_understore::{Advice, Call, Error, Idempotency, Operation, Result};
 
 const ADVICE_EXPIRED_TOKEN: &str = "get a new session token with its access keys";
 const ADVICE_ARCHIVED: &str = "restore it from the archive first, with the store's own tools";
 const ADVICE_ENCRYPTED: &str =
     "it is encrypted with a customer-provided key (SSE-C), which Citius does not support; store it without one";
+
+/// An encoded slash that the signature covers as it is sent.
+const SLASH_SIGNED_ENCODED: &str = "%2F";
 
 /// A bucket, with its dialect and connection.
 pub(super) struct Client {
@@ -134,7 +139,11 @@ impl Client {
             false => None,
         };
         headers.extend(digest.as_deref().map(|digest| ("content-md5", digest)));
-        self.web.send(&self.to_web(request, &headers)).await
+        let answer = self.web.send(&self.to_web(request, &headers, SLASH_SIGNED_DECODED)).await?;
+        match may_refuse_slashes(request, &answer) {
+            true => self.web.send(&self.to_web(request, &headers, SLASH_SIGNED_ENCODED)).await,
+            false => Ok(answer),
+        }
     }
 
     /// Sends a request, and turns an error status into an [`Error`].
@@ -148,7 +157,13 @@ impl Client {
 
     /// Sends a request as part of `call`, and returns the headers of its answer with a stream of the content.
     pub(super) async fn open(&self, request: &Request<'_>, call: &Call) -> Result<StreamedResponse> {
-        self.web.open(&self.to_web(request, &self.headers(request)), call).await
+        let headers = self.headers(request);
+        match self.web.open(&self.to_web(request, &headers, SLASH_SIGNED_DECODED), call).await? {
+            StreamedResponse::Failed(answer) if may_refuse_slashes(request, &answer) => {
+                self.web.open(&self.to_web(request, &headers, SLASH_SIGNED_ENCODED), call).await
+            }
+            answer => Ok(answer),
+        }
     }
 
     fn headers<'a>(&'a self, request: &Request<'a>) -> Vec<(&'a str, &'a str)> {
@@ -156,12 +171,19 @@ impl Client {
         request.headers.iter().copied().chain(payer).collect()
     }
 
-    fn to_web<'a>(&'a self, request: &Request<'a>, headers: &'a [(&'a str, &'a str)]) -> web::Request<'a> {
+    /// HTTP clients remove `.` and `..` from between slashes, so a key with these gets `encoded_slash` for its slashes.
+    fn to_web<'a>(
+        &'a self,
+        request: &Request<'a>,
+        headers: &'a [(&'a str, &'a str)],
+        encoded_slash: &str,
+    ) -> web::Request<'a> {
         let mut url = self.bucket_url.clone();
         // The documented URL of a bucket has no trailing slash.
         if !request.key.is_empty() {
             url.push('/');
-            url.extend(utf8_percent_encode(request.key, STRICT_PATH));
+            let slash = if has_dot_segments(request.key) { encoded_slash } else { "/" };
+            url.push_str(&encode_path(request.key).replace('/', slash));
         }
         for (at, (name, value)) in request.query.iter().enumerate() {
             url.push(if at == 0 { '?' } else { '&' });
@@ -254,6 +276,12 @@ impl Client {
     }
 }
 
+/// Whether the store may have refused the signature because of encoded slashes. Most stores decode them before they check
+/// it, but Garage does not.
+fn may_refuse_slashes(request: &Request<'_>, answer: &BufferedResponse) -> bool {
+    answer.status == 403 && has_dot_segments(request.key)
+}
+
 /// Whether the request went to, or was signed for, another region than the bucket's. OSS says so only in the message.
 fn is_wrong_region(failure: &Failure) -> bool {
     match failure.code.as_str() {
@@ -284,7 +312,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use citius_store_http::encode_path;
 
     fn failure(status: u16, body: &str) -> Option<Failure> {
         let status = StatusCode::from_u16(status).unwrap();

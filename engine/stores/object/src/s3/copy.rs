@@ -7,6 +7,8 @@
 //! These copies are made for renames and keep the identity of the source. A copy that a user makes is a new write,
 //! whose parts are copied.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures::{StreamExt, TryStreamExt, future::try_join, stream};
 use http::{Method, StatusCode};
 
@@ -14,13 +16,14 @@ use super::{
     S3,
     client::{Failure, Request},
     dialect::Version,
-    probe::Probe,
-    put::{PROBE_BYTES_MAX, is_header_rejected},
-    xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer},
+    put::is_header_rejected,
+    xml::{CompleteAnswer, CopyAnswer, CopyPartAnswer, InitiateAnswer, quoted},
 };
 use crate::object::{Object, Protocol, replaced_copy, retry_while_unavailable};
 use citius_store_http::{BufferedResponse, encode_path, rfc3339_ms};
-use citius_understore::{COPY, Condition, Error, Idempotency, Operation, PARTS_MAX, Part, Result};
+use citius_understore::{
+    COPY, Condition, ConditionalRequest, ConditionalWrite, Error, Operation, PARTS_MAX, Part, Result,
+};
 
 /// Length of a part, unless the object would have too many.
 const PART_BYTES: u64 = 128 << 20;
@@ -31,8 +34,8 @@ const ENCRYPTION: &str = "x-amz-server-side-encryption";
 impl S3 {
     /// Whether the store is a gateway of Ceph, which is not asked to copy parts. It is recognized by the format of its request
     /// ids, in the answer about any existing key.
-    pub(super) async fn is_ceph(&self, key: &str) -> Result<bool> {
-        if self.has_guaranteed_conditions || !std::ptr::eq(self.client.dialect, &raw const super::dialect::S3) {
+    async fn is_ceph(&self, key: &str) -> Result<bool> {
+        if !self.needs_probes() {
             return Ok(false);
         }
         let ask = || async {
@@ -40,6 +43,17 @@ impl S3 {
             Ok(answer.header("x-amz-request-id").is_some_and(|id| id.starts_with("tx")))
         };
         self.is_ceph.get_or_try_init(ask).await.copied()
+    }
+
+    /// Whether the store is not known to be unable to copy the parts of an existing object.
+    pub(super) async fn can_copy_parts(&self, key: &str) -> Result<bool> {
+        Ok(self.rules().copies_parts && !self.is_ceph(key).await?)
+    }
+
+    /// Remembers that the store cannot copy parts, and returns the error that says so.
+    pub(super) fn cannot_copy_parts(&self) -> Error {
+        self.has_no_part_copy.store(true, Relaxed);
+        Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY }
     }
 
     /// Copies an object if it still has the given version, and returns the last answer.
@@ -50,17 +64,15 @@ impl S3 {
         to: &str,
         condition: &Condition,
     ) -> Result<BufferedResponse> {
-        if object.len > self.client.dialect.copy_whole_bytes_max && !self.is_ceph(from).await? {
-            return self.copy_in_parts(from, object, to, condition).await;
+        if object.len > self.client.dialect.copy_whole_bytes_max && self.can_copy_parts(from).await? {
+            match self.copy_in_parts(from, object, to, condition).await {
+                Err(Error::NotSupported { .. }) => {}
+                copied => return copied,
+            }
         }
         let (dialect, source) = (self.client.dialect, self.source(from));
         let mut condition_header = dialect.put_condition(condition).filter(|_| self.sends_condition(condition));
-        let probe = if *condition == Condition::MustNotExist {
-            &self.probes.creating_copy
-        } else {
-            &self.probes.replacing_copy
-        };
-        let unchecked = if condition_header.is_some() && probe.is_checked() { &Condition::Any } else { condition };
+        let unchecked = if self.checks_copy_target(condition) { &Condition::Any } else { condition };
         let (properties, ()) =
             try_join(self.uncopied_properties(from, object), self.check_copy_target(to, unchecked)).await?;
         loop {
@@ -69,14 +81,7 @@ impl S3 {
             headers.extend(properties.headers().chain(condition_header));
             let request = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, to) };
             let answer = self.client.send(&request).await?;
-            let Some(failure) = Failure::of(&answer) else {
-                let can_probe = condition_header.is_some_and(|(_, replaced)| replaced != object.version)
-                    && object.len <= PROBE_BYTES_MAX as u64
-                    && probe.claim();
-                let repeated =
-                    if can_probe { self.probe_copy(probe, request, (from, to), &object.version).await } else { None };
-                return Ok(repeated.unwrap_or(answer));
-            };
+            let Some(failure) = Failure::of(&answer) else { return Ok(answer) };
             match condition {
                 _ if is_header_rejected(condition_header, &answer) => {}
                 Condition::MustNotExist if dialect.is_exists_error(&failure) => {
@@ -97,32 +102,22 @@ impl S3 {
         }
     }
 
-    /// Repeats the first copy that has succeeded, which must be refused now. Returns the answer if it was not.
-    async fn probe_copy(
-        &self,
-        probe: &Probe,
-        request: Request<'_>,
-        (from, to): (&str, &str),
-        version: &str,
-    ) -> Option<BufferedResponse> {
-        let is_unchanged = async |key| self.has_version(key, version).await.unwrap_or(false);
-        // Like any copy in a store that may ignore conditions, it comes right behind a look at the target. So it is not retried.
-        let request = is_unchanged(to).await.then_some(Request { repeat: Idempotency::NotReplayable, ..request })?;
-        let answer = self.client.send(&request).await.ok()?;
-        let Some(failure) = Failure::of(&answer) else { return Some(answer) };
-        // The condition on the source fails with the same status.
-        probe.record(failure.status == 412 && is_unchanged(from).await);
-        None
+    /// Whether the store is known to check this condition on the target of a copy.
+    fn checks_copy_target(&self, condition: &Condition) -> bool {
+        let (of_puts, request) = match condition {
+            Condition::Any => return true,
+            Condition::MustNotExist => (self.rules().create, ConditionalRequest::CreatingCopy),
+            Condition::Replaces(_) => (self.rules().replace, ConditionalRequest::ReplacingCopy),
+        };
+        of_puts == ConditionalWrite::Atomic && (!self.needs_probes() || self.probes.is_checked(request))
     }
 
     /// The object that a copy of `source` has made. Costs no request if the answer has the ETag of the source, or is Amazon's.
     pub(super) async fn verify_copy(&self, source: &Object, to: &str, answer: &BufferedResponse) -> Result<Object> {
         let (dialect, whole) = (self.client.dialect, answer.document::<CopyAnswer>(to).ok());
         let made = match (dialect.version, &whole) {
-            (Version::Generation, _) => self.version(&answer.headers).to_owned(),
-            // Some stores leave out the quotes here.
-            (Version::Etag, Some(whole)) if whole.etag == source.version.trim_matches('"') => source.version.clone(),
-            (Version::Etag, Some(whole)) => whole.etag.clone(),
+            (Version::Generation, _) => self.version(&answer.headers),
+            (Version::Etag, Some(whole)) => quoted(&whole.etag),
             (Version::Etag, None) => answer.document::<CompleteAnswer>(to).map(|it| it.etag).unwrap_or_default(),
         };
         let is_certain = made == source.version || (self.has_guaranteed_conditions && made.starts_with('"'));
@@ -242,9 +237,11 @@ impl S3 {
         let answer = self.client.send(&request).await?;
         match Failure::of(&answer) {
             Some(Failure { status: StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED, .. }) => {
-                return Err(Error::NotSupported { store: self.client.web.endpoint.clone(), operation: COPY });
+                return Err(self.cannot_copy_parts());
             }
             Some(failure) => return Err(self.copy_error(from, &failure)),
+            // The store has ignored the source, and has taken the request for an empty part.
+            None if answer.body.is_empty() => return Err(self.cannot_copy_parts()),
             None => {}
         }
         let tag = answer.document::<CopyPartAnswer>(to)?.etag;
@@ -255,7 +252,7 @@ impl S3 {
     }
 
     /// The value of the copy source header for a key.
-    fn source(&self, key: &str) -> String {
+    pub(super) fn source(&self, key: &str) -> String {
         format!("{}{}/{}", self.client.dialect.copy_root, self.client.bucket, encode_path(key))
     }
 

@@ -28,6 +28,10 @@ pub(super) enum VersionCheck {
 
 impl S3 {
     pub(super) async fn delete_object(&self, key: &str, version: Option<&str>, check: VersionCheck) -> Result<()> {
+        if key.ends_with('/') && self.is_rclone() {
+            // It has no such keys, and would delete a file with the name of the directory.
+            return Ok(());
+        }
         loop {
             let name = self.client.dialect.delete_condition.filter(|_| !self.has_no_conditional_delete.load(Relaxed));
             let condition = name.zip(version);

@@ -18,8 +18,8 @@
 //! several win, because it checks the condition just before it writes. Amazon S3 documents both as atomic (404 for
 //! If-Match without an object, 409 if two conditional writes race). [`Capabilities`] therefore promise atomic large
 //! writes only at Amazon's own endpoints. Other stores may ignore conditions, or refuse their headers. `put.rs` detects
-//! that for PUTs, and `probe.rs` for copies and deletions. Until then, and before an upload is completed, the object is checked with a
-//! HEAD request.
+//! that for PUTs, and `probe.rs` for each kind of request. Until then, and before an upload is completed, the object is
+//! checked with a HEAD request.
 //!
 //! Ceph 16 needs ETags without quotes in the conditions of a PUT, and answers 412 to quoted ones. If the bucket has
 //! versioning, it answers 412 to all of them, and overwrites objects that `If-None-Match: *` should protect. It does
@@ -36,7 +36,8 @@
 //! | `copy.rs` | copies; large objects are copied in parts |
 //! | `properties.rs` | what a copy must keep |
 //! | `delete.rs` | deletions, with versions as conditions |
-//! | `probe.rs` | whether a store checks the conditions of these two |
+//! | `probe.rs` | which conditions a store checks |
+//! | `rclone.rs` | adapts to `rclone serve s3` |
 //! | `sqs.rs` | the queue with a bucket's change events |
 //! | `aws.rs`, `gcs.rs`, `oss.rs` | URI and options of each store |
 //! | `connect.rs`, `alias.rs` | code that the three share; other programs' names for the options of `s3://` |
@@ -59,6 +60,7 @@ mod probe;
 mod profile;
 mod properties;
 mod put;
+mod rclone;
 mod signers;
 mod sqs;
 #[cfg(test)]
@@ -87,16 +89,18 @@ use self::{
     probe::Probes,
     properties::AclSetting,
     put::{ConditionForm, ConditionSupport, Put, is_header_rejected},
+    rclone::RcloneSigns,
     sqs::Queue,
-    xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body},
+    xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body, quoted},
 };
 use crate::object::{
     Content, Head, Keys, ListQuery, ListStart, NewObject, Object, Properties, Protocol, ReadRange, Rules, Uploads,
     UploadsStart,
 };
-use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
+use citius_store_http::{BufferedResponse, DOT_SEGMENTS, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{
-    COPY, Call, Condition, ConditionalWrite, Error, EventQueue, FileId, Operation, Part, Result, retry_while_contended,
+    Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Operation, Part,
+    Result, retry_while_contended,
 };
 
 /// Retries of a conditional write that conflicts with others.
@@ -125,6 +129,7 @@ pub(crate) struct S3 {
     /// Whether the server cannot copy parts (UploadPartCopy), as Storj cannot.
     has_no_part_copy: AtomicBool,
     probes: Probes,
+    rclone: RcloneSigns,
     acl_setting: AclSetting,
     queue: Option<Queue>,
 }
@@ -148,14 +153,16 @@ impl S3 {
             has_no_checksum_mode: AtomicBool::new(false),
             has_no_part_copy: AtomicBool::new(false),
             probes: Probes::new(has_guaranteed_conditions),
+            rclone: RcloneSigns::default(),
             acl_setting: AclSetting::default(),
             queue: None,
         }
     }
 
     /// The version in the headers of an answer; empty if there is none.
-    fn version<'a>(&self, headers: &'a HeaderMap) -> &'a str {
-        header_of(headers, self.client.dialect.version.header()).unwrap_or_default()
+    fn version(&self, headers: &HeaderMap) -> String {
+        let version = header_of(headers, self.client.dialect.version.header()).unwrap_or_default();
+        if self.client.dialect.version == Version::Etag { quoted(version) } else { version.to_owned() }
     }
 
     /// Sends a conditional write, and retries it while it conflicts with other writes.
@@ -179,7 +186,7 @@ impl S3 {
         let len = answer.header("content-length").and_then(|len| len.parse().ok());
         let object = Object {
             len: len.ok_or_else(|| Error::store(key, "the store sent no length"))?,
-            version: self.version(&answer.headers).to_owned(),
+            version: self.version(&answer.headers),
             mtime_ms: answer.header("last-modified").map_or(0, http_time_ms),
             properties: Some(self.storage_properties(&answer.headers)),
         };
@@ -300,7 +307,7 @@ impl Protocol for S3 {
         if self.replace_support.lock().form == ConditionForm::Omitted {
             rules.replace = ConditionalWrite::Racy;
         }
-        if self.has_no_part_copy.load(Relaxed) {
+        if self.has_no_part_copy.load(Relaxed) || self.is_rclone() {
             rules.copies_parts = false;
         }
         rules
@@ -315,11 +322,27 @@ impl Protocol for S3 {
         match Failure::of(&answer) {
             None => {
                 // A server that gets a request without a bucket name answers with a list of buckets.
-                answer.document::<ListAnswer>(&self.client.bucket)?;
+                self.examine_listing(&answer.document(&self.client.bucket)?);
                 if self.client.dialect.has_versioned_overwrites { self.detect_versioning().await } else { Ok(()) }
             }
             Some(failure) if failure.status == 404 => Err(self.client.missing_bucket()),
             Some(failure) => Err(self.client.to_error(&self.client.bucket, &failure)),
+        }
+    }
+
+    fn needs_probes(&self) -> bool {
+        !self.has_guaranteed_conditions && std::ptr::eq(self.client.dialect, &raw const dialect::S3)
+    }
+
+    async fn probe(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
+        self.probe_once(request, prefix).await
+    }
+
+    /// Dots are sent between encoded slashes, which needs a slash.
+    fn check_key(&self, key: &str) -> Result<()> {
+        match key {
+            "." | ".." => Err(Error::InvalidName { path: key.to_owned(), reason: DOT_SEGMENTS.to_owned() }),
+            _ => Ok(()),
         }
     }
 
@@ -340,7 +363,7 @@ impl Protocol for S3 {
             let failure = match self.client.open(&request, call).await? {
                 StreamedResponse::Streaming { headers, range, is_whole, chunks } => {
                     let digest = if is_whole { (dialect.digest)(&headers) } else { None };
-                    return Ok(Content { range, version: self.version(&headers).to_owned(), digest, chunks });
+                    return Ok(Content { range, version: self.version(&headers), digest, chunks });
                 }
                 StreamedResponse::Failed(answer) => Failure::of(&answer),
             };
@@ -363,6 +386,10 @@ impl Protocol for S3 {
         Ok(self.all_properties(key, version).await?.0)
     }
 
+    fn lists_in_order(&self) -> bool {
+        !self.is_rclone()
+    }
+
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys> {
         let count_max = listing.count_max.to_string();
         let mut query =
@@ -376,6 +403,15 @@ impl Protocol for S3 {
             ListStart::Token(token) => query.push(("continuation-token", token)),
         }
         let page: ListAnswer = self.query_bucket(listing.prefix, &query).await?.document(listing.prefix)?;
+        self.examine_listing(&page);
+        if page.lacks_token() && listing.count_max > 1 {
+            let operation = "continue a listing, because it sends no token (ListObjectsV2)";
+            return Err(Error::NotSupported { store: self.endpoint().to_owned(), operation });
+        }
+        if self.is_rclone() && listing.prefix.starts_with('/') {
+            // It lists all of its keys once more, behind the slash.
+            return Ok(Keys { keys: Vec::new(), next: None });
+        }
         Ok(page.into_keys(self.client.dialect))
     }
 
@@ -385,9 +421,7 @@ impl Protocol for S3 {
 
     async fn put_marker(&self, key: &str) -> Result<()> {
         debug_assert!(key.ends_with('/'));
-        let headers = [("content-type", "application/x-directory")];
-        let put = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, key) };
-        self.client.send_checked(&put).await.map(drop)
+        self.mark_directory(key).await
     }
 
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<()> {
@@ -412,14 +446,10 @@ impl Protocol for S3 {
     }
 
     async fn copy_parts(&self, from: &str, object: &Object, to: &str, upload_id: &str) -> Result<Vec<Part>> {
-        let copied = match self.is_ceph(from).await? {
-            true => Err(Error::NotSupported { store: self.endpoint().to_owned(), operation: COPY }),
-            false => self.copy_as_parts(from, object, to, upload_id).await,
-        };
-        if let Err(Error::NotSupported { .. }) = &copied {
-            self.has_no_part_copy.store(true, Relaxed);
+        match self.can_copy_parts(from).await? {
+            true => self.copy_as_parts(from, object, to, upload_id).await,
+            false => Err(self.cannot_copy_parts()),
         }
-        copied
     }
 
     async fn begin_upload(&self, key: &str, new: &NewObject) -> Result<String> {
@@ -464,8 +494,8 @@ impl Protocol for S3 {
         let answer = self.send_complete_upload(key, upload_id, parts, condition).await?;
         let Some(failure) = Failure::of(&answer) else {
             let version = match self.client.dialect.version {
-                Version::Etag => answer.document::<CompleteAnswer>(key)?.etag,
-                Version::Generation => self.version(&answer.headers).to_owned(),
+                Version::Etag => quoted(&answer.document::<CompleteAnswer>(key)?.etag),
+                Version::Generation => self.version(&answer.headers),
             };
             let is_sent = !version.trim_matches('"').is_empty();
             return if is_sent { Ok(version) } else { self.read_back_version(key, new.file_id).await };
@@ -490,7 +520,11 @@ impl Protocol for S3 {
     }
 
     async fn uploads(&self, prefix: &str, from: Option<&UploadsStart>) -> Result<Uploads> {
-        let page = self.uploads_page(prefix, from, true).await?;
+        let page = match self.uploads_page(prefix, from, true).await {
+            // The answer of rclone for a bucket that has never had an upload.
+            Err(Error::NotFound { .. }) => return Ok(Uploads::default()),
+            page => page?,
+        };
         // Ceph percent-encodes the keys of this list without saying so. Then ask again for keys without encoding.
         if page.is_encoded() { Ok(page.into()) } else { Ok(self.uploads_page(prefix, from, false).await?.into()) }
     }

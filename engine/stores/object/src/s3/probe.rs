@@ -1,33 +1,58 @@
-//! Whether a store checks the conditions of copies and deletions, which saves a HEAD request before each.
+//! Finds out which conditions a store checks, if its service does not document that.
 //!
-//! A probe is a request whose condition cannot hold, and which does only what the caller wants if the store ignores that.
+//! A probe is a request whose condition cannot hold. If the store ignores the condition, the request takes effect, so
+//! it must not name an object that another program could write. Probes therefore use objects of their own, once for
+//! each kind of request and mount, and delete them. Listings leave these objects out, also if a crash has left them.
+//!
+//! Budget: three to six requests for a probe.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
+use http::Method;
+use tokio::sync::OnceCell;
+
+use super::{
+    S3,
+    client::{Failure, Request},
+    dialect::Header,
+    xml::complete_body,
+};
+use crate::object::{FOLDER_SUFFIX, NewObject, Properties, Protocol, random_file_id};
+use citius_store_http::BufferedResponse;
+use citius_understore::{ConditionCheck, ConditionalRequest, Error, Operation, Result};
 
 /// An ETag that no object has.
 pub(super) const OTHER_ETAG: &str = "\"00000000000000000000000000000000\"";
 
-/// One for each kind of request, because stores have gained these conditions one at a time.
+/// The results of the probes of a mount.
 pub(super) struct Probes {
-    pub(super) creating_copy: Probe,
-    pub(super) replacing_copy: Probe,
-    pub(super) delete: Probe,
-    pub(super) bulk_delete: Probe,
+    /// In the order of [`ConditionalRequest::ALL`].
+    checks: [OnceCell<ConditionCheck>; ConditionalRequest::ALL.len()],
+    pub(super) delete: DeleteProbe,
+    pub(super) bulk_delete: DeleteProbe,
 }
 
-pub(super) struct Probe {
+/// The first deletion is its own probe, because it does only what the caller wants if the store ignores its condition.
+pub(super) struct DeleteProbe {
     is_sent: AtomicBool,
     is_checked: AtomicBool,
 }
 
 impl Probes {
     pub(super) fn new(is_guaranteed: bool) -> Self {
-        let probe = || Probe { is_sent: is_guaranteed.into(), is_checked: is_guaranteed.into() };
-        Self { creating_copy: probe(), replacing_copy: probe(), delete: probe(), bulk_delete: probe() }
+        let probe = || DeleteProbe { is_sent: is_guaranteed.into(), is_checked: is_guaranteed.into() };
+        Self { checks: Default::default(), delete: probe(), bulk_delete: probe() }
+    }
+
+    /// Whether a probe has shown that the store checks the condition.
+    pub(super) fn is_checked(&self, request: ConditionalRequest) -> bool {
+        self.checks[request as usize].get() == Some(&ConditionCheck::Checked)
     }
 }
 
-impl Probe {
+impl DeleteProbe {
     /// Whether the store is known to check the condition.
     pub(super) fn is_checked(&self) -> bool {
         self.is_checked.load(Relaxed)
@@ -40,5 +65,103 @@ impl Probe {
 
     pub(super) fn record(&self, was_refused: bool) {
         self.is_checked.store(was_refused, Relaxed);
+    }
+}
+
+impl S3 {
+    /// See [`Protocol::probe`]. A probe that met a passing fault is repeated by the next call.
+    pub(super) async fn probe_once(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
+        let known = &self.probes.checks[request as usize];
+        let check = *known.get_or_try_init(|| self.probe_with_own_objects(request, prefix)).await?;
+        Ok(self.merge_put_support(request, check))
+    }
+
+    async fn probe_with_own_objects(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
+        use ConditionalRequest::{CopyOfVersion, CreatingCopy, ReplacingCopy};
+
+        let count = if matches!(request, CreatingCopy | ReplacingCopy | CopyOfVersion) { 2 } else { 1 };
+        let keys: Vec<_> =
+            (0..count).map(|_| format!("{prefix}.citius-probe-{}{FOLDER_SUFFIX}", random_file_id())).collect();
+        let check = self.send_probe(request, &keys).await;
+        // An object that stays is hidden, and does no harm.
+        join_all(keys.iter().map(|key| self.send_change(Method::DELETE, key, &[]))).await;
+        match check {
+            Err(
+                error @ (Error::PermissionDenied { .. }
+                | Error::InvalidName { .. }
+                | Error::NotFound { .. }
+                | Error::Store { .. }),
+            ) => {
+                tracing::warn!(endpoint = self.endpoint(), ?request, %error, "cannot probe a condition of the store");
+                Ok(ConditionCheck::Unknown)
+            }
+            check => check,
+        }
+    }
+
+    /// The first key is the target, and the last one the source of a copy.
+    async fn send_probe(&self, request: ConditionalRequest, keys: &[String]) -> Result<ConditionCheck> {
+        use ConditionalRequest::*;
+
+        let puts: Vec<_> = keys.iter().map(|key| self.put_empty(key)).collect();
+        let versions = try_join_all(puts).await?;
+        let target = keys[0].as_str();
+        let source = self.source(&keys[keys.len() - 1]);
+        let source = (self.client.dialect.copy_source, source.as_str());
+        let condition = match request {
+            CreatingPut | CreatingCompletion | CreatingCopy => ("if-none-match", "*"),
+            ReplacingPut | ReplacingCompletion | ReplacingCopy | DeletionOfVersion => ("if-match", OTHER_ETAG),
+            CopyOfVersion => (self.client.dialect.copy_condition, OTHER_ETAG),
+        };
+        let answer = match request {
+            CreatingPut | ReplacingPut => self.send_change(Method::PUT, target, &[condition]).await?,
+            CreatingCompletion | ReplacingCompletion => self.upload_one_byte(target, condition).await?,
+            CreatingCopy | ReplacingCopy | CopyOfVersion => {
+                self.send_change(Method::PUT, target, &[source, condition]).await?
+            }
+            DeletionOfVersion => self.send_change(Method::DELETE, target, &[condition]).await?,
+        };
+        let is_checked = match Failure::of(&answer) {
+            None => false,
+            // A store that misreads the ETag refuses the right one too.
+            Some(failure) if failure.status == 412 && request == ReplacingCopy => {
+                let headers = [source, ("if-match", versions[0].as_str())];
+                Failure::of(&self.send_change(Method::PUT, target, &headers).await?).is_none()
+            }
+            Some(failure) if failure.status == 412 => true,
+            Some(failure) if failure.rejects_header(condition.0) => false,
+            Some(failure) => return Err(self.client.to_error(target, &failure)),
+        };
+        Ok(if is_checked { ConditionCheck::Checked } else { ConditionCheck::Ignored })
+    }
+
+    async fn send_change(&self, method: Method, key: &str, headers: &[(&str, &str)]) -> Result<BufferedResponse> {
+        self.client.send(&Request { headers, ..Request::new(Operation::Change, method, key) }).await
+    }
+
+    /// Returns the version of the new object.
+    async fn put_empty(&self, key: &str) -> Result<String> {
+        let answer = self.client.send_checked(&Request::new(Operation::Change, Method::PUT, key)).await?;
+        Ok(self.version(&answer.headers))
+    }
+
+    /// Returns the answer to the completion. Some stores refuse an empty part.
+    async fn upload_one_byte(&self, key: &str, condition: Header) -> Result<BufferedResponse> {
+        let new = NewObject { file_id: random_file_id(), properties: Properties::default() };
+        let upload_id = self.begin_upload(key, &new).await?;
+        let completed = async {
+            let part = self.put_part(key, &upload_id, 1, vec![Bytes::from_static(b"-")], &new).await?;
+            let complete = Request {
+                query: &[("uploadId", upload_id.as_str())],
+                headers: &[("content-type", "application/xml"), condition],
+                content: vec![complete_body(&[part])],
+                ..Request::new(Operation::Write, Method::POST, key)
+            };
+            self.client.send(&complete).await
+        };
+        let completed = completed.await;
+        // If this fails, garbage collection finds the upload.
+        let _ = self.abort_upload(key, &upload_id).await;
+        completed
     }
 }

@@ -16,8 +16,8 @@ use super::{
     client::{Failure, Request},
     xml::{AclAnswer, OwnershipAnswer, TaggingAnswer},
 };
-use crate::object::{CONTENT_HEADERS, Object, Properties};
-use citius_store_http::{Document, header_of, rfc3339_ms};
+use crate::object::{CONTENT_HEADERS, Object, Properties, Protocol};
+use citius_store_http::{BufferedResponse, Document, header_of, rfc3339_ms};
 use citius_understore::{Error, Operation, Result};
 
 const RETENTION_MODE: &str = "x-amz-object-lock-mode";
@@ -84,7 +84,7 @@ impl S3 {
 
     async fn grants(&self, key: &str) -> Result<Properties> {
         let acl = if self.client.dialect.has_grants && self.has_acls().await {
-            self.subresource::<AclAnswer>(key, "acl").await?
+            self.document::<AclAnswer>(key, "acl").await?
         } else {
             None
         };
@@ -98,13 +98,18 @@ impl S3 {
             return has_acls;
         }
         let answer = self.subresource("", "ownershipControls").await.ok().flatten();
-        known.insert((answer.is_none_or(OwnershipAnswer::has_acls), Instant::now())).0
+        // A server that ignores the query lists the bucket.
+        if let Some(page) = answer.as_ref().and_then(|answer| answer.document("").ok()) {
+            self.examine_listing(&page);
+        }
+        let ownership = answer.and_then(|answer| answer.document("").ok());
+        known.insert((ownership.is_none_or(OwnershipAnswer::has_acls), Instant::now())).0
     }
 
     async fn tags(&self, key: &str) -> Result<Properties> {
         let mut properties = Properties::default();
         if let Some(name) = self.client.dialect.tagging
-            && let Some(answer) = self.subresource::<TaggingAnswer>(key, "tagging").await?
+            && let Some(answer) = self.document::<TaggingAnswer>(key, "tagging").await?
         {
             properties.push_tags(name, &answer.tag_set);
         }
@@ -112,12 +117,28 @@ impl S3 {
     }
 
     /// A document about an object; `None` if the store has no such documents, or does not show them to these keys.
-    async fn subresource<T: Document>(&self, key: &str, name: &str) -> Result<Option<T>> {
+    async fn document<T: Document>(&self, key: &str, name: &str) -> Result<Option<T>> {
+        if self.needs_probes() {
+            // The answer to this question also shows whether the server is rclone.
+            self.has_acls().await;
+        }
+        let answer = if self.is_rclone() { None } else { self.subresource(key, name).await? };
+        Ok(answer.and_then(|answer| answer.document(key).ok()))
+    }
+
+    async fn subresource(&self, key: &str, name: &str) -> Result<Option<BufferedResponse>> {
         let request = Request { query: &[(name, "")], ..Request::new(Operation::Stat, Method::GET, key) };
         let answer = self.client.send(&request).await?;
         match Failure::of(&answer) {
-            None => Ok(answer.document(key).ok()),
+            None => Ok(Some(answer)),
             Some(failure) if matches!(failure.status.as_u16(), 400 | 403..=405 | 501) => Ok(None),
+            // The answer of moto for every object that was uploaded in parts. All retries have failed too.
+            Some(failure)
+                if name == "acl" && failure.status == 500 && failure.code.is_empty() && self.needs_probes() =>
+            {
+                tracing::warn!(key, "the store fails to show the grants of an object, so its copy gets none");
+                Ok(None)
+            }
             Some(failure) => Err(self.client.to_error(key, &failure)),
         }
     }

@@ -16,10 +16,10 @@ use super::{
 };
 use crate::object::{NewObject, Protocol, version_text};
 use citius_store_http::BufferedResponse;
-use citius_understore::{Condition, Error, Idempotency, Operation, Result};
+use citius_understore::{Condition, ConditionCheck, ConditionalRequest, Error, Idempotency, Operation, Result};
 
 /// Largest content that is sent a second time to probe a store.
-pub(super) const PROBE_BYTES_MAX: usize = 1 << 20;
+const PROBE_BYTES_MAX: usize = 1 << 20;
 
 /// How a PUT states its condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +70,20 @@ impl S3 {
         self.condition_support(condition).lock().form != ConditionForm::Omitted
     }
 
+    /// Makes the result of a probe agree with what PUTs have shown. A store that ignores a condition in either case
+    /// is not sent it again.
+    pub(super) fn merge_put_support(&self, request: ConditionalRequest, check: ConditionCheck) -> ConditionCheck {
+        let mut support = match request {
+            ConditionalRequest::CreatingPut => self.create_support.lock(),
+            ConditionalRequest::ReplacingPut => self.replace_support.lock(),
+            _ => return check,
+        };
+        if check == ConditionCheck::Ignored {
+            *support = ConditionSupport { form: ConditionForm::Omitted, is_confirmed: true };
+        }
+        if support.form == ConditionForm::Omitted { ConditionCheck::Ignored } else { check }
+    }
+
     /// Puts an object, and returns its version.
     pub(super) async fn put_conditional(&self, put: &Put<'_>) -> Result<String> {
         let Put { key, condition, .. } = *put;
@@ -91,7 +105,7 @@ impl S3 {
                 return if version.is_empty() {
                     self.read_back_version(key, put.new.file_id).await
                 } else {
-                    Ok(version.to_owned())
+                    Ok(version)
                 };
             };
             if !known.is_confirmed && form != ConditionForm::Omitted && is_header_rejected(header, &answer) {
@@ -167,7 +181,7 @@ impl S3 {
             }
         };
         // If the PUT replaced an object with the same ETag, its condition still holds, and the probe would succeed.
-        let is_other = !matches!(put.condition, Condition::Replaces(token) if version_text(token) == Some(self.version(&answer.headers)));
+        let is_other = !matches!(put.condition, Condition::Replaces(token) if version_text(token) == Some(&self.version(&answer.headers)));
         let bytes: usize = put.content.iter().map(Bytes::len).sum();
         let is_new = !known.is_confirmed && *self.condition_support(put.condition).lock() == known;
         if form == ConditionForm::Omitted || !is_new || !is_other || bytes > PROBE_BYTES_MAX {

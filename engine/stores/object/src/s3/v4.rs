@@ -21,6 +21,9 @@ use zeroize::Zeroizing;
 
 use citius_understore::{Error, Result, Secret};
 
+/// An encoded slash that the signature covers as a plain one. All other encoded bytes have digits in upper case.
+pub(super) const SLASH_SIGNED_DECODED: &str = "%2f";
+
 /// Access keys that sign requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessKeys {
@@ -183,7 +186,7 @@ impl Scope<'_> {
     }
 
     fn path(&self, uri: &Uri) -> String {
-        let mut path = format!("{}{}", self.root, uri.path());
+        let mut path = format!("{}{}", self.root, uri.path().replace(SLASH_SIGNED_DECODED, "/"));
         // The canonical path of a bucket ends in a slash, even if its URL does not.
         if self.scheme.canonical_form == CanonicalForm::Oss && path.matches('/').count() == 1 {
             path.push('/');

@@ -52,13 +52,22 @@ struct CommonPrefix {
 }
 
 impl ListAnswer {
+    pub(super) fn has_unquoted_etags(&self) -> bool {
+        self.contents.iter().any(|found| !found.etag.is_empty() && !found.etag.contains('"'))
+    }
+
+    /// Whether the store says that more keys follow, but not how to get them.
+    pub(super) fn lacks_token(&self) -> bool {
+        self.is_truncated == Some(true) && self.next_continuation_token.as_deref().is_none_or(str::is_empty)
+    }
+
     /// The keys, with versions as the dialect defines them.
     pub(super) fn into_keys(self, dialect: &Dialect) -> Keys {
         let encoded = self.encoding_type.as_deref() == Some("url");
         let decode = |key: String| if encoded { decode_key(&key) } else { Ok(key) };
         let objects = self.contents.into_iter().map(|found| {
             let version = match dialect.version {
-                Version::Etag => found.etag,
+                Version::Etag => quoted(&found.etag),
                 Version::Generation => found.generation,
             };
             let object =
@@ -91,7 +100,7 @@ pub(super) struct CompleteAnswer {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct CopyPartAnswer {
-    #[serde(default, rename = "ETag")]
+    #[serde(rename = "ETag")]
     pub(super) etag: String,
 }
 
@@ -263,6 +272,7 @@ impl Document for ListAnswer {
 
 impl Document for InitiateAnswer {
     const ROOT: &'static str = "InitiateMultipartUploadResult";
+    const HAS_REQUIRED_FIELDS: bool = true;
 }
 
 impl Document for CompleteAnswer {
@@ -271,6 +281,7 @@ impl Document for CompleteAnswer {
 
 impl Document for CopyPartAnswer {
     const ROOT: &'static str = "CopyPartResult";
+    const HAS_REQUIRED_FIELDS: bool = true;
 }
 
 impl Document for CopyAnswer {
@@ -291,6 +302,11 @@ impl Document for UploadsAnswer {
 
 impl Document for VersioningAnswer {
     const ROOT: &'static str = "VersioningConfiguration";
+}
+
+/// An ETag with its quotes, which some stores leave out in some answers.
+pub(super) fn quoted(etag: &str) -> String {
+    if etag.is_empty() || etag.contains('"') { etag.to_owned() } else { format!("\"{etag}\"") }
 }
 
 /// The body of a DeleteObjects request for keys and their ETags, which are conditions if `has_etags`. The answer lists only

@@ -1,0 +1,79 @@
+//! Adapts to `rclone serve s3`, which serves a folder as a bucket.
+//!
+//! | the server (1.73) | Citius |
+//! |---|---|
+//! | stores the key `d/` as a file `d` | marks a directory with the hidden object `d/_$folder$` |
+//! | lists objects by age, and continues only behind a key that exists | reads a whole directory, and sorts it |
+//! | answers `?acl` and `?tagging` with the content of the object | does not ask |
+//! | takes the copy of a part for an empty part | reads and sends the parts |
+//!
+//! The server calls itself Amazon S3. It is recognized by listings whose ETags have no quotes, or by what has become of
+//! the first marker. Another server that is taken for it is only served more slowly.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use http::Method;
+use tokio::sync::Mutex;
+
+use super::{S3, client::Request, xml::ListAnswer};
+use crate::object::{FOLDER_SUFFIX, ListQuery, ListStart, Protocol};
+use citius_understore::{Error, Operation, Result};
+
+/// The signs of this server that a mount has seen.
+#[derive(Default)]
+pub(super) struct RcloneSigns {
+    is_recognized: AtomicBool,
+    /// Other markers wait while the first one is examined.
+    is_marker_examined: Mutex<bool>,
+}
+
+impl S3 {
+    pub(super) fn is_rclone(&self) -> bool {
+        self.rclone.is_recognized.load(Relaxed)
+    }
+
+    pub(super) fn examine_listing(&self, page: &ListAnswer) {
+        if self.needs_probes() && page.has_unquoted_etags() {
+            self.rclone.is_recognized.store(true, Relaxed);
+        }
+    }
+
+    /// See [`Protocol::put_marker`]. Budget: the first marker of a mount costs a listing too.
+    pub(super) async fn mark_directory(&self, dir_key: &str) -> Result<()> {
+        let mut is_examined = self.rclone.is_marker_examined.lock().await;
+        if !*is_examined && self.needs_probes() && !self.is_rclone() {
+            self.send_marker(dir_key).await?;
+            let has_become_file = self.has_become_file(dir_key).await?;
+            *is_examined = true;
+            if !has_become_file {
+                return Ok(());
+            }
+            self.rclone.is_recognized.store(true, Relaxed);
+            self.delete(&dir_key[..dir_key.len() - 1], None).await?;
+        }
+        drop(is_examined);
+        match self.is_rclone() {
+            true => self.send_marker(&format!("{dir_key}{FOLDER_SUFFIX}")).await,
+            false => self.send_marker(dir_key).await,
+        }
+    }
+
+    async fn has_become_file(&self, dir_key: &str) -> Result<bool> {
+        let query = ListQuery { prefix: dir_key, is_delimited: false, count_max: 1, from: &ListStart::First };
+        let examined = async {
+            let page = self.keys(&query).await?;
+            let is_missing = page.keys.is_empty() && page.next.is_none();
+            Ok(is_missing && self.head(&dir_key[..dir_key.len() - 1]).await?.object.len == 0)
+        };
+        match examined.await {
+            Err(Error::NotFound { .. } | Error::PermissionDenied { .. }) => Ok(false),
+            examined => examined,
+        }
+    }
+
+    async fn send_marker(&self, key: &str) -> Result<()> {
+        let headers = [("content-type", "application/x-directory")];
+        let put = Request { headers: &headers, ..Request::new(Operation::Change, Method::PUT, key) };
+        self.client.send_checked(&put).await.map(drop)
+    }
+}
