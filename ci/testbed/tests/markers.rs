@@ -42,6 +42,22 @@ async fn concurrent_deletions_keep_their_directory_with_one_marker() {
 }
 
 #[tokio::test]
+async fn a_directory_is_only_a_prefix_until_any_tool_has_made_a_marker() {
+    for emulated in [EmulatedStore::Amazon, EmulatedStore::Azure] {
+        let bucket = Bucket::default().emulating(emulated);
+        ["a/", "b", "c_$folder$", "d/_$folder$"].iter().for_each(|marker| bucket.put_object(marker, ""));
+        let store = bucket.mount("");
+        store.mkdir(&path("made")).await.unwrap();
+        for dir in ["a", "b", "c", "d", "made", "prefix"] {
+            bucket.put_object(&format!("{dir}/f"), "content");
+            assert_eq!(store.is_only_prefix(&path(dir)).await.unwrap(), dir == "prefix", "{dir}");
+        }
+        store.delete_file(&path("prefix/f")).await.unwrap();
+        assert!(!store.is_only_prefix(&path("prefix")).await.unwrap());
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_removed_before_its_directory_has_a_marker() {
     let bucket = Bucket::with_faults(|request, _| match request {
         Request::PutMarker => RequestFault::Unreachable,

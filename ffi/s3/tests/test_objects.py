@@ -90,7 +90,7 @@ def test_rule_3_directories_vanish_unless_they_were_made_on_purpose(here, there,
 
 def test_rule_3_a_delete_spares_the_directories_of_other_interfaces_and_programs(here, there, cluster, request):
     if here.bucket == "remote":
-        request.getfixturevalue("direct").put("foreign/")
+        [request.getfixturevalue("direct").put(key) for key in ("foreign/", "only/a/prefix/f", "only/a/prefix/g")]
     else:
         (cluster.home.parent / here.path[1:] / "foreign").mkdir(parents=True)
     cluster.run("mkdir", here.path + "made")

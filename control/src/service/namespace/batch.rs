@@ -382,7 +382,7 @@ impl Service {
                 return Box::pin(self.prepare_job_operation(principal, operation, &lock_requests[0].path)).await;
             }
             Operation::Lineage(operation) => Box::pin(self.prepare_lineage(principal, operation)).await,
-            Operation::Object(operation) => Box::pin(self.prepare_object(principal.restricted_name(), operation)).await,
+            Operation::Object(operation) => Box::pin(self.prepare_object(principal, operation)).await,
             other => self.prepare_file(other),
         }?;
         self.check_no_former_requests(&prepared)?;

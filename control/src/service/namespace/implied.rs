@@ -1,10 +1,11 @@
-//! Marks the directories that puts through S3 have made on the way to their keys. Only these vanish with their last
-//! key.
+//! Marks the directories that puts have implied, through an endpoint or straight into a bucket. Only these vanish with
+//! their last key.
 //!
 //! The mark is a property in the log, so it follows renames above it and ends with its directory. A directory without
 //! a mark stays. A crash before the mark is logged, or a full table, therefore costs at most an empty directory.
 //!
-//! Budget: one log entry for a put that makes directories, and one for a mkdir or a rename of an implied directory.
+//! Budget: one log entry for a put that makes directories, for the first delete from a prefix of a bucket, and for a
+//! mkdir or a rename of an implied directory.
 
 use std::iter::successors;
 use std::num::NonZeroUsize;
@@ -13,7 +14,9 @@ use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange};
 use lru::LruCache;
 use parking_lot::Mutex;
 
-use crate::service::{Principal, Service};
+use super::resolve::parse_store_path;
+use crate::service::mounts::table::Mounted;
+use crate::service::{Principal, Service, failure};
 use crate::state::{Change, Command};
 
 const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
@@ -61,6 +64,26 @@ impl Service {
             tracing::debug!(%failure, "cannot mark directories as implied; they will stay when they are empty");
         }
         Ok(())
+    }
+
+    /// Call this before an endpoint deletes `entry`. The store then gives its directory a marker, after which a mere
+    /// prefix would look like a directory that somebody has made.
+    pub(super) async fn note_prefix(
+        &self,
+        principal: &Principal,
+        mounted: &Mounted,
+        entry: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let has_no_properties = |path: &NamespacePath| self.state(|state| state.properties(path, None, 0).is_empty());
+        let Some(directory) = entry.parent().filter(|path| principal.is_s3_endpoint() && has_no_properties(path))
+        else {
+            return Ok(());
+        };
+        match mounted.store()?.is_only_prefix(&parse_store_path(mounted, &directory)?).await {
+            Ok(true) => self.note_new_directories(principal, vec![directory]).await,
+            Ok(false) => Ok(()),
+            Err(error) => Err(failure::of_store("listing", &error, &directory)),
+        }
     }
 
     /// Records that a user wants a directory, and with `parents` all above it. Call this before looking whether it

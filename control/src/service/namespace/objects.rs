@@ -6,21 +6,21 @@ use citius_wire::{
 
 use super::listing::not_a_directory;
 use super::resolve::{PathEntry, not_found};
-use crate::service::Service;
+use crate::service::{Principal, Service};
 use crate::state::{AccessChange, Change};
 
 impl Service {
     /// The caller has locked the path that the operation changes.
     pub(super) async fn prepare_object(
         &self,
-        owner: Option<&str>,
+        principal: &Principal,
         operation: &ObjectOperation,
     ) -> Result<Change, Failure> {
         if let ObjectOperation::Change(change) = operation {
             if let ObjectChange::SetProperties { path, version, .. } = change {
                 self.check_subject(&NamespacePath::parse(path)?, *version).await?;
             }
-            return Ok(match (change.clone(), owner) {
+            return Ok(match (change.clone(), principal.restricted_name()) {
                 (ObjectChange::BeginUpload(name, properties), Some(owner)) => {
                     AccessChange::BeginUpload(owner.to_owned(), name, properties).into()
                 }
@@ -53,7 +53,9 @@ impl Service {
         let directory =
             if matches!(operation, ObjectOperation::DeleteFile(..)) { path.parent() } else { Some(path.clone()) };
         self.check_no_link(directory, &resolved.mounted.path).await?;
-        self.prepare_delete_of(&resolved, &path, false).await
+        let delete = self.prepare_delete_of(&resolved, &path, false).await?;
+        self.note_prefix(principal, &resolved.mounted, &path).await?;
+        Ok(delete)
     }
 
     /// Clients of objects see no links, and delete a prefix by deleting all that they list. That must not empty the target of a link.

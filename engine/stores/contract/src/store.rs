@@ -398,6 +398,13 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
         self.mkdir(path).await
     }
 
+    /// Whether a directory exists only as the prefix of keys: no program has made a marker for it. A removal from it
+    /// makes one.
+    async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
+        let _ = dir;
+        Ok(false)
+    }
+
     /// Opens exactly this version for reading by io_uring. Returns `None` if the file is in no local file system: then use
     /// [`UnderStore::read`].
     async fn open_local(&self, path: &StorePath, token: &VersionToken) -> Result<Option<(OwnedFd, LocalVersion)>> {

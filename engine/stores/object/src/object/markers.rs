@@ -18,8 +18,11 @@ use std::{
     time::Duration,
 };
 
-use futures::future::try_join;
-use tokio::{sync::Mutex, time::Instant};
+use futures::future::{try_join, try_join_all};
+use tokio::{
+    sync::{Mutex, MutexGuard},
+    time::Instant,
+};
 
 use super::{
     Inner,
@@ -44,6 +47,23 @@ pub(super) struct KnownMarkers {
 }
 
 impl KnownMarkers {
+    fn slot(&self, dir: &StorePath) -> usize {
+        self.hasher.hash_one(dir.as_str()) as usize % MARKER_LOCKS
+    }
+
+    async fn lock(&self, dir: &StorePath) -> MutexGuard<'_, ()> {
+        self.locks[self.slot(dir)].lock().await
+    }
+
+    fn remember(&self, dir: &StorePath) {
+        self.marked.lock()[self.slot(dir)] = Some((dir.clone(), Instant::now()));
+    }
+
+    fn contains(&self, dir: &StorePath) -> bool {
+        let marked = self.marked.lock();
+        marked[self.slot(dir)].as_ref().is_some_and(|(known, at)| known == dir && at.elapsed() <= MARKER_AGE_MAX)
+    }
+
     /// Call this before a directory is removed.
     pub(super) fn forget(&self, top: &StorePath) {
         self.marked.lock().iter_mut().for_each(|marked| drop(marked.take_if(|(dir, _)| top.contains(dir))));
@@ -73,14 +93,27 @@ impl Inner {
     pub(super) async fn keep_parent(&self, entry: &StorePath, to: Option<&StorePath>) -> Result<()> {
         let may_vanish = |dir: &StorePath| !dir.is_root() && !to.is_some_and(|to| dir.contains(to));
         let Some(dir) = entry.parent().filter(may_vanish) else { return Ok(()) };
-        let KnownMarkers { locks, marked, hasher } = &self.markers;
-        let slot = hasher.hash_one(dir.as_str()) as usize % MARKER_LOCKS;
-        let _guard = locks[slot].lock().await;
-        if marked.lock()[slot].as_ref().is_none_or(|(known, at)| *known != dir || at.elapsed() > MARKER_AGE_MAX) {
-            self.ensure_marker(&dir).await?;
-            marked.lock()[slot] = Some((dir, Instant::now()));
+        let _turn = self.markers.lock(&dir).await;
+        if !self.has_marker(&dir).await? {
+            self.add_marker(&dir).await?;
+            self.markers.remember(&dir);
         }
         Ok(())
+    }
+
+    /// Budget: if the directory has Citius' kind of marker, only the request that the next removal from it then saves.
+    pub(super) async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
+        let _turn = self.markers.lock(dir).await;
+        if dir.is_root() || self.has_marker(dir).await? {
+            return Ok(false);
+        }
+        let (key, dir_key) = (self.key(dir)?, self.dir_key(dir)?);
+        let mut other_kinds = vec![format!("{dir_key}{FOLDER_SUFFIX}"), format!("{key}{FOLDER_SUFFIX}"), key];
+        if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
+            other_kinds.push(dir_key);
+        }
+        let markers = try_join_all(other_kinds.iter().map(|key| self.find_empty_object(key))).await?;
+        Ok(markers.iter().all(Option::is_none))
     }
 
     /// Keeps the directory of a deleted file whose key was that of the directory's marker.
@@ -89,10 +122,7 @@ impl Inner {
     }
 
     /// Keys that may delete but not write do without.
-    async fn ensure_marker(&self, dir: &StorePath) -> Result<()> {
-        if self.has_marker(dir).await? {
-            return Ok(());
-        }
+    async fn add_marker(&self, dir: &StorePath) -> Result<()> {
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
             self.delete_if_empty(&self.key(dir)?).await?;
         }
@@ -103,7 +133,11 @@ impl Inner {
         }
     }
 
+    /// The caller holds the directory's lock.
     async fn has_marker(&self, dir: &StorePath) -> Result<bool> {
+        if self.markers.contains(dir) {
+            return Ok(true);
+        }
         let found = match self.protocol.rules().directory_marker {
             // SeaweedFS 4.48 answers a HEAD request for `dir/` also if that is only a prefix.
             DirectoryMarker::WithSlash => {
@@ -118,9 +152,12 @@ impl Inner {
         };
         match found {
             // Without permission to list, nothing shows that a marker is missing.
-            Err(Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => Ok(true),
-            Err(Error::NotFound { .. }) => Ok(false),
-            found => found,
+            Ok(true) | Err(Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => {
+                self.markers.remember(dir);
+                Ok(true)
+            }
+            Ok(false) | Err(Error::NotFound { .. }) => Ok(false),
+            Err(other) => Err(other),
         }
     }
 
@@ -135,12 +172,19 @@ impl Inner {
     }
 
     async fn delete_if_empty(&self, key: &str) -> Result<()> {
+        match self.find_empty_object(key).await? {
+            Some(object) => self.protocol.delete_seen(key, &object.version).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn find_empty_object(&self, key: &str) -> Result<Option<Object>> {
         if self.check_length(key, key).is_err() || self.protocol.check_key(key).is_err() {
-            return Ok(());
+            return Ok(None);
         }
         match self.protocol.head(key).await {
-            Ok(head) if head.object.len == 0 => self.protocol.delete_seen(key, &head.object.version).await,
-            Ok(_) | Err(Error::NotFound { .. } | Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => Ok(()),
+            Ok(head) => Ok(Some(head.object).filter(|object| object.len == 0)),
+            Err(Error::NotFound { .. } | Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => Ok(None),
             Err(other) => Err(other),
         }
     }

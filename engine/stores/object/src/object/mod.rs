@@ -430,6 +430,11 @@ impl UnderStore for ObjectStore {
         self.inner.put_marker(&self.inner.dir_key(path)?, path).await
     }
 
+    async fn is_only_prefix(&self, dir: &StorePath) -> Result<bool> {
+        self.inner.find_long_segments(dir).await?;
+        self.inner.is_only_prefix(dir).await
+    }
+
     async fn delete_file(&self, path: &StorePath) -> Result<()> {
         // Object stores report success when they delete a missing key, so check first.
         let stat = self.inner.stat(path).await?;
