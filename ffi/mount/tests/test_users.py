@@ -99,10 +99,32 @@ def test_a_descriptor_does_not_follow_to_a_file_that_only_another_user_may_read(
     run(ada, ": >f", shared.path)
     with start(eve, "exec 3<f; echo open; read; head -c 9 <&3", shared.path) as reader:
         reader.stdout.readline()
-        run(ada, "cat f", shared.path)
-        shell(f"umask 077; echo private >g; chown {ada} g; mv g f", there.path)
+        with start(ada, "exec 3<f; echo open; read; flock -s 3", shared.path) as locker:
+            locker.stdout.readline()
+            shell(f"umask 077; echo private >g; chown {ada} g; mv g f", there.path)
+            locker.communicate("\n")
         assert run(ada, "cat f", shared.path) == "private\n"
         assert "private" not in reader.communicate("\n")[0]
+
+
+def test_a_descriptor_does_not_follow_a_private_file_that_began_with_the_same_bytes(shared, there, users):
+    ada, _, eve = users
+    run(ada, ": >f", shared.path)
+    with start(eve, "exec 3<f; echo open; read; head -c 9 <&3", shared.path) as reader:
+        reader.stdout.readline()
+        shell(f"umask 077; rm f; : >f; chown {ada} f", there.path)
+        assert run(ada, "echo private >>f; cat f", shared.path) == "private\n"
+        assert "private" not in reader.communicate("\n")[0]
+
+
+def test_several_users_follow_the_appends_to_a_file(shared, there, users):
+    ada, bo, _ = users
+    run(ada, "echo a >log", shared.path)
+    with start(bo, "exec 3<log; echo open; read; cat <&3", shared.path) as reader:
+        reader.stdout.readline()
+        run(ada, "cat log", shared.path)
+        shell("echo b >>log", there.path)
+        assert run(ada, "cat log", shared.path) == reader.communicate("\n")[0] == "a\nb\n"
 
 
 def test_the_master_refuses_what_the_kernel_allows_and_another_user_has_cached(cluster, directory, shared, users):

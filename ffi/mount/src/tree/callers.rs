@@ -7,14 +7,16 @@
 //!   would detach them for all users.
 //! - Pages and backing files are reached only by an open, which the master must allow also if another user has the file
 //!   open.
+//! - A file that several users have open has a stable id, so that none of them is led to another file at its path.
 //! - A handle acts for the user who has opened it. A draft is published for the user who has made its first change.
 
 use super::editor::Editor;
 use super::nodes::{Node, Stamp};
 use super::saved::UserClient;
+use super::versions::{Occasion, Standing};
 use super::{Metadata, NodeId, OpenFlags, Vfs};
 use crate::error::{Error, Result};
-use citius_client::{AsyncClient, Attributes, FileInfo, Status, open_if_there};
+use citius_client::{AsyncClient, AsyncFile, Attributes, FileInfo, Status, open_if_there};
 use citius_wire::{ADMIN_USER, CLIENT_USER, User};
 use parking_lot::Mutex;
 use rustix::fs::FileType;
@@ -170,9 +172,9 @@ impl Vfs {
     pub(super) async fn wait_for_closed_files(&self, directory: Option<NodeId>) {
         let Some(directory) = directory.filter(|_| self.config.acts_for_callers) else { return };
         let is_closed = |Node { record, is_closing, .. }: &&Node| {
-            *is_closing && record.version.is_none() && record.place.as_ref().is_some_and(|it| it.0 == directory)
+            *is_closing && record.version.is_none() && record.place.as_ref().is_some_and(|place| place.0 == directory)
         };
-        let closed: Vec<_> = self.nodes.lock().open().filter(is_closed).map(|it| Arc::clone(&it.content)).collect();
+        let closed: Vec<_> = self.nodes.lock().open().filter(is_closed).map(|node| Arc::clone(&node.content)).collect();
         for content in closed {
             drop(content.file.read().await);
         }
@@ -180,7 +182,7 @@ impl Vfs {
 
     /// Takes the metadata that the master has shown to the caller.
     pub(super) fn observe(&self, node: &mut Node, info: &FileInfo, metadata: Metadata, asked_at: Stamp) {
-        let permissions = |it: Metadata| (it.mode, it.uid, it.gid, it.has_acl);
+        let permissions = |metadata: Metadata| (metadata.mode, metadata.uid, metadata.gid, metadata.has_acl);
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);
         if self.config.acts_for_callers && !is_overtaken {
@@ -204,6 +206,10 @@ impl Vfs {
 
 fn is_absence(error: &citius_client::Error) -> bool {
     error.status().is_retryable() || error.status() == Status::TimedOut
+}
+
+fn is_refusal(error: &citius_client::Error) -> bool {
+    matches!(error.status(), Status::PermissionDenied | Status::Unauthenticated)
 }
 
 impl Editor<'_> {
@@ -257,26 +263,56 @@ impl Editor<'_> {
         }
         if is_foreign || record.is_private || flags.is_retry() {
             let file = open_if_there(vfs.client(), &path).await?;
-            if let Some(open) = &mut *self.open
-                && let Some(version) = open.tracked().version()
-            {
-                match file {
-                    Some(file) if version.is(&file).await => open.tracked_mut().read_through(file),
-                    // The open goes on to compare the versions. Another user's file follows only by its stable id.
-                    Some(_) if record.follows_locks() && !record.has_locks || record.stable_id.is_some() => {}
-                    Some(_) if open.has_only_appended() => {}
-                    // The rights on its path now say nothing about the content that the node has.
-                    newer if is_foreign => {
-                        match newer {
-                            Some(file) => vfs.nodes.lock().displace(self.id, Metadata::of(&file.info(), &vfs.config)),
-                            None => vfs.nodes.lock().note_missing(self.id),
-                        }
-                        return Err(Errno::STALE.into());
-                    }
-                    _ => {}
-                }
+            if is_foreign && record.version.is_some() {
+                Box::pin(self.share(file)).await?;
             }
         }
         self.adopt()
+    }
+
+    /// Lets the caller join another user's open file, if that is still the one at its path. `allowed` is the caller's
+    /// own open of the path, which says nothing about the rights on any other content.
+    async fn share(&mut self, allowed: Option<AsyncFile>) -> Result<()> {
+        let (vfs, record) = (self.vfs, self.record()?);
+        let Some(allowed) = allowed else {
+            vfs.nodes.lock().note_missing(self.id);
+            return Err(Errno::STALE.into());
+        };
+        // Otherwise no handle can be led to another file.
+        let stands_for_path = record.handles > 0 && record.stable_id.is_none() && record.backing.is_none();
+        let standing = if stands_for_path {
+            self.identify_for_own_user().await
+        } else {
+            self.adopt()?;
+            self.revalidate(Occasion::Open).await
+        };
+        match standing {
+            Ok(Standing::Current) => {}
+            Ok(Standing::Replaced | Standing::Gone) => return Err(Errno::STALE.into()),
+            Err(Error::Failed(error)) if stands_for_path && is_refusal(&error) => {
+                vfs.nodes.lock().displace(self.id, Metadata::of(&allowed.info(), &vfs.config));
+                return Err(Errno::STALE.into());
+            }
+            Err(error) => return Err(error),
+        }
+        // The other user may lose the right to read before the caller does.
+        if let Some(open) = &mut *self.open
+            && let Some(version) = open.tracked().version()
+            && version.is(&allowed).await
+        {
+            open.tracked_mut().read_through(allowed);
+        }
+        Ok(())
+    }
+
+    /// Ties the open file to the file at its path, if its own user may read that. Even one with the same bytes may be
+    /// another file, and from now on it is followed with the rights of any user.
+    async fn identify_for_own_user(&mut self) -> Result<Standing> {
+        let standing = self.revalidate(Occasion::Open).await?;
+        let Some(open) = self.open.as_mut().filter(|_| standing == Standing::Current) else { return Ok(standing) };
+        Box::pin(open.tracked_mut().identify()).await?;
+        self.update_node();
+        // The path may have got another file in between.
+        self.revalidate(Occasion::Open).await
     }
 }

@@ -74,9 +74,9 @@ impl Response {
     fn to(news: News, record: &Record, occasion: Occasion) -> Self {
         match occasion {
             _ if record.backing.is_some() => Self::GiveWay,
-            Occasion::Lock => Self::Follow,
             // This may be another file, which only one of the users may read.
             _ if record.has_several_users && record.stable_id.is_none() => Self::GiveWay,
+            Occasion::Lock => Self::Follow,
             // An edit that was prepared on the shorter version would overwrite the added bytes unnoticed.
             _ if news.is_longer_version && !record.has_editors => Self::Follow,
             Occasion::Stat if record.writers > 0 || record.uses_locks => Self::Wait,
