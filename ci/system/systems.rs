@@ -304,10 +304,9 @@ mod more {
     use super::*;
     use crate::support::citius;
     use citius_testbed::servers::{
-        Azurite, CephFs, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, HdfsPair, Kdc, Keystone,
-        Minio, NameNode, Protection, Rclone, S3Proxy, Sftp, Swift, Tokens, Webdav,
+        Azurite, CephFs, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, HdfsPair, Keystone, Minio,
+        NameNode, Protection, Rclone, S3Proxy, Sftp, Swift, Tokens, Webdav, run_with_kerberos,
     };
-    use citius_testbed::{is_subprocess, run_in_subprocess};
 
     #[test]
     fn lifecycle_on_swift() {
@@ -363,30 +362,15 @@ mod more {
         system.run_lifecycle("hdfs-ha", &format!("Hadoop {}, two name nodes", server.version()), true);
     }
 
-    /// In a process of its own, because the Kerberos configuration must be in the environment at start.
     #[test]
     fn lifecycle_on_hdfs_with_kerberos() {
-        const TEST_NAME: &str = "systems::more::lifecycle_on_hdfs_with_kerberos";
-        let runtime = Runtime::new().unwrap();
-        if is_subprocess(TEST_NAME) {
-            let variable = |variable: &str| std::env::var(variable).unwrap();
-            let spec = MountSpec::new(variable("TEST_URI"))
-                .option("hdfs_conf_dir", variable("TEST_CONF_DIR"))
-                .option("kerberos_principal", variable("TEST_PRINCIPAL"))
-                .option("kerberos_keytab", variable("TEST_KEYTAB"));
-            return System::new(runtime, spec).run_lifecycle("hdfs-kerberos", &variable("TEST_SERVER"), true);
-        }
-        let kdc = runtime.block_on(Kdc::start()).unwrap();
-        let hdfs = runtime.block_on(Hdfs::start_with_kerberos(&kdc, Protection::FastPrivacy)).unwrap();
-        let variables = [
-            ("KRB5_CONFIG", kdc.config().display().to_string()),
-            ("TEST_URI", format!("{}{}", hdfs.name_node(), hdfs.folder())),
-            ("TEST_CONF_DIR", hdfs.conf_dir().display().to_string()),
-            ("TEST_PRINCIPAL", kdc.principal(hdfs.user())),
-            ("TEST_KEYTAB", kdc.keytab(hdfs.user()).unwrap().display().to_string()),
-            ("TEST_SERVER", format!("Hadoop {}, MIT Kerberos {}, privacy", hdfs.version(), kdc.version())),
-        ];
-        run_in_subprocess(TEST_NAME, &variables);
+        run_with_kerberos(
+            "systems::more::lifecycle_on_hdfs_with_kerberos",
+            Protection::FastPrivacy,
+            |mount, server| {
+                System::new(Runtime::new().unwrap(), mount("")).run_lifecycle("hdfs-kerberos", server, true);
+            },
+        );
     }
 
     fn apache() -> (Webdav, System) {

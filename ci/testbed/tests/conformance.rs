@@ -230,9 +230,11 @@ mod more {
         let faults = [
             ("missing_paths", "the server answers 500 for a path below a file"),
             ("names_of_the_greatest_length", "the server answers 500 for a file with so long a name"),
+            ("one_replacer_wins", "the server compares the version only when a write begins"),
         ];
         let report = run_on_prefix(server.s3(), &faults).await;
-        let skips = ["missing_paths", "names_of_the_greatest_length", "descriptors_show_one_version"];
+        let skips =
+            ["missing_paths", "names_of_the_greatest_length", "one_replacer_wins", "descriptors_show_one_version"];
         check_report("s3proxy", &format!("S3Proxy {}", server.version()), &report, &skips);
         server.stop().unwrap();
     }
@@ -334,42 +336,17 @@ mod more {
 
     #[test]
     fn hdfs_with_kerberos() {
-        use citius_testbed::{
-            is_subprocess, run_in_subprocess,
-            servers::{Hdfs, Kdc, Protection},
-        };
+        use citius_testbed::servers::{Protection, run_with_kerberos};
 
-        const THIS: &str = "more::hdfs_with_kerberos";
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let variable = |variable: &str| std::env::var(variable).unwrap();
-        let spec = |folder: &str| {
-            MountSpec::new(format!("{}{folder}", variable("TEST_URI")))
-                .option("hdfs_conf_dir", variable("TEST_CONF_DIR"))
-                .option("kerberos_principal", variable("TEST_PRINCIPAL"))
-                .option("kerberos_keytab", variable("TEST_KEYTAB"))
-        };
-        if is_subprocess(THIS) {
-            return runtime.block_on(async {
-                let parent = citius_testbed::open(&spec("")).unwrap();
+        run_with_kerberos("more::hdfs_with_kerberos", Protection::Privacy, |mount, server| {
+            tokio::runtime::Runtime::new().unwrap().block_on(async {
+                let parent = citius_testbed::open(&mount("")).unwrap();
                 parent.mkdir(&StorePath::parse("pre fix%").unwrap()).await.unwrap();
-                let store = citius_testbed::open(&spec("/pre fix%")).unwrap();
+                let store = citius_testbed::open(&mount("/pre fix%")).unwrap();
                 check_patiently(&*store).await.unwrap();
-                check_contract("hdfs-kerberos", &variable("TEST_SERVER"), store, &HDFS_SKIPS).await;
+                check_contract("hdfs-kerberos", server, store, &HDFS_SKIPS).await;
             });
-        }
-        let kdc = runtime.block_on(Kdc::start()).unwrap();
-        let hdfs = runtime.block_on(Hdfs::start_with_kerberos(&kdc, Protection::Privacy)).unwrap();
-        let variables = [
-            ("KRB5_CONFIG", kdc.config().display().to_string()),
-            ("TEST_URI", format!("{}{}", hdfs.name_node(), hdfs.folder())),
-            ("TEST_CONF_DIR", hdfs.conf_dir().display().to_string()),
-            ("TEST_PRINCIPAL", kdc.principal(hdfs.user())),
-            ("TEST_KEYTAB", kdc.keytab(hdfs.user()).unwrap().display().to_string()),
-            ("TEST_SERVER", format!("Hadoop {}, MIT Kerberos {}, privacy", hdfs.version(), kdc.version())),
-        ];
-        run_in_subprocess(THIS, &variables);
-        hdfs.stop().unwrap();
-        kdc.stop().unwrap();
+        });
     }
 
     #[tokio::test(flavor = "multi_thread")]

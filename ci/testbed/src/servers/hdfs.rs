@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use citius_understore::MountSpec;
 use tempfile::TempDir;
 
 use super::{
@@ -16,6 +17,7 @@ use super::{
     server_process::{Isolation, ServerProcess, check_exists},
     setup,
 };
+use crate::{is_subprocess, run_in_subprocess};
 
 /// The Kerberos principal of the name node and the data node.
 const SERVICE: &str = "hdfs/localhost";
@@ -168,6 +170,40 @@ impl Hdfs {
             })
             .await
     }
+}
+
+/// Runs the body of the test with this name against a cluster with Kerberos. It gets the mount of a folder of that, and
+/// a description of the servers. The body runs in a subprocess, which has the Kerberos configuration from its start.
+///
+/// # Panics
+/// If a server does not start, or the body panics.
+pub fn run_with_kerberos(test: &str, protection: Protection, body: impl FnOnce(&dyn Fn(&str) -> MountSpec, &str)) {
+    if is_subprocess(test) {
+        let variable = |name: &str| std::env::var(name).expect("the parent process has set it");
+        let mount = |folder: &str| {
+            MountSpec::new(format!("{}{folder}", variable("TEST_URI")))
+                .option("hdfs_conf_dir", variable("TEST_CONF_DIR"))
+                .option("kerberos_principal", variable("TEST_PRINCIPAL"))
+                .option("kerberos_keytab", variable("TEST_KEYTAB"))
+        };
+        return body(&mount, &variable("TEST_SERVER"));
+    }
+    let run = async {
+        let kdc = Kdc::start().await?;
+        let hdfs = Hdfs::start_with_kerberos(&kdc, protection).await?;
+        let variables = [
+            ("KRB5_CONFIG", kdc.config().display().to_string()),
+            ("TEST_URI", format!("{}{}", hdfs.name_node(), hdfs.folder())),
+            ("TEST_CONF_DIR", hdfs.conf_dir().display().to_string()),
+            ("TEST_PRINCIPAL", kdc.principal(hdfs.user())),
+            ("TEST_KEYTAB", kdc.keytab(hdfs.user())?.display().to_string()),
+            ("TEST_SERVER", format!("Hadoop {}, MIT Kerberos {}, privacy", hdfs.version(), kdc.version())),
+        ];
+        run_in_subprocess(test, &variables);
+        hdfs.stop()?;
+        kdc.stop()
+    };
+    tokio::runtime::Runtime::new().and_then(|runtime| runtime.block_on(run)).expect("HDFS runs with Kerberos");
 }
 
 impl Server for Hdfs {

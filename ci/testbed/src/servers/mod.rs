@@ -94,7 +94,7 @@ pub use fault_proxy::{FaultProxy, HttpFault};
 pub use garage::Garage;
 pub use generated_bucket::GeneratedBucket;
 pub use gluster::Gluster;
-pub use hdfs::{Hdfs, Protection};
+pub use hdfs::{Hdfs, Protection, run_with_kerberos};
 pub use hdfs_pair::{HdfsPair, NameNode};
 pub use intercepting_proxy::InterceptingProxy;
 pub use kdc::Kdc;
