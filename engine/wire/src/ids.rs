@@ -179,6 +179,11 @@ impl FileKey {
     }
 }
 
+/// A 64-bit hash of a name and of further bytes that is the same in every process and release.
+pub fn stable_hash(name: &str, bytes: &[u8]) -> u64 {
+    u128::from_le_bytes(FileKey::of_version(MountId(0), name, bytes).0) as u64
+}
+
 /// Places the blocks of a file on workers: a hash of mount and path, fixed when the file is created.
 ///
 /// It depends on the path and not on the file key. So a file that is written, persisted and re-keyed stays on the

@@ -118,7 +118,7 @@ pub use hello::{
 };
 pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, Incarnation, LineageId, MountId, Place, Serial, StableId,
-    UploadId, WorkerId,
+    UploadId, WorkerId, stable_hash,
 };
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{

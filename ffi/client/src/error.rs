@@ -157,6 +157,17 @@ impl Error {
     }
 }
 
+/// Turns `NotFound` into `None`, for a call on a path that need not exist.
+///
+/// # Errors
+/// Any other error of the call.
+pub fn none_if_missing<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.status() == Status::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0.path {

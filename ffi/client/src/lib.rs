@@ -62,7 +62,7 @@ pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
 pub use draft::{Draft, FILE_BYTES_MAX, FileVersion, OpenMode, SavedDraft, SpoolSpace, TrackedFile, open_if_there};
 pub use endpoint::{Endpoint, Location};
-pub use error::Error;
+pub use error::{Error, none_if_missing};
 pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};
 pub use namespace::MountOptions;

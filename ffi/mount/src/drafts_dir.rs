@@ -20,9 +20,17 @@ impl DraftsDir {
     pub(crate) fn create(spool_dir: &Path) -> io::Result<Self> {
         let is_own = |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(PREFIX)
-                && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw())
+                && entry
+                    .metadata()
+                    .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
         };
-        spool_dir.read_dir().into_iter().flatten().flatten().filter(is_own).for_each(|it| drop(Self::open(it.path())));
+        spool_dir
+            .read_dir()
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(is_own)
+            .for_each(|entry| drop(Self::open(entry.path())));
         // It gets its prefix only when it is locked.
         let new =
             tempfile::Builder::new().prefix("").permissions(PermissionsExt::from_mode(0o700)).tempdir_in(spool_dir)?;

@@ -119,7 +119,9 @@ pub fn is_mounted(dir: &Path) -> bool {
 
 /// `MAJOR:MINOR` of the mount; see proc_pid_mountinfo(5).
 pub(crate) fn device_number(dir: &Path) -> Option<String> {
-    let escape = |it: char| if " \t\n\\".contains(it) { format!("\\{:03o}", it as u32) } else { it.into() };
+    let escape = |character: char| {
+        if " \t\n\\".contains(character) { format!("\\{:03o}", character as u32) } else { character.into() }
+    };
     let (dir, all): (String, _) =
         (dir.to_string_lossy().chars().map(escape).collect(), std::fs::read("/proc/self/mountinfo").ok()?);
     let all = String::from_utf8_lossy(&all);
@@ -138,7 +140,10 @@ pub(crate) fn mounted_directories() -> Vec<PathBuf> {
 
 fn raise_read_ahead(dir: &Path) {
     // Containers have no writable /sys, and keep the default.
-    drop(device_number(dir).map(|it| std::fs::write(format!("/sys/class/bdi/{it}/read_ahead_kb"), READ_AHEAD_KIB)));
+    drop(
+        device_number(dir)
+            .map(|device| std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB)),
+    );
 }
 
 fn open_device() -> io::Result<File> {

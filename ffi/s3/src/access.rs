@@ -184,12 +184,12 @@ impl Access {
         };
         let is_administrator = async |key_id: &str| match &user {
             Some(client) => Ok(client.whoami().await?.role == UserRole::Administrator),
-            None => self.read_key(key_id, |it| it.is_administrator).await,
+            None => self.read_key(key_id, |key| key.is_administrator).await,
         };
         let (call, bucket) = (request.s3_op().name(), request.s3_path().get_bucket_name());
         match request.credentials() {
             None if PUBLIC_CALLS.contains(&call)
-                && self.0.public_buckets.iter().any(|it| Some(it.as_str()) == bucket) => {}
+                && self.0.public_buckets.iter().any(|public| Some(public.as_str()) == bucket) => {}
             None => return Err(refusal!(AccessDenied, "the request is not signed: `citius s3 env` prints a key")),
             Some(key) if ADMINISTRATIVE_CALLS.contains(&call) && !is_administrator(&key.access_key).await? => {
                 return Err(refusal!(AccessDenied, "{call} needs a key from `citius s3 key add --administrator`"));
@@ -243,8 +243,8 @@ pub(crate) fn check_request(request: &S3AccessContext<'_>) -> Result<()> {
         let name = name.to_ascii_lowercase();
         check_option(&name, value)?;
         let is_header = name.starts_with(USER_PREFIX) || name == "x-amz-tagging" || name == "x-amz-copy-source";
-        let is_unknown =
-            PLAIN_CHANGES.contains(&request.s3_op().name()) && !PLAIN_PARAMETERS.iter().any(|it| name.starts_with(it));
+        let is_unknown = PLAIN_CHANGES.contains(&request.s3_op().name())
+            && !PLAIN_PARAMETERS.iter().any(|plain| name.starts_with(plain));
         if is_unknown || is_header && !request.headers().contains_key(&name) {
             return Err(refusal!(NotImplemented, "Citius does not support the parameter {name:?} in this call"));
         }
@@ -265,18 +265,18 @@ fn check_signature_scope(request: &S3AccessContext<'_>, query: &Query<'_>) -> Re
     }
     let signed = match (
         parameter("X-Amz-Signature"),
-        request.headers().get(header::AUTHORIZATION).and_then(|it| it.to_str().ok()),
+        request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()),
     ) {
         _ if is_version_2 => None,
         (Some(_), None) => parameter("X-Amz-SignedHeaders"),
         (None, Some(text)) if text.starts_with("AWS4-HMAC-SHA256 ") => {
-            text.rsplit_once("SignedHeaders=").and_then(|it| it.1.split(',').next())
+            text.rsplit_once("SignedHeaders=").and_then(|halves| halves.1.split(',').next())
         }
         _ => None,
     };
     let signed = signed.ok_or_else(|| refusal!(InvalidRequest, "sign this request once, with AWS4-HMAC-SHA256"))?;
     let mut names = request.headers().keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
-    match names.find(|name| *name != "x-amz-content-sha256" && signed.split(';').all(|it| it != *name)) {
+    match names.find(|name| *name != "x-amz-content-sha256" && signed.split(';').all(|signed| signed != *name)) {
         Some(name) => Err(refusal!(AccessDenied, "the header {name} is not signed")),
         None => Ok(()),
     }
@@ -285,7 +285,7 @@ fn check_signature_scope(request: &S3AccessContext<'_>, query: &Query<'_>) -> Re
 /// Checks a header, a parameter or a field of a form.
 pub(crate) fn check_option(name: &str, value: &str) -> Result<()> {
     let Some(option) = name.strip_prefix("x-amz-").filter(|_| !value.is_empty()) else { return Ok(()) };
-    let is_checksum = |name: &str| ALGORITHMS.iter().any(|it| name.eq_ignore_ascii_case(it.header));
+    let is_checksum = |name: &str| ALGORITHMS.iter().any(|algorithm| name.eq_ignore_ascii_case(algorithm.header));
     let is_supported = match option {
         "acl" if matches!(value, "private" | "bucket-owner-full-control") => true,
         _ if option == "acl" || option.starts_with("grant-") => return Err(no_acls()),
@@ -300,7 +300,7 @@ pub(crate) fn check_option(name: &str, value: &str) -> Result<()> {
         "checksum-algorithm" => is_checksum(&format!("x-amz-checksum-{value}")),
         "checksum-mode" | "checksum-type" => true,
         _ if option.starts_with("checksum-") => is_checksum(name),
-        _ => !UNSUPPORTED_OPTIONS.iter().any(|it| option.starts_with(it)),
+        _ => !UNSUPPORTED_OPTIONS.iter().any(|unsupported| option.starts_with(unsupported)),
     };
     // The value may be a key.
     if is_supported {

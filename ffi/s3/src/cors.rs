@@ -12,8 +12,8 @@ const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
 pub(crate) fn encode_rules(rules: &[CORSRule]) -> Result<String> {
     let is_valid = |rule: &CORSRule| {
         let mut patterns = rule.allowed_origins.iter().chain(rule.allowed_headers.iter().flatten());
-        rule.allowed_methods.iter().all(|it| METHODS.contains(&it.as_str()))
-            && patterns.all(|it| it.matches('*').count() <= 1)
+        rule.allowed_methods.iter().all(|method| METHODS.contains(&method.as_str()))
+            && patterns.all(|pattern| pattern.matches('*').count() <= 1)
     };
     let text = serde_json::to_string(rules).ok().filter(|_| rules.iter().all(is_valid));
     text.ok_or_else(|| {
@@ -33,10 +33,11 @@ pub(crate) fn permission(rules: &[CORSRule], method: &Method, request: &HeaderMa
         (text(header::ORIGIN)?, text(header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(method.as_str()));
     let asked = text(header::ACCESS_CONTROL_REQUEST_HEADERS).map(str::to_ascii_lowercase);
     let (rule, pattern) = rules.iter().find_map(|rule| {
-        let is_allowed =
-            |name: &str| rule.allowed_headers.iter().flatten().any(|it| matches(&it.to_ascii_lowercase(), name.trim()));
-        let fits = rule.allowed_methods.iter().any(|it| it == method)
-            && asked.iter().flat_map(|it| it.split_terminator(',')).all(is_allowed);
+        let is_allowed = |name: &str| {
+            rule.allowed_headers.iter().flatten().any(|allowed| matches(&allowed.to_ascii_lowercase(), name.trim()))
+        };
+        let fits = rule.allowed_methods.iter().any(|allowed| allowed == method)
+            && asked.iter().flat_map(|names| names.split_terminator(',')).all(is_allowed);
         Some((rule, rule.allowed_origins.iter().find(|pattern| fits && matches(pattern, origin))?))
     })?;
     let headers = [

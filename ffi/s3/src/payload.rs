@@ -73,13 +73,14 @@ pub(crate) struct Checks(Vec<(Algorithm, Box<dyn Hasher>, Option<HeaderValue>)>)
 impl Checks {
     fn of(headers: &HeaderMap) -> Self {
         let trailer = headers.get("x-amz-trailer").map(HeaderValue::as_bytes).unwrap_or_default();
-        let is_announced =
-            |it: &Algorithm| headers.contains_key(it.header) || trailer.eq_ignore_ascii_case(it.header.as_bytes());
+        let is_announced = |algorithm: &Algorithm| {
+            headers.contains_key(algorithm.header) || trailer.eq_ignore_ascii_case(algorithm.header.as_bytes())
+        };
         Self(
             ALGORITHMS
                 .into_iter()
                 .filter(is_announced)
-                .map(|it| (it, (it.start)(), headers.get(it.header).cloned()))
+                .map(|algorithm| (algorithm, (algorithm.start)(), headers.get(algorithm.header).cloned()))
                 .collect(),
         )
     }

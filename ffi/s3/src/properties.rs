@@ -37,7 +37,10 @@ macro_rules! properties_of {
             ("content-disposition", input.content_disposition.take()),
             ("content-encoding", input.content_encoding.take().map($crate::properties::without_chunking)),
             ("content-language", input.content_language.take()),
-            ("content-type", input.content_type.take().filter(|it| it != $crate::properties::CONTENT_TYPE_DEFAULT)),
+            (
+                "content-type",
+                input.content_type.take().filter(|value| value != $crate::properties::CONTENT_TYPE_DEFAULT),
+            ),
             ("expires", input.expires.as_ref().and_then($crate::properties::http_date)),
         ];
         $crate::properties::collect(headers, input.metadata.take(), input.tagging.as_deref())
@@ -57,7 +60,7 @@ pub(crate) fn collect(
     let own = headers
         .into_iter()
         .chain([(TAGS, tags)])
-        .filter_map(|(name, value)| Some((name.to_owned(), value.filter(|it| !it.is_empty())?)));
+        .filter_map(|(name, value)| Some((name.to_owned(), value.filter(|value| !value.is_empty())?)));
     Ok(own.chain(user.into_iter().flatten().map(|(name, value)| (format!("{USER_PREFIX}{name}"), value))).collect())
 }
 
@@ -66,7 +69,7 @@ pub(crate) fn without_chunking(encodings: String) -> String {
     if !encodings.contains("aws-chunked") {
         return encodings;
     }
-    encodings.split(',').map(str::trim).filter(|it| *it != "aws-chunked").collect::<Vec<_>>().join(", ")
+    encodings.split(',').map(str::trim).filter(|encoding| *encoding != "aws-chunked").collect::<Vec<_>>().join(", ")
 }
 
 pub(crate) fn http_date(time: &Timestamp) -> Option<String> {

@@ -5,7 +5,7 @@ use super::url::SCHEME;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::escape_unprintable;
-use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status};
+use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status, none_if_missing};
 use citius_jobs::{closed_mode, copy_directory};
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -214,11 +214,9 @@ impl CopyPath {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(local_error(path, &error)),
             },
-            Self::Namespace(path) => match client.stat(path) {
-                Ok(info) => Ok(Some(info.kind == EntryKind::Directory)),
-                Err(error) if error.status() == Status::NotFound => Ok(None),
-                Err(error) => Err(error.into()),
-            },
+            Self::Namespace(path) => {
+                Ok(none_if_missing(client.stat(path))?.map(|info| info.kind == EntryKind::Directory))
+            }
         }
     }
 

@@ -4,8 +4,8 @@
 //! tell an append by another host from a replacement.
 
 use crate::read::version::is_same_content;
-use crate::{AsyncClient, AsyncFile, Error, FileKey, Status};
-use citius_wire::MountId;
+use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
+use citius_wire::stable_hash;
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
@@ -76,7 +76,7 @@ impl FileVersion {
 
     /// The id of the series of a write that adds bytes to it.
     pub(super) fn series_after(self, write: FileKey) -> u64 {
-        self.series.unwrap_or_else(|| u128::from_le_bytes(FileKey::of_version(MountId(0), "", &write.0).0) as u64)
+        self.series.unwrap_or_else(|| stable_hash("", &write.0))
     }
 }
 
@@ -109,8 +109,5 @@ impl Base {
 /// # Errors
 /// Otherwise as [`AsyncClient::open`].
 pub async fn open_if_there(client: &AsyncClient, path: &str) -> Result<Option<AsyncFile>, Error> {
-    match Box::pin(client.open(path)).await {
-        Err(error) if error.status() == Status::NotFound => Ok(None),
-        opened => opened.map(Some),
-    }
+    none_if_missing(Box::pin(client.open(path)).await)
 }

@@ -40,7 +40,7 @@ pub(super) enum Need {
 impl SpoolSpace {
     /// Space for files without names in `folder`. The default limit is half of what is free there now.
     pub fn new(folder: PathBuf, bytes_max: Option<u64>) -> Self {
-        let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |it| it.f_bavail * it.f_frsize / 2);
+        let half_of_free = || rustix::fs::statvfs(&folder).map_or(0, |space| space.f_bavail * space.f_frsize / 2);
         let bytes_max = bytes_max.unwrap_or_else(half_of_free);
         Self { shared: Arc::new(Space { folder, bytes_max, bytes: 0.into(), memory_bytes: 0.into() }), saved: None }
     }

@@ -1,7 +1,7 @@
 //! An open file as the cluster knows it: its version, and where it is after renames. A reader needs no more than this.
 
 use super::base::{Base, FileVersion, open_if_there};
-use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, Status};
+use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
@@ -144,10 +144,7 @@ impl TrackedFile {
     }
 
     async fn id_at_path(&self) -> Result<Option<StableId>, Error> {
-        match Box::pin(self.client.identify(&self.path)).await {
-            Err(error) if error.status() == Status::NotFound => Ok(None),
-            identified => identified.map(Some),
-        }
+        none_if_missing(Box::pin(self.client.identify(&self.path)).await)
     }
 
     /// Takes a new id if `ended` may have ended by its age, and the path still has the same version.

@@ -263,8 +263,9 @@ impl Server {
     /// The kernel resends requests before all others, but in the order of its hash table. A close that overtook a half-done rename would publish
     /// the file that this has replaced.
     fn accept_resent(self: &Arc<Self>, first: Request, buffer: &mut [u8]) -> io::Result<()> {
-        let may_precede_more =
-            |it: &Request| it.call().is_resent || matches!(it.opcode, Opcode::Forget | Opcode::BatchForget);
+        let may_precede_more = |request: &Request| {
+            request.call().is_resent || matches!(request.opcode, Opcode::Forget | Opcode::BatchForget)
+        };
         let mut requests = vec![first];
         while requests.last().is_some_and(may_precede_more)
             && let Some(request) = self.device.receive(buffer)?

@@ -69,7 +69,7 @@ impl Vfs {
             AclKind::Access => AclChange { access: replace_by(new), ..AclChange::default() },
             // A directory without a mode is open to all in the cluster, and must keep the mode that it shows here.
             AclKind::Default
-                if self.client().stat(&path).await?.attributes.and_then(|it| it.mode).is_none() && !shown.has_acl =>
+                if self.client().stat(&path).await?.attributes.and_then(|set| set.mode).is_none() && !shown.has_acl =>
             {
                 AclChange { access: replace_by(Acl::of_mode(mode)), default: replace_by(new) }
             }
@@ -108,7 +108,8 @@ impl Vfs {
                 if !is_inherited && !user.is_in(&group) {
                     metadata.gid = config.groups.id(user.primary_group()).unwrap_or(config.groups.default_id());
                 }
-                let group = Some(group).filter(|it| !is_inherited && user.is_in(it) && it != user.primary_group());
+                let group =
+                    Some(group).filter(|group| !is_inherited && user.is_in(group) && group != user.primary_group());
                 (attributes.owner, attributes.group) = (None, group);
             }
             // Otherwise it would have those of the root of its mount, where other users may write.
@@ -155,11 +156,11 @@ impl Vfs {
         let is_new = record.is_private && record.version.is_none();
         let acl = match (kind, record.place) {
             _ if !record.metadata.has_acl => return Ok(None),
-            (AclKind::Default, _) => self.permissions(id).await?.map(|it| it.default.clone()),
+            (AclKind::Default, _) => self.permissions(id).await?.map(|permissions| permissions.default.clone()),
             (AclKind::Access, Some((parent, _))) if is_new => {
-                self.permissions(parent).await?.map(|it| it.default.clone())
+                self.permissions(parent).await?.map(|permissions| permissions.default.clone())
             }
-            (AclKind::Access, _) => self.permissions(id).await?.map(|it| it.access.clone()),
+            (AclKind::Access, _) => self.permissions(id).await?.map(|permissions| permissions.access.clone()),
         };
         Ok(match kind {
             AclKind::Access => acl.filter(Acl::is_extended).map(|acl| acl.with_mode(record.metadata.mode)),

@@ -7,7 +7,7 @@ use super::path_locks::Access;
 use super::versions::Occasion;
 use super::{Entry, Handle, Metadata, MetadataChange, NodeId, StatPurpose, Vfs};
 use crate::error::Result;
-use citius_client::{Attributes, EntryKind, FILE_BYTES_MAX, FileInfo, Persistence, Status};
+use citius_client::{Attributes, EntryKind, FILE_BYTES_MAX, FileInfo, Persistence, Status, none_if_missing};
 use citius_wire::{SYMLINK_MODE, is_at_or_below};
 use rustix::fs::{FileType, XattrFlags};
 use rustix::io::Errno;
@@ -41,7 +41,8 @@ impl Vfs {
             let is_other = node.record.version.zip(info.as_ref()).is_some_and(|(open, info)| open.key != info.version);
             node.record.handles > 0 && !node.record.has_editors && !node.record.is_private && is_other
         };
-        let outdated = self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|it| it.record.id);
+        let outdated =
+            self.nodes.lock().child(parent, name).filter(is_read_in_another_version).map(|node| node.record.id);
         if let Some(node) = outdated {
             match self.edit(node).await?.revalidate(Occasion::Stat).await {
                 // Its readers have no right to the new version.
@@ -208,7 +209,7 @@ impl Vfs {
         let number = match own {
             "pinned" => {
                 let rules = self.client().cache_rules().await?;
-                rules.iter().any(|it| it.is_pinned && is_at_or_below(&path, it.path.trim_end_matches('/'))).into()
+                rules.iter().any(|rule| rule.is_pinned && is_at_or_below(&path, rule.path.trim_end_matches('/'))).into()
             }
             "passthrough" if id == NodeId::ROOT => self.config.backing_files.is_available().into(),
             "passthrough" => record.backing.is_some().into(),
@@ -256,10 +257,8 @@ impl Vfs {
     }
 
     pub(super) async fn stat_if_there(&self, path: &str) -> Result<Option<FileInfo>> {
-        match Box::pin(self.client().stat(path)).await {
-            Err(error) if error.status() == Status::NotFound => Ok(None),
-            info => self.without_following(path, info?).await.map(Some),
-        }
+        let Some(info) = none_if_missing(Box::pin(self.client().stat(path)).await)? else { return Ok(None) };
+        self.without_following(path, info).await.map(Some)
     }
 
     /// The cluster shows a folder's link to a directory as that directory, which `rm -r` would empty. Makes it a link again.

@@ -105,7 +105,7 @@ impl Vfs {
     /// A handle for reading a directory.
     pub async fn open_directory(&self, id: NodeId) -> Result<(u64, ListingCache)> {
         let known = self.listings.leased.lock().get(&id).cloned();
-        let leased = match known.filter(|it| self.is_listing_current(id, it)) {
+        let leased = match known.filter(|known| self.is_listing_current(id, known)) {
             None if !self.config.acts_for_callers => Box::pin(self.lease_listing(id)).await?,
             known => known,
         };
@@ -140,7 +140,7 @@ impl Vfs {
         let ([path], _guard) = self.lock_names([(id, None)], Access::Use).await?;
         let OpenDirectory { leased, listing, .. } =
             self.listings.by_handle.lock().get(&handle).cloned().unwrap_or_default();
-        let kept = || leased.as_ref().filter(|it| self.is_listing_current(id, it))?.listing.get().cloned();
+        let kept = || leased.as_ref().filter(|leased| self.is_listing_current(id, leased))?.listing.get().cloned();
         let listing = match listing.filter(|_| offset > 0).or_else(kept) {
             Some(listing) => listing,
             None => self.keep_listing(leased.as_deref(), self.list(id, &path).await?),
@@ -155,7 +155,7 @@ impl Vfs {
         let is_fresh = is_unchanged && (leased.is_some() || self.age(listing.received) < LISTING_AGE_MAX);
         let enter = |info: &FileInfo| {
             let entry = self.enter(id, &info.path, Some(info), listing.asked_at).ok()?;
-            Some(leased.as_ref().map_or(entry, |it| self.with_lease(entry, info, &it.lease, listing.asked_at)))
+            Some(leased.as_ref().map_or(entry, |leased| self.with_lease(entry, info, &leased.lease, listing.asked_at)))
         };
         let entry = |(&offset, listed): (&u64, &Listed)| match listed {
             Listed::Local(name, node, mode) => {
@@ -179,11 +179,13 @@ impl Vfs {
     pub(super) fn expire_listings(&self) -> Vec<NodeId> {
         let mut leased = self.listings.leased.lock();
         leased.retain(|id, leased| self.is_listing_valid(*id, leased));
-        let kept = leased.values().filter_map(|it| it.listing.get()).map(|listing| listing.by_offset.len());
+        let kept =
+            leased.values().filter_map(|directory| directory.listing.get()).map(|listing| listing.by_offset.len());
         self.listings.kept_entries.store(kept.sum(), Ordering::Relaxed);
         drop(leased);
         let is_outdated = |(handle, open): &(&u64, &OpenDirectory)| {
-            *handle & CACHING_HANDLE != 0 && open.leased.as_ref().is_none_or(|it| !self.is_listing_valid(open.node, it))
+            *handle & CACHING_HANDLE != 0
+                && open.leased.as_ref().is_none_or(|leased| !self.is_listing_valid(open.node, leased))
         };
         self.listings.by_handle.lock().iter().filter(is_outdated).map(|(_, open)| open.node).collect()
     }
@@ -203,7 +205,7 @@ impl Vfs {
         let (count, listing) = (listing.by_offset.len(), Arc::new(listing));
         let Some(leased) = leased else { return listing };
         let is_unpersisted =
-            |it: &Listed| matches!(it, Listed::Published(info) if info.persistence != Persistence::Persisted);
+            |listed: &Listed| matches!(listed, Listed::Published(info) if info.persistence != Persistence::Persisted);
         if listing.by_offset.values().any(is_unpersisted) {
             leased.has_unpersisted_files.store(true, Ordering::Relaxed);
         } else if self.listings.kept_entries.fetch_add(count, Ordering::Relaxed) + count <= KEPT_ENTRIES_MAX {

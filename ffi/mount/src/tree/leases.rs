@@ -75,7 +75,7 @@ impl Vfs {
         let mut names: Vec<_> = nodes.all().filter_map(leased_name).collect();
         names.sort_unstable_by_key(|name| name.parent.0);
         let directories =
-            nodes.all().filter(|it| it.record.was_leased && it.record.metadata.kind() == FileType::Directory);
+            nodes.all().filter(|node| node.record.was_leased && node.record.metadata.kind() == FileType::Directory);
         (names, directories.map(|node| node.record.id).collect())
     }
 
@@ -127,9 +127,12 @@ impl Vfs {
     /// The entry of a node, if its lease still holds. The kernel asks again after each first read, for the time of access.
     pub(super) fn leased_entry(&self, node: &Node) -> Option<Entry> {
         let (now, mut directories) = (self.lease_time(), self.leases.by_directory.lock());
-        let directory = directories.get_mut(&node.record.place.as_ref()?.0).filter(|it| !it.lease.is_recalled())?;
-        let leased =
-            directory.entries.get_mut(&node.record.id).filter(|it| now < it.until && node.changed_at <= it.asked_at)?;
+        let directory =
+            directories.get_mut(&node.record.place.as_ref()?.0).filter(|leased| !leased.lease.is_recalled())?;
+        let leased = directory
+            .entries
+            .get_mut(&node.record.id)
+            .filter(|entry| now < entry.until && node.changed_at <= entry.asked_at)?;
         leased.told_at = now;
         Some(Entry { leased_for: leased.until - now, ..node.entry() })
     }

@@ -257,7 +257,7 @@ fn with(locks: &[Lock], mut new: Lock) -> Vec<Lock> {
     let mut locks = without(locks, &new);
     let wider = Lock { first: new.first.saturating_sub(1), last: new.last.saturating_add(1), ..new };
     let is_neighbour =
-        |it: &mut Lock| (it.owner, it.is_exclusive) == (wider.owner, wider.is_exclusive) && it.overlaps(&wider);
+        |held: &mut Lock| (held.owner, held.is_exclusive) == (wider.owner, wider.is_exclusive) && held.overlaps(&wider);
     for neighbour in locks.extract_if(.., is_neighbour) {
         (new.first, new.last) = (new.first.min(neighbour.first), new.last.max(neighbour.last));
     }
@@ -273,7 +273,8 @@ mod tests {
     #[test]
     fn ranges_are_split_and_joined() {
         let ranges = (0..4).flat_map(|first| (first..4).map(move |last| (first, last)));
-        let changes: Vec<_> = ranges.flat_map(|range| [None, Some(false), Some(true)].map(|it| (range, it))).collect();
+        let changes: Vec<_> =
+            ranges.flat_map(|range| [None, Some(false), Some(true)].map(|kind| (range, kind))).collect();
         for sequence in 0..changes.len().pow(3) {
             let (mut locks, mut model) = (Vec::new(), [None; 4]);
             for step in 0..3 {
@@ -282,7 +283,8 @@ mod tests {
                 locks = if kind.is_some() { with(&locks, lock) } else { without(&locks, &lock) };
                 model[first as usize..=last as usize].fill(kind);
             }
-            let at = |byte| locks.iter().find(|it| (it.first..=it.last).contains(&byte)).map(|it| it.is_exclusive);
+            let at =
+                |byte| locks.iter().find(|lock| (lock.first..=lock.last).contains(&byte)).map(|lock| lock.is_exclusive);
             assert_eq!([0, 1, 2, 3].map(at), model);
             assert_eq!(locks.len(), model.chunk_by(PartialEq::eq).filter(|run| run[0].is_some()).count());
         }

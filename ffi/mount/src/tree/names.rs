@@ -114,7 +114,7 @@ impl Vfs {
             self.lock_names([(from.0, Some(from.1)), (to.0, Some(to.1))], Access::Change).await?;
         let source = self.nodes.lock().child(from.0, from.1).map(|node| node.entry());
         let Some(source) = source else {
-            let is_done = self.nodes.lock().child(to.0, to.1).is_some_and(|it| it.record.renamed_by == call.id);
+            let is_done = self.nodes.lock().child(to.0, to.1).is_some_and(|node| node.record.renamed_by == call.id);
             return if is_done { Ok(()) } else { Err(Errno::NOENT.into()) };
         };
         self.edit(source.node).await?.publish_for_new_name().await?;

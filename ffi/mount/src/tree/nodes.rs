@@ -13,7 +13,7 @@ use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
 use citius_client::{SavedDraft, SpoolSpace};
-use citius_wire::{FileInfo, FileKey, MountId, Permissions};
+use citius_wire::{FileInfo, FileKey, Permissions, stable_hash};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustix::io::Errno;
@@ -48,8 +48,7 @@ impl NodeId {
 
     /// The offset of a child in a listing, after those of the two dots.
     pub(super) fn offset_of_child(self, name: &str) -> u64 {
-        let hash = u128::from_le_bytes(FileKey::of_version(MountId(0), name, &self.0.to_le_bytes()).0) as u64;
-        (hash >> 2).max(3)
+        (stable_hash(name, &self.0.to_le_bytes()) >> 2).max(3)
     }
 
     /// All ids with its inode number.
@@ -122,11 +121,11 @@ impl Node {
         let (old, set) = (self.record.metadata, info.attributes.as_deref());
         let has_version = info.version != FileKey([0; 16]);
         let source =
-            (info.version, if has_version { set.and_then(|it| it.modified_ms) } else { Some(info.modified_ms) });
+            (info.version, if has_version { set.and_then(|set| set.modified_ms) } else { Some(info.modified_ms) });
         if self.source_of_times.replace(source) == Some(source) || old.modified_ns / NS_PER_MS == info.modified_ms {
             new.modified_ns = old.modified_ns;
         }
-        if set.and_then(|it| it.accessed_ms).is_none_or(|time_ms| time_ms == old.accessed_ns / NS_PER_MS) {
+        if set.and_then(|set| set.accessed_ms).is_none_or(|time_ms| time_ms == old.accessed_ns / NS_PER_MS) {
             new.accessed_ns = old.accessed_ns;
         }
         new.length = if self.record.handles > 0 { old.length } else { new.length };

@@ -49,7 +49,11 @@ impl PathLocks {
     }
 
     fn is_blocked(&self, own: &Arc<Request>) -> bool {
-        self.requests.lock().iter().take_while(|it| !Arc::ptr_eq(it, own)).any(|it| it.changes(own) || own.changes(it))
+        self.requests
+            .lock()
+            .iter()
+            .take_while(|other| !Arc::ptr_eq(other, own))
+            .any(|other| other.changes(own) || own.changes(other))
     }
 }
 

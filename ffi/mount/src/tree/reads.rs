@@ -69,7 +69,7 @@ impl Vfs {
         let mounts = Box::pin(self.client().mounts()).await?;
         *self.sync_intervals.lock() =
             mounts.iter().map(|info| (info.mount, (info.sync_interval_ms, self.now()))).collect();
-        Ok(mounts.iter().any(|it| it.mount == mount && it.sync_interval_ms != 0))
+        Ok(mounts.iter().any(|info| info.mount == mount && info.sync_interval_ms != 0))
     }
 }
 

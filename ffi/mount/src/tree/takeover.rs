@@ -36,6 +36,14 @@ struct Note {
     opener: Option<u32>,
 }
 
+/// A publication that has succeeded, although the previous process has not heard of it.
+struct Published {
+    write: FileKey,
+    /// The key that the file has got.
+    key: FileKey,
+    length: u64,
+}
+
 impl Node {
     /// Takes the draft that its record names, if that can be read.
     pub(super) fn inherit_draft(&mut self, space: &SpoolSpace) -> Option<()> {
@@ -191,7 +199,7 @@ impl Editor<'_> {
         let draft = self.draft()?;
         draft.restore(*saved);
         match published {
-            Ok(Some((write, key, length))) => {
+            Ok(Some(Published { write, key, length })) => {
                 if let Err(error) = draft.finish_publication(write, key, length).await {
                     tracing::warn!(%error, "a file that the previous server has published may lack its mode or time");
                 }
@@ -216,12 +224,11 @@ impl Editor<'_> {
         file
     }
 
-    /// Returns the write that the previous process was publishing, with the key and the length that the draft has got,
-    /// if that has succeeded.
-    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<(FileKey, FileKey, u64)>> {
+    /// Finds out where the file is now, and whether the last publication of the previous process has succeeded.
+    async fn ask_cluster(&self, user: &Vfs, record: &Record) -> Result<Option<Published>> {
         self.find_last_path(user, record).await?;
         let Some(Unanswered::Publication { write, length }) = record.unanswered else { return Ok(None) };
-        Ok(user.client().outcome_of_write(write).await?.map(|key| (write, key, length)))
+        Ok(user.client().outcome_of_write(write).await?.map(|key| Published { write, key, length }))
     }
 
     async fn find_last_path(&self, user: &Vfs, record: &Record) -> Result<()> {

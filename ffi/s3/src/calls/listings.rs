@@ -43,7 +43,7 @@ pub(super) fn entries_max(wanted: Option<i32>) -> Result<i32> {
 impl PageRequest {
     /// `texts` are prefix, delimiter and marker.
     fn new(texts: [Option<String>; 3], count: Option<i32>, encoding: Option<&EncodingType>) -> Result<Self> {
-        if encoding.is_some_and(|it| it.as_str() != EncodingType::URL) {
+        if encoding.is_some_and(|encoding| encoding.as_str() != EncodingType::URL) {
             return Err(refusal!(InvalidArgument, "the only encoding-type is url"));
         }
         let [prefix, delimiter, after] = texts.map(Option::unwrap_or_default);
@@ -59,7 +59,7 @@ impl PageRequest {
     }
 
     fn delimiter(&self) -> Option<String> {
-        self.show(&self.query.delimiter).filter(|it| !it.is_empty())
+        self.show(&self.query.delimiter).filter(|delimiter| !delimiter.is_empty())
     }
 }
 
@@ -242,5 +242,5 @@ impl Calls {
 }
 
 fn parent_of(key: &str) -> &str {
-    key.trim_end_matches(|it| it != '/')
+    key.trim_end_matches(|character| character != '/')
 }

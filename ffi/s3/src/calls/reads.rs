@@ -81,8 +81,8 @@ macro_rules! describe {
             accept_ranges: Some("bytes".to_owned()),
             content_length: Some((range.end - range.start).cast_signed()),
             content_range: part
-                .filter(|it| !it.is_empty())
-                .map(|it| format!("bytes {}-{}/{length}", it.start, it.end - 1)),
+                .filter(|range| !range.is_empty())
+                .map(|range| format!("bytes {}-{}/{length}", range.start, range.end - 1)),
             parts_count,
             e_tag: Some($object.etag.clone()),
             last_modified: Some(timestamp($object.info.modified_ms)),

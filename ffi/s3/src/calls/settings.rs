@@ -122,7 +122,7 @@ fn full_control() -> Vec<Grant> {
 /// Accepts a policy that changes nothing. `access` has checked those in headers.
 fn keep_acl<T: Default>(policy: Option<AccessControlPolicy>) -> Result<T> {
     let essence = |grants: Vec<Grant>| {
-        Vec::from_iter(grants.into_iter().map(|it| (it.grantee.and_then(|it| it.id), it.permission)))
+        Vec::from_iter(grants.into_iter().map(|grant| (grant.grantee.and_then(|grantee| grantee.id), grant.permission)))
     };
     let is_same = policy.is_none_or(|policy| policy.grants.map(essence) == Some(essence(full_control())));
     if is_same { Ok(T::default()) } else { Err(no_acls()) }

@@ -130,7 +130,8 @@ impl Calls {
         &self,
         mut request: S3Request<dto::CompleteMultipartUploadInput>,
     ) -> Result<S3Response<dto::CompleteMultipartUploadOutput>> {
-        let chosen = request.input.multipart_upload.take().and_then(|it| it.parts).filter(|parts| !parts.is_empty());
+        let chosen =
+            request.input.multipart_upload.take().and_then(|upload| upload.parts).filter(|parts| !parts.is_empty());
         let chosen = chosen.ok_or_else(|| refusal!(MalformedXML, "an upload needs at least one part"))?;
         let name = name_of(&request.input.bucket, &request.input.key, &request.input.upload_id)?;
         let etag = match Box::pin(self.complete(name.clone(), &chosen, &request)).await {
@@ -359,21 +360,26 @@ fn choose<'a>(parts: &'a [Part], chosen: &[CompletedPart]) -> Result<Vec<&'a Par
     if !chosen.is_sorted_by(|one, next| one.part_number < next.part_number) {
         return Err(refusal!(InvalidPartOrder, "list the parts in ascending order, each once"));
     }
-    let find = |it: &CompletedPart| {
-        let part = &parts[parts.binary_search_by_key(&it.part_number?, |part| part.number.into()).ok()?];
-        let mut checksums =
-            [&it.checksum_crc32, &it.checksum_crc32c, &it.checksum_crc64nvme, &it.checksum_sha1, &it.checksum_sha256]
-                .into_iter()
-                .flatten();
+    let find = |wanted: &CompletedPart| {
+        let part = &parts[parts.binary_search_by_key(&wanted.part_number?, |part| part.number.into()).ok()?];
+        let mut checksums = [
+            &wanted.checksum_crc32,
+            &wanted.checksum_crc32c,
+            &wanted.checksum_crc64nvme,
+            &wanted.checksum_sha1,
+            &wanted.checksum_sha256,
+        ]
+        .into_iter()
+        .flatten();
         let has_checksum = checksums.all(|given| {
             given.is_empty() || part.checksum.is_empty() || *given == BASE64_STANDARD.encode(&part.checksum)
         });
-        (has_checksum && it.e_tag.as_ref()?.weak_cmp(&etag_of(part))).then_some(part)
+        (has_checksum && wanted.e_tag.as_ref()?.weak_cmp(&etag_of(part))).then_some(part)
     };
-    let missing = |it: &CompletedPart| {
-        refusal!(InvalidPart, "part {} is missing, or has another ETag or checksum", it.part_number.unwrap_or(0))
+    let missing = |wanted: &CompletedPart| {
+        refusal!(InvalidPart, "part {} is missing, or has another ETag or checksum", wanted.part_number.unwrap_or(0))
     };
-    chosen.iter().map(|it| find(it).ok_or_else(|| missing(it))).collect()
+    chosen.iter().map(|wanted| find(wanted).ok_or_else(|| missing(wanted))).collect()
 }
 
 fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
@@ -389,8 +395,10 @@ fn digest_of(chosen: &[CompletedPart]) -> [u8; 16] {
 
 /// The checksum of a completion, unless it is that of the checksums of its parts, which are verified already.
 fn checksum_of_content<'a>(headers: &'a HeaderMap, parts: &[&Part]) -> Option<(Algorithm, &'a [u8])> {
-    let (algorithm, given) =
-        ALGORITHMS.into_iter().filter(Algorithm::is_of_objects).find_map(|it| Some((it, headers.get(it.header)?)))?;
+    let (algorithm, given) = ALGORITHMS
+        .into_iter()
+        .filter(Algorithm::is_of_objects)
+        .find_map(|algorithm| Some((algorithm, headers.get(algorithm.header)?)))?;
     let (given, mut composite) = (given.as_bytes().split(|byte| *byte == b'-').next()?, (algorithm.start)());
     parts.iter().for_each(|part| composite.add(&part.checksum));
     let is_composite =

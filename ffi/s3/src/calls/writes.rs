@@ -184,10 +184,14 @@ impl Calls {
     ) -> Result<S3Response<CopyObjectOutput>> {
         let (given, input) = (properties_of!(request.input)?, &request.input);
         let source = open_source!(self, input).await?;
-        let has_new_metadata = is_replaced(input.metadata_directive.as_ref().map(|it| it.as_str()))?;
-        let has_new_tags = is_replaced(input.tagging_directive.as_ref().map(|it| it.as_str()))?;
+        let has_new_metadata = is_replaced(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
+        let has_new_tags = is_replaced(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
         let is_new = |(name, _): &(String, String)| if name == TAGS { has_new_tags } else { has_new_metadata };
-        let kept = source.properties.iter().filter(|it| !is_new(it) && it.0 != PARTS && it.0 != MARKER).cloned();
+        let kept = source
+            .properties
+            .iter()
+            .filter(|property| !is_new(property) && property.0 != PARTS && property.0 != MARKER)
+            .cloned();
         let properties = kept.chain(given.into_iter().filter(is_new)).collect();
         let target = self.target(&input.bucket, &input.key, &request.headers, properties).await?;
         let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
@@ -289,8 +293,8 @@ fn check_form_fields(S3Request { input, method, .. }: &S3Request<PutObjectInput>
     if method != http::Method::POST {
         return Ok(());
     }
-    check_option("x-amz-acl", input.acl.as_ref().map_or("", |it| it.as_str()))?;
-    check_option("x-amz-storage-class", input.storage_class.as_ref().map_or("", |it| it.as_str()))?;
+    check_option("x-amz-acl", input.acl.as_ref().map_or("", |acl| acl.as_str()))?;
+    check_option("x-amz-storage-class", input.storage_class.as_ref().map_or("", |class| class.as_str()))?;
     let texts = [
         &input.checksum_crc32,
         &input.checksum_crc32c,

@@ -106,7 +106,7 @@ impl KeyListing {
     /// The next file or directory by its key, beginning with the deepest directory that the prefix names.
     async fn next_name(&mut self) -> Result<Option<(String, FileInfo)>, Error> {
         if !core::mem::replace(&mut self.is_started, true) {
-            let key = self.query.prefix.trim_end_matches(|it| it != '/');
+            let key = self.query.prefix.trim_end_matches(|character| character != '/');
             let info = Box::pin(self.find(key)).await?.filter(|info| info.kind == EntryKind::Directory);
             return Ok(info.map(|info| (key.to_owned(), info)));
         }
@@ -127,7 +127,8 @@ impl KeyListing {
 
     /// Descends into a directory. Returns whether that is a key itself.
     async fn enter(&mut self, key: &str) -> Result<bool, Error> {
-        let known = self.stack.last_mut().and_then(|parent| parent.ahead.extract_if(.., |it| it.key == key).next());
+        let known =
+            self.stack.last_mut().and_then(|parent| parent.ahead.extract_if(.., |frame| frame.key == key).next());
         let directory = match known {
             Some(directory) => directory,
             None => self.open_with_siblings(key).await?,
@@ -157,8 +158,9 @@ impl KeyListing {
         let name = first.strip_prefix(key).and_then(|rest| rest.split('/').next()).unwrap_or_default();
         let mut directory =
             Directory { key: key.to_owned(), more_after: Some(name.to_owned()), ..Directory::default() };
-        let skipped =
-            skipped_names(name).map(|name| [key, name].concat()).filter(|it| it.starts_with(&self.query.prefix));
+        let skipped = skipped_names(name)
+            .map(|name| [key, name].concat())
+            .filter(|skipped| skipped.starts_with(&self.query.prefix));
         let skipped: Vec<_> = skipped.collect();
         let finds: Vec<_> = skipped.iter().map(|key| self.find(key)).collect();
         let (exists, found) = join(self.read_page(&mut directory), join_all(finds)).await;
@@ -214,8 +216,8 @@ impl Directory {
     /// The entry with the lowest key; `None` if that depends on the next page, or at the end.
     fn take_next(&mut self) -> Option<(String, FileInfo)> {
         loop {
-            let is_due = |it: &mut FileInfo| match self.page.front() {
-                Some(next) => it.path.bytes().chain(*b"/").lt(next.path.bytes()),
+            let is_due = |info: &mut FileInfo| match self.page.front() {
+                Some(next) => info.path.bytes().chain(*b"/").lt(next.path.bytes()),
                 None => self.more_after.is_none(),
             };
             if let Some(info) = self.deferred.pop_if(is_due) {
@@ -232,7 +234,7 @@ impl Directory {
 
 /// The names, in order, that a listing after `name` leaves out although their keys may follow it.
 fn skipped_names(name: &str) -> impl Iterator<Item = &str> {
-    let ends = name.match_indices(|it| it < '/').map(|(at, _)| at).chain([name.len()]);
+    let ends = name.match_indices(|character| character < '/').map(|(at, _)| at).chain([name.len()]);
     ends.filter(|end| *end > 0).map(|end| &name[..end])
 }
 
