@@ -245,10 +245,6 @@ impl Inner {
         begun: &MoveBegun,
     ) -> Result<Vec<MovedFile>> {
         let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
-        if to_key.starts_with(&from_key) {
-            // The source is a hidden directory, and the target is below the object that hides it.
-            return Err(Error::NotADirectory { path: to.to_string() });
-        }
         let mut next = ListStart::First;
         let (mut deletions, mut moved) = (Vec::new(), Vec::new());
         // Readers take these for the sign that the directory is complete.
