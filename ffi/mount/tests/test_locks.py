@@ -24,6 +24,20 @@ def test_flock_makes_a_counter_of_two_hosts_exact(here, there):
     assert (here / "count").read_text() == "32\n"
 
 
+@pytest.mark.parametrize("is_new", [False, True])
+def test_an_unlock_publishes_a_file_that_an_open_has_emptied_or_created(here, there, stored, is_new):
+    if not is_new:
+        (here / "queue").write_text("taken")
+    with open(here / "queue", "w") as ours:
+        fcntl.flock(ours, TRY)
+        fcntl.flock(ours, fcntl.LOCK_UN)
+        assert (stored() / "queue").read_text() == ""
+        with open(there / "queue", "a") as theirs:
+            fcntl.flock(theirs, TRY)
+            theirs.write("next")
+    assert (stored() / "queue").read_text() == "next"
+
+
 def test_sqlite_is_shared_by_two_hosts(here, there, stored):
     script = """import sqlite3
 database = sqlite3.connect("db", timeout=100, isolation_level=None)

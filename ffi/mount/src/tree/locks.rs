@@ -205,8 +205,9 @@ impl Editor<'_> {
     }
 
     async fn publish_writes(&mut self) -> Result<()> {
-        let is_written = !self.vfs.nodes.lock().get(self.id)?.authors.is_empty();
-        if is_written {
+        // An open creates or empties a file without becoming an author.
+        let is_dirty = self.open.as_ref().is_some_and(|open| open.is_dirty());
+        if is_dirty || !self.vfs.nodes.lock().get(self.id)?.authors.is_empty() {
             self.publish().await?;
             self.tracked()?.identify().await?;
         }
