@@ -63,7 +63,7 @@ pub(crate) struct Request {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) thread: u32,
-    body: Vec<u8>,
+    pub(super) body: Vec<u8>,
 }
 
 impl Request {

@@ -10,47 +10,102 @@ use std::time::{Duration, Instant};
 /// A later request of a thread belongs to another system call.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// By thread.
-#[derive(Default)]
-pub(crate) struct Retries(Mutex<HashMap<u32, Refusal>>);
+pub(crate) struct Retries {
+    /// By thread.
+    refusals: Mutex<HashMap<u32, Refusal>>,
+    /// When this server has taken the mount over. It does not know the refusals before that.
+    taken_over_at: Option<Instant>,
+}
 
 /// A request that has got `ESTALE`.
 struct Refusal {
     opcode: Opcode,
     node: NodeId,
     at: Instant,
-    /// The result of the thread's last lookup since.
-    found: Option<NodeId>,
+    last_lookup: Lookup,
+}
+
+/// A lookup of a thread after its refusal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lookup {
+    NotYet,
+    Found(NodeId),
+    Failed,
 }
 
 impl Retries {
-    pub(super) fn note_refusal(&self, request: &Request) {
-        let refusal = Refusal { opcode: request.opcode, node: request.node, at: Instant::now(), found: None };
-        self.0.lock().insert(request.thread, refusal);
+    pub(super) fn new(is_taken_over: bool) -> Self {
+        Self { refusals: Mutex::default(), taken_over_at: is_taken_over.then(Instant::now) }
     }
 
-    /// After a lookup that fails, the kernel creates the file or gives up.
+    pub(super) fn note_refusal(&self, request: &Request) {
+        let Request { opcode, node, thread, .. } = *request;
+        self.refusals.lock().insert(thread, Refusal { opcode, node, at: Instant::now(), last_lookup: Lookup::NotYet });
+    }
+
+    /// If the kernel has cached a name that is gone, it looks the name up once more. Then it creates the file, or gives up.
     pub(super) fn note_lookup(&self, request: &Request, found: Option<NodeId>) {
-        let mut refusals = self.0.lock();
-        refusals.retain(|thread, refusal| {
-            refusal.at.elapsed() < RETRY_TIMEOUT && (found.is_some() || *thread != request.thread)
+        let lookup = found.map_or(Lookup::Failed, Lookup::Found);
+        self.refusals.lock().retain(|thread, refusal| {
+            let before = (*thread == request.thread).then(|| core::mem::replace(&mut refusal.last_lookup, lookup));
+            refusal.at.elapsed() < RETRY_TIMEOUT && (before, lookup) != (Some(Lookup::Failed), Lookup::Failed)
         });
-        refusals.entry(request.thread).and_modify(|refusal| refusal.found = found);
+    }
+
+    /// The call of this thread will not be repeated.
+    pub(super) fn note_create(&self, request: &Request) {
+        self.refusals.lock().remove(&request.thread);
     }
 
     /// Whether a repeated call has just looked the node of this request up.
     pub(super) fn has_just_found(&self, request: &Request) -> bool {
-        let refusals = self.0.lock();
+        let refusals = self.refusals.lock();
         let refusal = refusals.get(&request.thread).filter(|refusal| refusal.at.elapsed() < RETRY_TIMEOUT);
-        refusal.is_some_and(|refusal| refusal.found == Some(request.node))
+        refusal.is_some_and(|refusal| refusal.last_lookup == Lookup::Found(request.node))
     }
 
     pub(super) fn attempt_of(&self, open: &Request) -> Attempt {
-        let refusal = self.0.lock().remove(&open.thread).filter(|refusal| refusal.at.elapsed() < RETRY_TIMEOUT);
+        let refusal = self.refusals.lock().remove(&open.thread).filter(|refusal| refusal.at.elapsed() < RETRY_TIMEOUT);
+        let is_found = refusal.as_ref().is_some_and(|refusal| refusal.last_lookup == Lookup::Found(open.node));
         match refusal {
-            Some(Refusal { opcode: Opcode::Open, found, .. }) if found == Some(open.node) => Attempt::AfterLookup,
-            Some(Refusal { node, found, .. }) if node == open.node || found == Some(open.node) => Attempt::Last,
+            Some(Refusal { opcode: Opcode::Open, .. }) if is_found => Attempt::AfterLookup,
+            Some(Refusal { node, .. }) if is_found || node == open.node => Attempt::Last,
+            None if self.taken_over_at.is_some_and(|at| at.elapsed() < RETRY_TIMEOUT) => Attempt::Unknown,
             _ => Attempt::First,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: NodeId = NodeId(10);
+    const NEW: NodeId = NodeId(11);
+
+    fn request(opcode: Opcode, node: NodeId) -> Request {
+        Request { opcode, unique: 2, node, uid: 0, gid: 0, thread: 7, body: Vec::new() }
+    }
+
+    fn attempt_after(lookups: &[Option<NodeId>]) -> Attempt {
+        let retries = Retries::new(false);
+        retries.note_refusal(&request(Opcode::Open, OLD));
+        lookups.iter().for_each(|found| retries.note_lookup(&request(Opcode::Lookup, NodeId::ROOT), *found));
+        retries.attempt_of(&request(Opcode::Open, NEW))
+    }
+
+    /// Regression: during a rotation the name came back between the two lookups, and the open got a second `ESTALE`.
+    #[test]
+    fn a_repetition_goes_on_after_one_failed_lookup_but_not_after_two() {
+        assert_eq!(attempt_after(&[Some(NEW)]), Attempt::AfterLookup);
+        assert_eq!(attempt_after(&[None, Some(NEW)]), Attempt::AfterLookup);
+        assert_eq!(attempt_after(&[None, None, Some(NEW)]), Attempt::First);
+    }
+
+    #[test]
+    fn an_open_right_after_a_takeover_may_be_a_repetition() {
+        let open = request(Opcode::Open, OLD);
+        assert_eq!(Retries::new(true).attempt_of(&open), Attempt::Unknown);
+        assert_eq!(Retries::new(false).attempt_of(&open), Attempt::First);
     }
 }

@@ -151,6 +151,7 @@ impl Server {
         // The kernel has one cache for all users.
         let attributes = if acts_for_callers { Duration::ZERO } else { attribute_timeout };
         let timeouts = Timeouts { names: attribute_timeout, attributes };
+        let retries = Retries::new(vfs.is_taken_over());
         let server = Arc::new(Self {
             client,
             callers,
@@ -159,7 +160,7 @@ impl Server {
             timeouts,
             wants_passthrough,
             wants_leases,
-            retries: Retries::default(),
+            retries,
             recall_turns,
             meter,
             calls: Mutex::default(),

@@ -76,6 +76,8 @@ pub enum Attempt {
     /// The node may have been cached for long.
     #[default]
     First,
+    /// The previous server may have refused it. It is treated as the first, but refused only if it must be.
+    Unknown,
     /// The repeated open, of the node that the lookup has just found.
     AfterLookup,
     /// It probably will not be repeated, but the node may be old: a bind mount or `/proc/PID/fd` leads to it without a
@@ -112,6 +114,6 @@ impl OpenFlags {
     }
 
     pub(super) fn is_retry(self) -> bool {
-        self.attempt != Attempt::First
+        matches!(self.attempt, Attempt::AfterLookup | Attempt::Last)
     }
 }
