@@ -215,3 +215,13 @@ def test_a_delete_does_not_download_an_open_file(fuse, bucket, cluster, director
                 os.pread(file.fileno(), 10, 7 * len(DATA))
             here.upgrade()
         cluster.run("mount", "rm", f"{directory}/slow")
+
+
+@on_a_folder
+def test_reads_from_the_kernels_cache_count_as_hits(cluster, cached, here):
+    def reread_bytes():
+        return sum(interface["reread_bytes"] for interface in cluster.json("cluster")["interfaces"])
+
+    cached("f", DATA[:MIB])
+    before = reread_bytes()
+    wait_until(lambda: (here / "f").read_bytes() and reread_bytes() - before >= 3 * MIB)

@@ -35,6 +35,13 @@ impl TrafficMeter {
         }
     }
 
+    /// Counts bytes that a program has got again from a cache in front of this server.
+    pub fn count_reread(&self, bytes: u64) {
+        let mut traffic = self.0.lock();
+        traffic.read_bytes += bytes;
+        traffic.reread_bytes += bytes;
+    }
+
     /// Counts bytes that a program has sent.
     pub fn count_written(&self, bytes: usize) {
         self.0.lock().written_bytes += bytes as u64;

@@ -221,6 +221,7 @@ impl Server {
             }
             _ => return Err(Errno::PERM.into()),
         };
+        self.retries.note_create(request);
         let flags = open_flags(flags, request, Attempt::First);
         let (entry, file) = vfs.create(self.new_node(request, mode, arguments.name()?), flags, request.call()).await?;
         if request.opcode == Opcode::Create {
@@ -264,6 +265,7 @@ impl Server {
         let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
         let bytes = vfs.read(node, offset, length as usize).await?;
         self.meter.count_read(&bytes);
+        vfs.note_given_to_kernel(node, bytes.as_ref().len());
         Ok(match bytes {
             ReadBytes::Mapped(view) => view.into(),
             ReadBytes::Copied(bytes) => bytes.into(),
@@ -326,6 +328,7 @@ impl Server {
     async fn release(&self, vfs: &Vfs, request: &Request) -> Answer {
         let (node, mut arguments) = (request.node, request.arguments());
         let ([handle], [_, flags], [owner]) = (arguments.u64s()?, arguments.u32s()?, arguments.u64s()?);
+        self.meter.count_reread(vfs.bytes_read_in_kernel(node, Handle(handle)));
         vfs.release(node, Handle(handle), (flags & RELEASE_FLOCK != 0).then_some(owner), request.call()).await?;
         Ok(Reply::default())
     }

@@ -196,7 +196,7 @@ impl Editor<'_> {
             // The kernel learns another length by a lookup.
             (Standing::Current, Attempt::First) if length != Some(known.metadata.length) => Err(Errno::STALE.into()),
             (Standing::Current, _) => Ok(()),
-            (_, Attempt::First) => Err(Errno::STALE.into()),
+            (_, Attempt::First | Attempt::Unknown) => Err(Errno::STALE.into()),
             (Standing::Replaced, Attempt::Last) if !flags.is_appender() => Err(Errno::STALE.into()),
             // It had the name at the lookup, or it is reached through a descriptor.
             _ if length.is_some() => Ok(()),
@@ -239,6 +239,7 @@ impl Editor<'_> {
             let record = &mut node.record;
             node.opened_at = Some(vfs.now());
             node.compared_at = node.opened_at;
+            node.kernel_pages.has_missed &= record.handles > 0;
             node.expects_close |= flags.can_write && record.writers == 0;
             if flags.can_write && is_dirty {
                 node.opener = Some(flags.thread);

@@ -9,6 +9,7 @@
 use super::callers::Viewer;
 use super::editor::Content;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
+use super::reads::KernelPages;
 use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
 use crate::error::{Error, Result};
@@ -75,6 +76,7 @@ pub(super) struct Node {
     /// The version and the set time that its times were taken from. While that stays, they do: the same object has other times in a listing than by itself.
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     pub(super) content: Arc<Content>,
+    pub(super) kernel_pages: KernelPages,
     /// The draft of the previous process, until its first use.
     pub(super) inherited: Option<Box<SavedDraft>>,
     /// The id of its last [write](super::Write::call).

@@ -7,10 +7,11 @@
 //! their first read. A program on a mount has seen the length by then, and would cut the new content at it. So the open makes that read.
 
 use super::editor::Editor;
+use super::nodes::Node;
 use super::open_file::OpenFile;
 use super::path_locks::Access;
 use super::versions::Occasion;
-use super::{NodeId, Vfs};
+use super::{Handle, NodeId, Vfs};
 use crate::error::Result;
 use citius_client::{Persistence, ReadBytes, Status};
 use citius_wire::{FileKey, MountId};
@@ -31,7 +32,36 @@ pub(super) struct Preread {
     bytes: Vec<u8>,
 }
 
+/// The reads of a file that the kernel has sent. It answers further reads from its page cache, and does not tell the mount.
+#[derive(Default)]
+pub(super) struct KernelPages {
+    given_bytes: u64,
+    /// Whether it has asked for bytes since the file was opened.
+    pub(super) has_missed: bool,
+}
+
 impl Vfs {
+    /// Records the answer to a read of the kernel.
+    pub fn note_given_to_kernel(&self, id: NodeId, bytes: usize) {
+        drop(self.nodes.lock().update(id, |Node { kernel_pages, .. }| {
+            kernel_pages.given_bytes += bytes as u64;
+            kernel_pages.has_missed = true;
+        }));
+    }
+
+    /// An estimate for a handle that is being closed. If the kernel has not asked for anything, the handle counts as
+    /// having read all that the kernel has, like one that is passed through.
+    pub fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> u64 {
+        let is_served =
+            |node: &&Node| !handle.can_write() && !node.kernel_pages.has_missed && node.record.backing.is_none();
+        let nodes = self.nodes.lock();
+        nodes
+            .get(id)
+            .ok()
+            .filter(is_served)
+            .map_or(0, |node| node.kernel_pages.given_bytes.min(node.record.metadata.length))
+    }
+
     /// Reads an open file. Returns fewer than `length` bytes only at its end.
     pub async fn read(&self, id: NodeId, offset: u64, length: usize) -> Result<ReadBytes> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
