@@ -97,16 +97,16 @@ def test_no_open_for_appending_fails_while_the_log_is_rotated(fuse, there, store
     """The kernel repeats an open only once, so two renames in a row made it fail."""
     here = fuse(f"--attribute-timeout={attribute_timeout}")
 
-    def append():
-        for number in range(60):
+    def append(numbers):
+        for number in numbers:
             with open(here / "f", "a") as log:
                 log.write(f" {number} ")
 
     with concurrent.futures.ThreadPoolExecutor() as threads:
-        appender, rotations = threads.submit(append), 0
-        while not appender.done():
+        appenders, rotations = [threads.submit(append, range(first, 60, 2)) for first in (0, 1)], 0
+        while not all(appender.done() for appender in appenders):
             if (there / "f").exists():
                 rotations += 1
                 os.rename(there / "f", there / f"f.{rotations}")
-        appender.result()
+        [appender.result() for appender in appenders]
     assert sorted(map(int, shell("cat f.1; tail -qn+1 $(ls | grep -vx f.1)", stored()).split())) == sorted([1, *range(60)])

@@ -20,6 +20,7 @@ use hashbrown::{HashMap, HashSet};
 use super::batch_cache::BatchCache;
 use super::join::join_bounded;
 use super::locks::{LockRequest, LockScope, ancestors};
+use super::resolve::{PathEntry, not_found};
 use crate::service::jobs::checks;
 use crate::service::{FaultPoint, Principal, Service};
 use crate::state::{Caller, Change, Command, IntentId, Reply};
@@ -369,7 +370,11 @@ impl Service {
             Operation::SetExtendedAttribute(change) => self.prepare_set_extended(&lock_requests[0].path, change).await,
             Operation::Access(operation) => Box::pin(self.prepare_access(principal, operation)).await,
             Operation::Identify(path) => {
-                self.resolve_existing_or_written(&lock_requests[0].path).await.map(|_| Change::Identify(path.clone()))
+                // Not for a new file that is being written: its id would outlast a write that is given up.
+                match self.resolve_uncached(&lock_requests[0].path).await?.entry {
+                    PathEntry::Missing => Err(not_found(&lock_requests[0].path)),
+                    _ => Ok(Change::Identify(path.clone())),
+                }
             }
             Operation::SetLocks(change) => Ok(Change::SetLocks(change.clone())),
             Operation::SetPinned { path: _, is_pinned } => {

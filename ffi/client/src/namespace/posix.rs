@@ -52,7 +52,7 @@ impl AsyncClient {
     /// The id of a file or directory, which stays through renames and new versions. The first call for it costs a log entry.
     ///
     /// # Errors
-    /// `NotFound`, or another status that the master returns.
+    /// `NotFound`, also for a new file that is still being written; or another status that the master returns.
     pub async fn identify(&self, path: &str) -> Result<StableId, Error> {
         let path = parse_path(path)?;
         match self.execute(Operation::Identify(path.to_string()), &path).await? {
