@@ -307,6 +307,7 @@ fn rename_that_keeps_failing_is_given_up() {
         let request = head.split(" HTTP/").next().unwrap_or_default();
         let (status, length, body) = match request {
             "HEAD /b/from" => (200, 7, ""),
+            "GET /b/from" => (200, 7, "content"),
             copy if copy.starts_with("PUT ") => (501, 0, ""),
             list if list.starts_with("GET /b?") => {
                 let list = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
