@@ -22,6 +22,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from servers import START_TIMEOUT, citius_local, delayed, seaweedfs
@@ -128,6 +129,22 @@ def read_in_order(top: Path) -> None:
             pass
 
 
+def read_at(offsets: list[int], top: Path) -> None:
+    with open(top / "large", "rb", buffering=0) as file:
+        for offset in offsets:
+            os.pread(file.fileno(), 4096, offset)
+
+
+def read_files(names: list[str], top: Path) -> None:
+    for name in names:
+        with open(f"{top}/{name}", "rb") as file:
+            assert len(file.read()) == FILE_BYTES
+
+
+def list_tree(top: Path) -> None:
+    subprocess.run(["find", top, "-ls"], stdout=subprocess.DEVNULL, check=True)
+
+
 def map_and_touch(top: Path, while_mapped: Callable[[], object] = lambda: None) -> None:
     """Privately and writably, as safetensors are mapped for PyTorch."""
     with open(top / "large", "rb") as file, mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE) as memory:
@@ -157,12 +174,6 @@ def bytes_added_by_mappers(top: Path) -> int:
 def large(stack: ExitStack, options: argparse.Namespace) -> None:
     rig, length = Rig(stack, options, 2 * options.large_mib + 512), options.large_mib * MIB
     offsets = random.Random(1).choices(range(0, length, 4096), k=options.random_reads)
-
-    def read_at_random(top: Path) -> None:
-        with open(top / "large", "rb", buffering=0) as file:
-            for offset in offsets:
-                os.pread(file.fileno(), 4096, offset)
-
     write_in_order(open, rig.tmpfs / "large", options.large_mib)
     rig.upload()
     mounts, began = rig.mounts("passthrough", "plain"), time.perf_counter()
@@ -171,7 +182,7 @@ def large(stack: ExitStack, options: argparse.Namespace) -> None:
         assert os.getxattr(file.fileno(), "user.citius.passthrough") == b"1", "no passthrough: see `citius doctor`"
     [read_in_order(top) for top in mounts]
     os.sync()
-    for title, work in ("reads of 1 MiB", read_in_order), ("random 4 KiB", read_at_random), ("map and touch", map_and_touch):
+    for title, work in ("reads of 1 MiB", read_in_order), ("random 4 KiB", partial(read_at, offsets)), ("map and touch", map_and_touch):
         rig.compare(title, work, mounts)
     for top in mounts:
         row(f"memory that {MAPPERS} mappers add: {top.name}", f"{bytes_added_by_mappers(top) / length:.1%} of one copy")
@@ -198,12 +209,7 @@ def small(stack: ExitStack, options: argparse.Namespace) -> None:
     rig = Rig(stack, options, 2 * options.small_files * FILE_BYTES // MIB + 512)
     names = write_files(rig.tmpfs, options.small_files, FILE_BYTES)
     random.Random(1).shuffle(names)
-
-    def read(top: Path) -> None:
-        for name in names:
-            with open(f"{top}/{name}", "rb") as file:
-                assert len(file.read()) == FILE_BYTES
-
+    read = partial(read_files, names)
     rig.upload()
     mounts = rig.mounts("citius")
     [read(top) for top in mounts]
@@ -212,16 +218,13 @@ def small(stack: ExitStack, options: argparse.Namespace) -> None:
 
 
 def find(stack: ExitStack, options: argparse.Namespace) -> None:
-    def run(top: Path) -> None:
-        subprocess.run(["find", top, "-ls"], stdout=subprocess.DEVNULL, check=True)
-
     rig = Rig(stack, options, 1024)
     write_files(rig.tmpfs, options.listed_files, 0)
     rig.upload()
     mounts = rig.mounts("citius")
-    counts = [rig.store_requests()] + [run(mounts[0]) or rig.store_requests() for _ in range(2)]
+    counts = [rig.store_requests()] + [list_tree(mounts[0]) or rig.store_requests() for _ in range(2)]
     row("requests to the store by a first and a second `find -ls`", f"{counts[1] - counts[0]} and {counts[2] - counts[1]}")
-    rig.compare(f"`find -ls` of {options.listed_files} files", run, mounts)
+    rig.compare(f"`find -ls` of {options.listed_files} files", list_tree, mounts)
 
 
 def write(stack: ExitStack, options: argparse.Namespace) -> None:

@@ -7,14 +7,14 @@ Each build has a cluster and a bucket of its own. mount.py explains "first", "ag
 import argparse
 import os
 import random
-import subprocess
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
-from mount import FILE_BYTES, MIB, Rig, drop_caches, ratio, read_in_order, seconds, write_files, write_in_order
+from mount import FILE_BYTES, MIB, Rig, drop_caches, list_tree, ratio, read_at, read_files, read_in_order, seconds, write_files, write_in_order
 
 SMALL_FILES, LISTED_FILES, LARGE_MIB, RANDOM_READS = 300, 1000, 128, 1000
-NAMES = random.Random(1).sample(range(SMALL_FILES), SMALL_FILES)
+NAMES = [f"small/0/{number}" for number in random.Random(1).sample(range(SMALL_FILES), SMALL_FILES)]
 OFFSETS = random.Random(1).choices(range(0, LARGE_MIB * MIB, 4096), k=RANDOM_READS)
 
 
@@ -30,33 +30,17 @@ def start(stack: ExitStack, program: str) -> dict[str, Path]:
     return {name: rig.mount(name, *flags[name]) for name in flags}
 
 
-def read_small(top: Path) -> None:
-    for name in NAMES:
-        with open(f"{top}/small/0/{name}", "rb") as file:
-            file.read()
-
-
-def find(top: Path) -> None:
-    subprocess.run(["find", top / "listed", "-ls"], stdout=subprocess.DEVNULL, check=True)
-
-
-def read_at_random(top: Path) -> None:
-    with open(top / "large", "rb", buffering=0) as file:
-        for offset in OFFSETS:
-            os.pread(file.fileno(), 4096, offset)
-
-
 def write_small(top: Path) -> None:
     for number in range(20):
         (top / f"written-{number}").write_bytes(b"x" * 4096)
 
 
 MEASUREMENTS = [
-    (f"{SMALL_FILES} files of 100 KB", read_small, "passthrough"),
-    (f"`find -ls` of {LISTED_FILES:,} files", find, "passthrough"),
+    (f"{SMALL_FILES} files of 100 KB", partial(read_files, NAMES), "passthrough"),
+    (f"`find -ls` of {LISTED_FILES:,} files", lambda top: list_tree(top / "listed"), "passthrough"),
     ("reads of 1 MiB, passthrough", read_in_order, "passthrough"),
     ("reads of 1 MiB, plain", read_in_order, "plain"),
-    ("random 4 KiB, plain", read_at_random, "plain"),
+    ("random 4 KiB, plain", partial(read_at, OFFSETS), "plain"),
     ("20 files of 4 KiB written", write_small, "writing"),
     ("32 MiB written", lambda top: write_in_order(open, top / "written", 32), "writing"),
 ]
