@@ -43,13 +43,17 @@ impl Retries {
         self.refusals.lock().insert(thread, Refusal { opcode, node, at: Instant::now(), last_lookup: Lookup::NotYet });
     }
 
-    /// If the kernel has cached a name that is gone, it looks the name up once more. Then it creates the file, or gives up.
+    /// If the kernel has cached a name that is gone, it looks the name up once more. Then it creates the file, or gives
+    /// up.
     pub(super) fn note_lookup(&self, request: &Request, found: Option<NodeId>) {
-        let lookup = found.map_or(Lookup::Failed, Lookup::Found);
-        self.refusals.lock().retain(|thread, refusal| {
-            let before = (*thread == request.thread).then(|| core::mem::replace(&mut refusal.last_lookup, lookup));
-            refusal.at.elapsed() < RETRY_TIMEOUT && (before, lookup) != (Some(Lookup::Failed), Lookup::Failed)
-        });
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|_, refusal| refusal.at.elapsed() < RETRY_TIMEOUT);
+        let Some(refusal) = refusals.get_mut(&request.thread) else { return };
+        match found {
+            Some(node) => refusal.last_lookup = Lookup::Found(node),
+            None if refusal.last_lookup == Lookup::Failed => drop(refusals.remove(&request.thread)),
+            None => refusal.last_lookup = Lookup::Failed,
+        }
     }
 
     /// The call of this thread will not be repeated.

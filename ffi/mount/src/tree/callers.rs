@@ -273,7 +273,8 @@ impl Editor<'_> {
     /// Lets the caller join another user's open file, if that is still the one at its path. `allowed` is the caller's
     /// own open of the path, which says nothing about the rights on any other content.
     async fn share(&mut self, allowed: Option<AsyncFile>) -> Result<()> {
-        let (vfs, record) = (self.vfs, self.record()?);
+        let vfs = self.vfs;
+        let record = self.record()?;
         let Some(allowed) = allowed else {
             vfs.nodes.lock().note_missing(self.id);
             return Err(Errno::STALE.into());

@@ -221,6 +221,11 @@ impl Nodes {
         self.by_id.get(&id).ok_or(Errno::STALE.into())
     }
 
+    /// Unlike [`Nodes::update`], this copies and compares no record, so every read can afford it.
+    pub(super) fn kernel_pages(&mut self, id: NodeId) -> Option<&mut KernelPages> {
+        self.by_id.get_mut(&id).map(|node| &mut node.kernel_pages)
+    }
+
     pub(super) fn child(&self, parent: NodeId, name: &str) -> Option<&Node> {
         self.by_id.get(self.by_id.get(&parent)?.children.get(name)?)
     }

@@ -32,7 +32,8 @@ pub(super) struct Preread {
     bytes: Vec<u8>,
 }
 
-/// The reads of a file that the kernel has sent. It answers further reads from its page cache, and does not tell the mount.
+/// The reads of a file that the kernel has sent. It answers further reads from its page cache, and does not tell the
+/// mount.
 #[derive(Default)]
 pub(super) struct KernelPages {
     given_bytes: u64,
@@ -43,10 +44,10 @@ pub(super) struct KernelPages {
 impl Vfs {
     /// Records the answer to a read of the kernel.
     pub fn note_given_to_kernel(&self, id: NodeId, bytes: usize) {
-        drop(self.nodes.lock().update(id, |Node { kernel_pages, .. }| {
-            kernel_pages.given_bytes += bytes as u64;
-            kernel_pages.has_missed = true;
-        }));
+        if let Some(pages) = self.nodes.lock().kernel_pages(id) {
+            pages.given_bytes += bytes as u64;
+            pages.has_missed = true;
+        }
     }
 
     /// An estimate for a handle that is being closed. If the kernel has not asked for anything, the handle counts as
