@@ -117,9 +117,9 @@ mod more {
     use bytes::Bytes;
     use citius_testbed::{
         SplitStore, conformance_except,
-        servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, Rclone, S3Proxy},
+        servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs, S3Server},
     };
-    use citius_understore::{Condition, Error, FileId, VersionToken};
+    use citius_understore::{Capabilities, Condition, ConditionalWrite, Error, FileId, VersionToken, declared};
 
     use super::*;
 
@@ -185,35 +185,34 @@ mod more {
     }
 
     /// Mounts a prefix, which is the harder case.
-    async fn run_on_prefix(bucket: &S3Bucket, faults: &[(&str, &'static str)]) -> Report {
-        let store = citius_testbed::open(&bucket.mount("deep/pre fix%")).unwrap();
+    async fn open_prefix(server: &S3Server) -> Arc<dyn UnderStore> {
+        let store = citius_testbed::open(&server.s3().mount("deep/pre fix%")).unwrap();
         check_patiently(&*store).await.unwrap();
-        conformance_except(store, faults).await
+        store
+    }
+
+    fn check_and_stop(server: S3Server, report: &Report, skips: &[&str]) {
+        check_report(server.system(), &server.release(), report, skips);
+        server.stop().unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_garage() {
-        let server = Garage::start().await.unwrap();
+        let server = S3Server::garage().await.unwrap();
         check_conditions(server.s3(), "------y-").await;
-        let faults = [(
+        let fault = (
             "writes_of_one_path_leave_one_whole_body",
             "of two large writes of one file at once, the server can end one; its writer is told to write again",
-        )];
-        let report = run_on_prefix(server.s3(), &faults).await;
-        let skips = [
-            "one_creator_wins",
-            "one_replacer_wins",
-            "writes_of_one_path_leave_one_whole_body",
-            "descriptors_show_one_version",
-        ];
-        check_report("garage", &format!("Garage {}", server.version()), &report, &skips);
-        server.stop().unwrap();
+        );
+        let report = conformance_except(open_prefix(&server).await, &[fault]).await;
+        let skips = ["one_creator_wins", "one_replacer_wins", fault.0, "descriptors_show_one_version"];
+        check_and_stop(server, &report, &skips);
     }
 
     /// Like Amazon, Garage keeps any key as it is.
     #[tokio::test(flavor = "multi_thread")]
     async fn odd_keys_of_garage() {
-        let server = Garage::start().await.unwrap();
+        let server = S3Server::garage().await.unwrap();
         for key in escaped::odd_keys() {
             let target = format!("/p%2F{}", percent_encoding::utf8_percent_encode(&key, citius_store_http::STRICT));
             server.s3().send(http::Method::PUT, &target, &[], key.into()).await.unwrap();
@@ -225,39 +224,38 @@ mod more {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_s3proxy() {
-        let server = S3Proxy::start().await.unwrap();
+        let server = S3Server::s3proxy().await.unwrap();
         check_conditions(server.s3(), "yyyy--yy").await;
         let faults = [
             ("missing_paths", "the server answers 500 for a path below a file"),
             ("names_of_the_greatest_length", "the server answers 500 for a file with so long a name"),
             ("one_replacer_wins", "the server compares the version only when a write begins"),
         ];
-        let report = run_on_prefix(server.s3(), &faults).await;
-        let skips =
-            ["missing_paths", "names_of_the_greatest_length", "one_replacer_wins", "descriptors_show_one_version"];
-        check_report("s3proxy", &format!("S3Proxy {}", server.version()), &report, &skips);
-        server.stop().unwrap();
+        let store = open_prefix(&server).await;
+        let mut report = conformance_except(Arc::clone(&store), &faults).await;
+        // The adapter's probes send one request at a time, and cannot see the last fault.
+        report.abilities = declared(Capabilities { replace: ConditionalWrite::Racy, ..store.capabilities() });
+        check_and_stop(server, &report, &[faults[0].0, faults[1].0, faults[2].0, "descriptors_show_one_version"]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_rclone() {
-        let server = Rclone::start().await.unwrap();
+        let server = S3Server::rclone().await.unwrap();
         check_conditions(server.s3(), "--------").await;
-        let faults = [(
+        let fault = (
             "writes_of_one_path_leave_one_whole_body",
             "the server writes files in place, so two writers at once can mix their content",
-        )];
-        let report = run_on_prefix(server.s3(), &faults).await;
+        );
+        let report = conformance_except(open_prefix(&server).await, &[fault]).await;
         let skips = [
             "listing_begins_where_it_is_asked",
             "copy_within_the_store",
             "one_creator_wins",
             "one_replacer_wins",
-            "writes_of_one_path_leave_one_whole_body",
+            fault.0,
             "descriptors_show_one_version",
         ];
-        check_report("rclone", &format!("rclone {}", server.version()), &report, &skips);
-        server.stop().unwrap();
+        check_and_stop(server, &report, &skips);
     }
 
     /// SeaweedFS cannot produce different generations for equal content; `dialects.rs` tests them.

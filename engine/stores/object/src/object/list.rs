@@ -1,11 +1,11 @@
 //! Listings: pages of keys and prefixes, sorted by name, without directory markers.
 //!
 //! A directory is a prefix with keys under it, or a marker: an empty object whose key ends in a slash, or one whose key
-//! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those of
-//! other tools (`markers.rs`).
+//! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those
+//! of other tools (`markers.rs`).
 //!
 //! ```text
-//!  keys ──▶ segments in their order (NameOrder) ──▶ escaped names, sorted again within a head (escape.rs) ──▶ pages
+//!  keys ──▶ segments, sorted (NameOrder) ──▶ escaped names, sorted within a head (escape.rs) ──▶ pages
 //! ```
 
 use std::{

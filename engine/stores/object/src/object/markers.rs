@@ -75,7 +75,7 @@ pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
 
-/// Whether the last segment of a key is empty. No marker can be beside such a directory: it would be that of the parent.
+/// Whether the last segment of a key is empty. A marker beside such a directory would be that of its parent.
 fn has_empty_name(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
@@ -107,7 +107,8 @@ impl Inner {
         if dir.is_root() || self.has_marker(dir).await? {
             return Ok(false);
         }
-        let (key, dir_key) = (self.key(dir)?, self.dir_key(dir)?);
+        let key = self.key(dir)?;
+        let dir_key = self.dir_key(dir)?;
         let mut other_kinds = vec![format!("{dir_key}{FOLDER_SUFFIX}"), format!("{key}{FOLDER_SUFFIX}"), key];
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
             other_kinds.push(dir_key);

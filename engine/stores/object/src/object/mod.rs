@@ -1,12 +1,13 @@
 //! Files and directories on top of the keys of an object store.
 //!
 //! ```text
-//!  UnderStore (paths, stats, staged writes) ── this module ──▶ Protocol (keys, objects, uploads) ── s3/, … ──▶ requests
+//!  UnderStore (paths, staged writes) ── this module ──▶ Protocol (keys, uploads) ── s3/, … ──▶ requests
 //! ```
 //! Each object has a version, such as an ETag or a generation. Reads send it as a precondition, so that no byte of
 //! another version is returned. The version in the answer is compared as well, because some servers ignore the
 //! precondition. A directory is a prefix with keys under it, or a marker object ([`DirectoryMarker`]). If an object and
-//! a prefix have the same name, the object has that name, unless it is empty. Keys that are no paths have escaped names.
+//! a prefix have the same name, the object has that name, unless it is empty. Keys that are no paths have escaped
+//! names.
 //!
 //! | file | contents |
 //! |---|---|
