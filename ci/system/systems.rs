@@ -344,7 +344,7 @@ mod more {
 
     #[test]
     fn lifecycle_on_rclone() {
-        run_lifecycle_on(S3Server::rclone());
+        run_lifecycle_on(S3Server::rclone(&[]));
     }
 
     #[test]

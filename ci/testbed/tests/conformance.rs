@@ -31,8 +31,8 @@ fn check_report(system: &str, server: &str, report: &Report, skips: &[&str]) {
 }
 
 /// Checks the conditions that `mount check --write` finds the server itself to check, and that it leaves no object.
-/// `expected` has a `y` or a `-` for each of `ConditionalRequest::ALL`.
-async fn check_conditions(bucket: &S3Bucket, expected: &str) {
+/// `expected` has a `y` or a `-` for each of `ConditionalRequest::ALL`. Returns what it says about replacements.
+async fn check_conditions(bucket: &S3Bucket, expected: &str) -> String {
     let store = citius_testbed::open(&bucket.mount("probed")).unwrap();
     check_patiently(&*store).await.unwrap();
     let diagnosis = diagnose_open(&store, false, Probe::Write).await;
@@ -44,6 +44,7 @@ async fn check_conditions(bucket: &S3Bucket, expected: &str) {
     assert_eq!(is_atomic, expected.starts_with('y'), "{diagnosis:?}");
     let left = bucket.send(http::Method::GET, "?list-type=2&prefix=probed%2F.", &[], "".into()).await.unwrap();
     assert!(!String::from_utf8_lossy(left.body()).contains("<Key>"), "{left:?}");
+    diagnosis.abilities[1].answer.to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +94,7 @@ async fn s3_bucket_and_prefix() {
         check_patiently(&*store).await.unwrap();
         check_contract("s3", &name, store, &["backslashes_in_names", "descriptors_show_one_version"]).await;
     }
-    check_conditions(server.s3(), "yyyyyyyy").await;
+    assert_eq!(check_conditions(server.s3(), "yyyyyyyy").await, "yes, in one step");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,7 +120,8 @@ mod more {
         SplitStore, conformance_except,
         servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs, S3Server},
     };
-    use citius_understore::{Capabilities, Condition, ConditionalWrite, Error, FileId, VersionToken, declared};
+    use citius_understore::{Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, VersionToken, declared};
+    use futures::StreamExt;
 
     use super::*;
 
@@ -225,7 +227,8 @@ mod more {
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_s3proxy() {
         let server = S3Server::s3proxy().await.unwrap();
-        check_conditions(server.s3(), "yyyy--yy").await;
+        let replacements = check_conditions(server.s3(), "yyyy--yy").await;
+        assert!(replacements.starts_with("not safely"), "{replacements}");
         let faults = [
             ("missing_paths", "the server answers 500 for a path below a file"),
             ("names_of_the_greatest_length", "the server answers 500 for a file with so long a name"),
@@ -240,7 +243,7 @@ mod more {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_rclone() {
-        let server = S3Server::rclone().await.unwrap();
+        let server = S3Server::rclone(&[]).await.unwrap();
         check_conditions(server.s3(), "--------").await;
         let fault = (
             "writes_of_one_path_leave_one_whole_body",
@@ -256,6 +259,31 @@ mod more {
             "descriptors_show_one_version",
         ];
         check_and_stop(server, &report, &skips);
+    }
+
+    /// The bucket has no object by which the server could be recognized.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn empty_folders_of_rclone() {
+        let folders = ["p/empty", "p/moved", "p/tree/a/b", "p/tree/c", "p/tree-2/d"];
+        let server = S3Server::rclone(&folders).await.unwrap();
+        let store = citius_testbed::open(&server.s3().mount("p")).unwrap();
+        let path = |text| StorePath::parse(text).unwrap();
+        for dir in ["empty", "tree", "tree/a/b"] {
+            assert!(!store.stat_by_listing(&path(dir)).await.unwrap().is_file());
+        }
+        assert!(store.stat(&path("tre")).await.unwrap_err().is_not_found());
+        assert!(matches!(store.delete_dir(&path("tree"), Depth::Empty).await, Err(Error::NotEmpty { .. })));
+
+        store.delete_dir(&path("empty"), Depth::Empty).await.unwrap();
+        store.rename(&path("moved"), &path("there"), &Condition::MustNotExist).await.unwrap();
+        store.rename(&path("tree"), &path("wood"), &Condition::MustNotExist).await.unwrap();
+        store.delete_dir(&path("tree-2"), Depth::Recursive).await.unwrap();
+        for dir in ["there", "wood/a/b", "wood/c"] {
+            assert!(!store.stat(&path(dir)).await.unwrap().is_file());
+        }
+        let top = store.list(&StorePath::root(), "").next().await.unwrap().unwrap();
+        assert_eq!(top.entries.iter().map(|entry| &entry.name).collect::<Vec<_>>(), ["there", "wood"]);
+        server.stop().unwrap();
     }
 
     /// SeaweedFS cannot produce different generations for equal content; `dialects.rs` tests them.

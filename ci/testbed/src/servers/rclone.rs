@@ -1,16 +1,18 @@
 //! `rclone serve s3` over a folder.
 
-use std::{io, process::Command};
+use std::{fs, io, process::Command};
 
 use super::s3_server::{S3Server, Site};
 
 impl S3Server {
-    /// Starts rclone.
+    /// Starts rclone, with these empty folders in its bucket.
     ///
     /// # Errors
     /// If it cannot be installed or does not become ready. The error shows the end of its log.
-    pub async fn rclone() -> io::Result<Self> {
+    pub async fn rclone(folders: &[&str]) -> io::Result<Self> {
         let site = Site::new("rclone", "rclone").await?;
+        let bucket = site.data().join(site.bucket.name());
+        folders.iter().try_for_each(|folder| fs::create_dir_all(bucket.join(folder)))?;
         let (key, secret) = site.bucket.keys();
         let mut command = Command::new(site.installed.folder.join("bin/rclone"));
         command

@@ -79,11 +79,6 @@ impl S3Server {
         format!("{} {}", self.site.product, self.site.installed.version)
     }
 
-    /// The folder for the content of buckets. rclone and S3Proxy have a folder for each bucket in it.
-    pub fn data(&self) -> PathBuf {
-        self.site.data()
-    }
-
     /// Stops the server.
     ///
     /// # Errors
