@@ -285,6 +285,13 @@ impl State {
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
+    /// Whether the log has attributes, a file or a mount at or below a path.
+    pub fn has_records_below(&self, path: &NamespacePath) -> bool {
+        let has_attributes = |(mount, store_path): (&Mount, &str)| self.attributes.has_tree(mount.id, store_path);
+        self.resolve(path).is_ok_and(|resolution| !matches!(resolution.overlay, super::Overlay::None))
+            || self.locate_in_mount(path).is_ok_and(has_attributes)
+    }
+
     /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
         let own =

@@ -2,11 +2,16 @@
 //!
 //! Parts are files in the root of their mount. A program that saw them could copy or delete them, as `rsync --delete`
 //! does. So listings leave them out, and requests that name them are refused, also those of superusers.
+//!
+//! Clients have temporary files with the same prefix, which they rename right after their close. Listings leave those
+//! out too, until they are so old that their client must have died. Then their users can see and delete them.
 
-use citius_wire::{Failure, NamespacePath, Operation, UPLOAD_FILE_PREFIX, is_part_name};
+use citius_wire::{Failure, FileInfo, NamespacePath, Operation, UPLOAD_FILE_PREFIX, is_part_name};
 
-use super::Principal;
+use super::{Principal, may_be_guarded};
 use crate::state::check_not_part;
+
+const TEMPORARY_FILE_AGE_MS_MAX: u64 = 60 * 60 * 1000;
 
 /// Whether a caller gets the parts of uploads.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,9 +25,10 @@ impl Parts {
         if principal.is_s3_endpoint() && principal.user.is_superuser() { Self::Shown } else { Self::Hidden }
     }
 
-    /// Whether a listing leaves out this name.
-    pub(crate) fn hides(self, name: &str) -> bool {
-        self == Self::Hidden && is_part_name(name)
+    /// Whether a listing leaves out this entry.
+    pub(crate) fn hides(self, entry: &FileInfo, wall_clock_ms: u64) -> bool {
+        let is_recent = wall_clock_ms.saturating_sub(entry.modified_ms) < TEMPORARY_FILE_AGE_MS_MAX;
+        self == Self::Hidden && entry.path.starts_with(UPLOAD_FILE_PREFIX) && (is_recent || is_part_name(&entry.path))
     }
 
     /// Refuses an operation that names a hidden part.
@@ -30,12 +36,7 @@ impl Parts {
         if self == Self::Shown {
             return Ok(());
         }
-        let mut suspects = operation.rule().paths.into_iter().flatten().filter(|path| may_name_part(path));
+        let mut suspects = operation.rule().paths.into_iter().flatten().filter(|path| may_be_guarded(path));
         suspects.try_for_each(|path| check_not_part(&NamespacePath::parse(path)?))
     }
-}
-
-/// A quick test of a path that need not be normalized. Shortcuts leave such a path to the general way, which checks it.
-pub(crate) fn may_name_part(path: &str) -> bool {
-    path.contains(UPLOAD_FILE_PREFIX)
 }

@@ -15,7 +15,7 @@ use super::batch_cache::BatchCache;
 use super::reading::INLINE_OPERATIONS_MAX;
 use super::resolve::relative_to_mount;
 use crate::metadata_cache::Found;
-use crate::service::access::may_name_part;
+use crate::service::access::may_be_guarded;
 use crate::service::mounts::table::Mounted;
 use crate::service::write::writing::{CreateOptions, StartedWrite};
 use crate::service::{Service, failure};
@@ -34,7 +34,7 @@ struct Siblings<'a> {
 
 impl<'a> Siblings<'a> {
     /// `None` unless there are several operations, all are such creates, their paths are normalized, and none is a
-    /// success marker, which may have to wait, or a part of an upload, which may be refused.
+    /// success marker, which may have to wait, or a guarded path, which may be refused.
     fn of(operations: &'a [Operation]) -> Option<Self> {
         let [first, _, ..] = operations else { return None };
         let (path, options) = CreateOptions::of(first)?;
@@ -44,7 +44,7 @@ impl<'a> Siblings<'a> {
         let (mut paths, mut names) = (Vec::with_capacity(operations.len()), Vec::with_capacity(operations.len()));
         for operation in operations {
             let (path, _) = CreateOptions::of(operation).filter(|(_, other)| *other == options)?;
-            let is_plain = |name: &&str| directory.can_join(name) && *name != SUCCESS_MARKER && !may_name_part(name);
+            let is_plain = |name: &&str| directory.can_join(name) && *name != SUCCESS_MARKER && !may_be_guarded(path);
             names.push(path.strip_prefix(prefix).filter(is_plain)?);
             paths.push(path);
         }

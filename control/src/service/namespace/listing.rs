@@ -21,6 +21,7 @@ use super::reading::list_entry;
 use super::resolve::{MemoryFile, PathEntry, not_found};
 use super::store_listing::StoreListing;
 use crate::metadata_cache::{Found, SyncInterval, Trust};
+use crate::service::cluster::clocks::wall_ms;
 use crate::service::mounts::table::Mounted;
 use crate::service::{Parts, Service};
 use crate::state::{Intent, Overlay, State};
@@ -85,6 +86,7 @@ impl Service {
         self.refill_from_state(&path, &mut state_cursor);
         let mut store_cursor = self.open_store_cursor(&mounted, &path, &list, is_known_directory).await?;
 
+        let wall_clock_ms = wall_ms();
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
         while remaining > 0 {
@@ -101,7 +103,7 @@ impl Service {
             }
             let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
             // There is no entry for a name that the state hides.
-            let Some(info) = info.filter(|info| !parts.hides(&info.path)) else { continue };
+            let Some(info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
             if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
                 page.unnameable = store_cursor.unnameable;
                 self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;

@@ -7,7 +7,7 @@ use super::reading::found_info;
 use super::resolve::not_found;
 use crate::metadata_cache::SyncInterval;
 use crate::service::Service;
-use crate::service::access::may_name_part;
+use crate::service::access::may_be_guarded;
 use crate::state::{Overlay, Resolution};
 
 /// Stats that are answered under one read lock, for which the log waits.
@@ -61,7 +61,7 @@ impl Service {
                 if !path.try_assign(text)
                     || !self.namespace.locks.is_readable(text)
                     || self.needs_folders(state, text)
-                    || may_name_part(text)
+                    || may_be_guarded(text)
                 {
                     return None;
                 }

@@ -14,7 +14,7 @@ use citius_wire::{
 use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
 use crate::metadata_cache::{Found, FoundFile, SyncInterval};
-use crate::service::access::may_name_part;
+use crate::service::access::may_be_guarded;
 use crate::service::write::backlog::BacklogScope;
 use crate::service::write::backlog::unpersisted_origin;
 use crate::service::{Principal, Service, Viewer};
@@ -49,7 +49,7 @@ impl Service {
         let needs_folders =
             |path: &str| self.mounts.has_folder_permissions() && self.state(|state| self.needs_folders(state, path));
         let is_allowed = |path: &str, wanted| {
-            !needs_folders(path) && !may_name_part(path) && self.check_rights(user, path, wanted).is_ok()
+            !needs_folders(path) && !may_be_guarded(path) && self.check_rights(user, path, wanted).is_ok()
         };
         // Before and after, because a rename may put another file there meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {

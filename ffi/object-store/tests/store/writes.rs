@@ -85,12 +85,24 @@ async fn an_upload_that_overtakes_another_makes_it_fail() {
     first.complete().await.unwrap_err();
     first.abort().await.unwrap();
     assert_eq!(content(&store, "file").await, "second");
-    let mut listing = store.client().list("/data").unwrap();
-    assert_eq!(listing.next().await.unwrap().unwrap().path, "file");
-    assert!(listing.next().await.is_none(), "the temporary file is gone");
+    assert_eq!(std::fs::read_dir(server.stored("")).unwrap().flatten().filter(is_temporary).count(), 0);
+}
 
-    server.put_cold(".citius-upload-of-a-dead-program", b"", 0);
-    assert_eq!(locations(&store).await, ["file"]);
+fn is_temporary(entry: &std::fs::DirEntry) -> bool {
+    entry.file_name().to_string_lossy().starts_with(".citius-upload-")
+}
+
+#[tokio::test]
+async fn temporary_files_are_shown_only_when_their_program_must_have_died() {
+    let server = Server::start();
+    let dead = std::fs::File::create(server.stored(".citius-upload-dead")).unwrap();
+    dead.set_modified(std::time::SystemTime::now() - std::time::Duration::from_secs(2 * 60 * 60)).unwrap();
+    server.put_cold(".citius-upload-live", b"", 0);
+    let store = server.store().await;
+    let mut listing = store.client().list("/data").unwrap();
+    assert_eq!(listing.next().await.unwrap().unwrap().path, ".citius-upload-dead");
+    assert!(listing.next().await.is_none());
+    assert!(locations(&store).await.is_empty());
 }
 
 #[tokio::test]
