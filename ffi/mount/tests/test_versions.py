@@ -37,6 +37,34 @@ def test_tail_prints_each_line_once(here, fuse, cluster, directory, tmp_path, op
 
 
 @on_a_folder
+@pytest.mark.parametrize("mode", ["ab", "a+b"])
+def test_readers_of_appends_that_another_host_overtakes_get_an_error_and_no_wrong_text(here, there, mode):
+    (there / "log").write_text("first\n")
+    with contextlib.ExitStack() as files:
+        readers = [files.enter_context(open(here / "log", "rb", buffering=0)) for _ in range(2)]
+        with open(here / "log", mode, buffering=0) as log:
+            log.write(b"from this host\n")
+            assert [reader.read() for reader in readers] == [b"first\nfrom this host\n"] * 2
+            with open(there / "log", "ab") as other:
+                other.write(b"there\n")
+        for reader in readers:
+            assert (here / "log").read_text() == "first\nthere\nfrom this host\n"
+            with raises(errno.ESTALE):
+                reader.read(99)
+
+
+@on_a_folder
+def test_a_reader_follows_overtaken_appends_that_nobody_has_read(here, there):
+    (there / "log").write_text("first\n")
+    with open(here / "log", "rb", buffering=0) as reader:
+        assert reader.read() == b"first\n"
+        with open(here / "log", "ab", buffering=0) as log:
+            log.write(b"here\n")
+            shell("echo there >>log", there.path)
+        assert reader.read() == b"there\nhere\n"
+
+
+@on_a_folder
 @pytest.mark.parametrize("rotation", ["mv log log.1", "rm log", "true"])
 def test_tail_goes_on_with_the_next_log(here, there, tmp_path, rotation):
     shell("echo old >log", there.path)

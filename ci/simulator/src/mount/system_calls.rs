@@ -254,8 +254,9 @@ impl Descriptor {
     /// Reads the whole file.
     pub(super) async fn read(&self) -> Result<String> {
         let Inode { kernel, node, .. } = *self.inode;
+        let handle = Some(self.opened.handle);
         let read = kernel.call(Kind::Read, &node, move |vfs, _| async move {
-            Ok(String::from_utf8_lossy(vfs.read(node, 0, READ_BYTES).await?.as_ref()).into_owned())
+            Ok(String::from_utf8_lossy(vfs.read(node, handle, 0, READ_BYTES).await?.as_ref()).into_owned())
         });
         read.await
     }

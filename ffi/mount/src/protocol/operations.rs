@@ -262,8 +262,8 @@ impl Server {
     }
 
     async fn read(&self, vfs: &Vfs, node: NodeId, mut arguments: Fields<'_>) -> Answer {
-        let ([_, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
-        let bytes = vfs.read(node, offset, length as usize).await?;
+        let ([handle, offset], [length]) = (arguments.u64s()?, arguments.u32s()?);
+        let bytes = vfs.read(node, Some(Handle(handle)), offset, length as usize).await?;
         self.meter.count_read(&bytes);
         vfs.note_given_to_kernel(node, bytes.as_ref().len());
         Ok(match bytes {

@@ -151,7 +151,11 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
     node.record.stable_id = open.tracked().stable_id();
     node.record.version = open.tracked().version();
     if let Some(draft) = open.draft_mut() {
-        node.record.has_stale_pages |= draft.take_rebased();
+        if draft.take_rebased() {
+            node.record.has_stale_pages = true;
+            // A program that uses locks expects the content to change between them.
+            node.moved_appends.note_rebase(node.record.handles > node.record.writers && !node.record.uses_locks);
+        }
         if let Err(error) = draft.check() {
             draft.revert();
             node.fail(Error::of_draft(error));
@@ -162,6 +166,7 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
     }
     if !open.is_dirty() {
         node.authors.clear();
+        node.moved_appends.note_published();
         node.opener = None;
         node.record.written_by = node.written_by;
         // From its publication on, a file has the time that other hosts see.

@@ -103,7 +103,11 @@ impl Vfs {
         }
         file.adopt()?;
         file.draft()?.write(write.bytes, write.offset).await.map_err(Error::of_draft)?;
+        let cached_from = file.opened()?.appended_from().filter(|_| !handle.is_direct());
         let expects_close = self.nodes.lock().change(id, |node| {
+            if let Some(base_length) = cached_from {
+                node.moved_appends.note_shown(base_length);
+            }
             node.record.metadata.touch();
             node.authors.insert(write.author);
             node.written_by = write.call.map_or(node.written_by, |call| call.id);
@@ -252,11 +256,10 @@ impl Editor<'_> {
             record.has_failed &= !flags.can_write;
             record.is_mutable = flags.is_appender() || record.is_mutable && !flags.truncates;
             let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable;
-            Opened {
-                handle: Handle::new(vfs.caller.uid, flags, record.epoch, call),
-                backing: record.backing,
-                needs_flush,
-            }
+            let is_direct = flags.is_direct || !flags.can_write && node.moved_appends.has_stale_readers();
+            let handle = Handle::new(vfs.caller.uid, OpenFlags { is_direct, ..flags }, record.epoch, call);
+            node.moved_appends.note_open(handle);
+            Opened { handle, backing: record.backing, needs_flush }
         })
     }
 }

@@ -17,7 +17,7 @@ const NUMBER_MASK: u64 = (1 << 29) - 1;
 const USER_SHIFT: u32 = 32;
 
 /// An open of a file. It has no state of its own, so it is valid in the next process too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle(pub u64);
 
 impl Handle {
@@ -96,7 +96,7 @@ pub struct OpenFlags {
     pub appends: bool,
     /// `O_EXCL`.
     pub is_exclusive: bool,
-    /// Whether its writes bypass the kernel's page cache.
+    /// Whether it bypasses the kernel's page cache.
     pub is_direct: bool,
     /// Whether `ESTALE` would reach the program.
     pub attempt: Attempt,

@@ -9,6 +9,7 @@
 //! | `handle`, `open_file`, `editor` | how a file was opened; what its handles share; exclusive access to that |
 //! | `files`, `closes` | opens, creates and writes; when a draft is published |
 //! | `versions` | what an open file does when another host has changed it |
+//! | `moved_appends` | readers of appends that another host has overtaken |
 //! | `takeover` | how the next process goes on with drafts, and with the calls that were interrupted |
 //! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
@@ -29,6 +30,7 @@ mod handle;
 mod leases;
 mod locks;
 mod metadata;
+mod moved_appends;
 mod names;
 mod nodes;
 mod open_file;

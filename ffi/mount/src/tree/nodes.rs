@@ -9,6 +9,7 @@
 use super::callers::Viewer;
 use super::editor::Content;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
+use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
 use super::saved::{Record, SavedNodes};
 use super::{Entry, Handle, Metadata};
@@ -77,6 +78,7 @@ pub(super) struct Node {
     pub(super) source_of_times: Option<(FileKey, Option<u64>)>,
     pub(super) content: Arc<Content>,
     pub(super) kernel_pages: KernelPages,
+    pub(super) moved_appends: MovedAppends,
     /// The draft of the previous process, until its first use.
     pub(super) inherited: Option<Box<SavedDraft>>,
     /// The id of its last [write](super::Write::call).

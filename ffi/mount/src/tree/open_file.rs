@@ -57,6 +57,11 @@ impl OpenFile {
         self.draft().is_some_and(Draft::has_only_appended)
     }
 
+    /// The offset of its unpublished changes, if they are all appends.
+    pub(super) fn appended_from(&self) -> Option<u64> {
+        self.has_only_appended().then(|| self.tracked().version().map_or(0, |version| version.length))
+    }
+
     /// The published file, if that is all of its content.
     pub(super) async fn published(&self) -> Result<Option<&AsyncFile>> {
         if self.is_private() { Ok(None) } else { Ok(self.tracked().content().await?) }

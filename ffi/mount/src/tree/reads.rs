@@ -12,7 +12,7 @@ use super::open_file::OpenFile;
 use super::path_locks::Access;
 use super::versions::Occasion;
 use super::{Handle, NodeId, Vfs};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use citius_client::{Persistence, ReadBytes, Status};
 use citius_wire::{FileKey, MountId};
 use rustix::io::Errno;
@@ -64,10 +64,12 @@ impl Vfs {
     }
 
     /// Reads an open file. Returns fewer than `length` bytes only at its end.
-    pub async fn read(&self, id: NodeId, offset: u64, length: usize) -> Result<ReadBytes> {
+    /// `handle` is `None` for the mount's own reads.
+    pub async fn read(&self, id: NodeId, handle: Option<Handle>, offset: u64, length: usize) -> Result<ReadBytes> {
         let (_, _guard) = self.lock_paths([(id, None)], Access::Use).await;
         let content = Arc::clone(&self.nodes.lock().get(id)?.content);
         if let Some(open) = &*content.file.read().await {
+            self.check_read(id, handle, open, offset + length as u64)?;
             let preread = content.preread.lock().take().filter(|_| offset == 0 && !open.is_private());
             if let Some(Preread { version, mut bytes }) = preread
                 && open.tracked().version().is_some_and(|read| read.key == version)
@@ -88,6 +90,20 @@ impl Vfs {
                 file.opened()?.read(offset, length).await
             }
             read => read,
+        }
+    }
+
+    /// Refuses a read of appends that have moved, and notes a read of appends that may yet move.
+    fn check_read(&self, id: NodeId, handle: Option<Handle>, open: &OpenFile, end: u64) -> Result<()> {
+        let Some(handle) = handle else { return Ok(()) };
+        let mut nodes = self.nodes.lock();
+        if nodes.get(id)?.moved_appends.is_stale(handle, end) {
+            let reason = "another host has appended in front of bytes that this descriptor may have read";
+            return Err(Error::Explained(Errno::STALE, reason.to_owned()));
+        }
+        match open.appended_from().filter(|base_length| end > *base_length) {
+            Some(base_length) => nodes.update(id, |node| node.moved_appends.note_shown(base_length)),
+            None => Ok(()),
         }
     }
 

@@ -107,7 +107,7 @@ impl Vfs {
     pub async fn last_locked_byte(&self, id: NodeId) -> Option<(u64, u8)> {
         let record = self.nodes.lock().get(id).ok()?.record.without_places();
         let offset = record.metadata.length.checked_sub(1).filter(|_| record.follows_locks())?;
-        Some((offset, *self.read(id, offset, 1).await.ok()?.as_ref().first()?))
+        Some((offset, *self.read(id, None, offset, 1).await.ok()?.as_ref().first()?))
     }
 
     /// The metadata of a file that is open, and that nobody edits. It follows appends. After a replacement an inquiry

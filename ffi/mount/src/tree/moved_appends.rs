@@ -1,0 +1,61 @@
+//! Readers of appends that another host has overtaken.
+//!
+//! The processes of a mount see its appends before they are published. If another host publishes its own first, these
+//! bytes move behind those. For a reader that has seen them, that is a replacement: going on at its offset would skip
+//! some bytes and repeat others. So its reads from there on get `ESTALE`.
+
+use super::Handle;
+use std::collections::HashSet;
+
+#[derive(Default)]
+pub(super) struct MovedAppends {
+    /// The offset of the unpublished appends, if the kernel has any of them.
+    shown_from: Option<u64>,
+    /// The lowest offset from which such appends have moved, while a reader of that time is open.
+    moved_from: Option<u64>,
+    /// The readers that have opened the file since the last move.
+    later_readers: HashSet<Handle>,
+}
+
+impl MovedAppends {
+    /// Notes that the kernel has appended bytes, which lie behind `base_length` and are not published.
+    pub(super) fn note_shown(&mut self, base_length: u64) {
+        self.shown_from = Some(base_length);
+    }
+
+    pub(super) fn note_published(&mut self) {
+        self.shown_from = None;
+    }
+
+    /// Notes that the draft has gone on top of another host's version.
+    pub(super) fn note_rebase(&mut self, has_readers: bool) {
+        if let Some(from) = self.shown_from.take().filter(|_| has_readers) {
+            self.moved_from = Some(self.moved_from.map_or(from, |earlier| earlier.min(from)));
+            self.later_readers.clear();
+        }
+    }
+
+    /// While this holds, new readers bypass the page cache, where they would leave the moved bytes for the stale ones.
+    pub(super) fn has_stale_readers(&self) -> bool {
+        self.moved_from.is_some()
+    }
+
+    pub(super) fn note_open(&mut self, handle: Handle) {
+        if self.has_stale_readers() && !handle.can_write() {
+            self.later_readers.insert(handle);
+        }
+    }
+
+    pub(super) fn note_release(&mut self, handle: Handle, readers_left: u32) {
+        self.later_readers.remove(&handle);
+        if self.later_readers.len() >= readers_left as usize {
+            self.moved_from = None;
+            self.later_readers.clear();
+        }
+    }
+
+    /// Whether a read up to `end` must be refused.
+    pub(super) fn is_stale(&self, handle: Handle, end: u64) -> bool {
+        self.moved_from.is_some_and(|from| end > from) && !handle.can_write() && !self.later_readers.contains(&handle)
+    }
+}
