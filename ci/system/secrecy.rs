@@ -4,7 +4,7 @@ use crate::bucket::Prefix;
 use crate::http_api::Api;
 use crate::support::{Process, citius, poll, put};
 use crate::users::{Team, mode, write};
-use citius_client::{Client, CreateOptions, LineageSpec, Operation, Status, WriteType};
+use citius_client::{Client, CreateOptions, JobKind, JobSpec, LineageSpec, Operation, Status, WriteType};
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -135,6 +135,14 @@ fn the_escaped_name_of_a_hidden_directory_passes_no_permissions_and_takes_no_fil
         team.admin.rename("/data/team\t", "/data/exposed", false),
     ];
     assert_eq!(closed.map(|result| result.unwrap_err().status()), [Status::PermissionDenied; 3]);
+
+    assert_eq!(team.admin.read_file("/data/team\t/private").unwrap(), b"secret");
+    let onto_itself = JobSpec {
+        targets: vec!["/data/open/x".into()],
+        overwrite: true,
+        ..JobSpec::new(JobKind::Move, vec!["/data/open\t/x".into()])
+    };
+    assert_eq!(eve.submit_job(onto_itself).unwrap_err().status(), Status::InvalidArgument);
 
     let later = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
     let mut writes = team.admin.write_files(&[("/data/open\t/a", b"a"), ("/data/open\t/b", b"b")], later);

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import fcntl
+import mmap
 import os
 import subprocess
 
@@ -48,7 +49,8 @@ def test_readers_of_appends_that_another_host_overtakes_get_an_error_and_no_wron
             with open(there / "log", "ab") as other:
                 other.write(b"there\n")
         for reader in readers:
-            assert (here / "log").read_text() == "first\nthere\nfrom this host\n"
+            with open(here / "log", "rb") as later, mmap.mmap(later.fileno(), 0, prot=mmap.PROT_READ) as mapping:
+                assert mapping[:] == later.read() == b"first\nthere\nfrom this host\n"
             with raises(errno.ESTALE):
                 reader.read(99)
 

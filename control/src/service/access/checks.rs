@@ -25,7 +25,7 @@ impl Service {
 
     /// Checks that a user may list a directory.
     pub(crate) async fn authorize_listing(&self, user: &User, path: &str) -> Result<(), Failure> {
-        self.check_hidden_directory(path, PathUse::ReadOrRemove)?;
+        self.check_hidden_directory(user, path, PathUse::Read)?;
         self.read_folders(&[path]).await?;
         self.check_rule(user, &Rule::of_listing(path))
     }
@@ -39,7 +39,7 @@ impl Service {
     /// they are found to be new: see [`Service::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         Parts::of(principal).check(operation)?;
-        self.check_hidden_directories(operation)?;
+        self.check_hidden_directories(&principal.user, operation)?;
         if self.mounts.has_folder_permissions() {
             self.read_folders(&operation.rule().paths.into_iter().flatten().collect::<Vec<_>>()).await?;
         }

@@ -27,6 +27,7 @@ mod parts;
 mod principal;
 mod viewer;
 
+pub(crate) use hidden_directories::hiding_name;
 pub(crate) use names::{NewName, Parents};
 pub(crate) use parts::Parts;
 pub(crate) use principal::{Peer, Principal};

@@ -27,7 +27,7 @@ impl Parts {
 
     /// Whether a listing leaves out this entry.
     pub(crate) fn hides(self, entry: &FileInfo, wall_clock_ms: u64) -> bool {
-        let is_recent = wall_clock_ms.saturating_sub(entry.modified_ms) < TEMPORARY_FILE_AGE_MS_MAX;
+        let is_recent = wall_clock_ms.abs_diff(entry.modified_ms) < TEMPORARY_FILE_AGE_MS_MAX;
         self == Self::Hidden && entry.path.starts_with(UPLOAD_FILE_PREFIX) && (is_recent || is_part_name(&entry.path))
     }
 

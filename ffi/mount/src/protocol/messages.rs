@@ -111,7 +111,7 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     fn of_attributes(self, entry: &Entry) -> Duration {
-        if entry.is_draft { Duration::ZERO } else { self.attributes.max(entry.leased_for) }
+        if entry.is_cacheable { self.attributes.max(entry.leased_for) } else { Duration::ZERO }
     }
 }
 

@@ -160,7 +160,9 @@ impl Server {
     }
 
     async fn get_attributes(&self, vfs: &Vfs, request: &Request) -> Answer {
-        let [flags] = request.arguments().u32s()?;
+        let mut arguments = request.arguments();
+        let [flags, _] = arguments.u32s()?;
+        let [handle] = arguments.u64s()?;
         let purpose = if flags & GETATTR_HAS_HANDLE == 0 { StatPurpose::Inquiry } else { StatPurpose::Length };
         let entry = match vfs.metadata(request.node, purpose).await {
             Err(error) if error.errno() != Errno::STALE => return Err(error),
@@ -168,6 +170,9 @@ impl Server {
             Err(_) if self.retries.has_just_found(request) => vfs.known_entry(request.node),
             entry => entry.inspect_err(|_| self.retries.note_refusal(request)),
         };
+        if purpose == StatPurpose::Length {
+            vfs.check_reader(request.node, Handle(handle))?;
+        }
         Ok(self.attributes(&entry?))
     }
 

@@ -256,8 +256,7 @@ impl Editor<'_> {
             record.has_failed &= !flags.can_write;
             record.is_mutable = flags.is_appender() || record.is_mutable && !flags.truncates;
             let needs_flush = record.writers > 0 || record.uses_locks || record.is_mutable;
-            let is_direct = flags.is_direct || !flags.can_write && node.moved_appends.has_stale_readers();
-            let handle = Handle::new(vfs.caller.uid, OpenFlags { is_direct, ..flags }, record.epoch, call);
+            let handle = Handle::new(vfs.caller.uid, flags, record.epoch, call);
             node.moved_appends.note_open(handle);
             Opened { handle, backing: record.backing, needs_flush }
         })

@@ -96,7 +96,7 @@ pub struct OpenFlags {
     pub appends: bool,
     /// `O_EXCL`.
     pub is_exclusive: bool,
-    /// Whether it bypasses the kernel's page cache.
+    /// Whether its writes bypass the kernel's page cache.
     pub is_direct: bool,
     /// Whether `ESTALE` would reach the program.
     pub attempt: Attempt,

@@ -100,8 +100,8 @@ pub struct Entry {
     pub metadata: Metadata,
     /// False once it is deleted, or replaced by another file.
     pub has_name: bool,
-    /// Whether it has unpublished content. Its metadata must not be cached then: the publication changes its time.
-    pub is_draft: bool,
+    /// Whether its metadata may be cached. That of unpublished content may not, because the publication changes its time.
+    pub is_cacheable: bool,
     /// How long its name and metadata may be cached unless they are recalled; zero without a lease.
     pub leased_for: Duration,
 }

@@ -3,8 +3,13 @@
 //! The processes of a mount see its appends before they are published. If another host publishes its own first, these
 //! bytes move behind those. For a reader that has seen them, that is a replacement: going on at its offset would skip
 //! some bytes and repeat others. So its reads from there on get `ESTALE`.
+//!
+//! Other handles can bring the new bytes into the page cache, where a read needs no request. So the kernel may not cache
+//! the length meanwhile: it then asks for it, with the handle, before each read that reaches the end of the file.
 
 use super::Handle;
+use crate::error::{Error, Result};
+use rustix::io::Errno;
 use std::collections::HashSet;
 
 #[derive(Default)]
@@ -35,7 +40,6 @@ impl MovedAppends {
         }
     }
 
-    /// While this holds, new readers bypass the page cache, where they would leave the moved bytes for the stale ones.
     pub(super) fn has_stale_readers(&self) -> bool {
         self.moved_from.is_some()
     }
@@ -54,8 +58,13 @@ impl MovedAppends {
         }
     }
 
-    /// Whether a read up to `end` must be refused.
-    pub(super) fn is_stale(&self, handle: Handle, end: u64) -> bool {
-        self.moved_from.is_some_and(|from| end > from) && !handle.can_write() && !self.later_readers.contains(&handle)
+    /// Refuses a read up to `end` if it reaches bytes that have moved since the handle was opened.
+    pub(super) fn check_read(&self, handle: Handle, end: u64) -> Result<()> {
+        if self.moved_from.is_none_or(|from| end <= from) || handle.can_write() || self.later_readers.contains(&handle)
+        {
+            return Ok(());
+        }
+        let reason = "another host has appended in front of bytes that this descriptor may have read";
+        Err(Error::Explained(Errno::STALE, reason.to_owned()))
     }
 }

@@ -110,12 +110,12 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn entry(&self) -> Entry {
-        let Record { id, metadata, is_private: is_draft, .. } = self.record;
+        let Record { id, metadata, is_private, .. } = self.record;
         Entry {
             node: id,
             metadata,
             has_name: self.record.place.is_some() || self.record.former_place.is_some() || id == NodeId::ROOT,
-            is_draft,
+            is_cacheable: !is_private && !self.moved_appends.has_stale_readers(),
             leased_for: Duration::ZERO,
         }
     }

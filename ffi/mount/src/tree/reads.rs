@@ -12,7 +12,7 @@ use super::open_file::OpenFile;
 use super::path_locks::Access;
 use super::versions::Occasion;
 use super::{Handle, NodeId, Vfs};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use citius_client::{Persistence, ReadBytes, Status};
 use citius_wire::{FileKey, MountId};
 use rustix::io::Errno;
@@ -63,6 +63,11 @@ impl Vfs {
             .map_or(0, |node| node.kernel_pages.given_bytes.min(node.record.metadata.length))
     }
 
+    /// Checks that a handle may read up to the end of its file.
+    pub fn check_reader(&self, id: NodeId, handle: Handle) -> Result<()> {
+        self.nodes.lock().get(id)?.moved_appends.check_read(handle, u64::MAX)
+    }
+
     /// Reads an open file. Returns fewer than `length` bytes only at its end.
     /// `handle` is `None` for the mount's own reads.
     pub async fn read(&self, id: NodeId, handle: Option<Handle>, offset: u64, length: usize) -> Result<ReadBytes> {
@@ -97,10 +102,7 @@ impl Vfs {
     fn check_read(&self, id: NodeId, handle: Option<Handle>, open: &OpenFile, end: u64) -> Result<()> {
         let Some(handle) = handle else { return Ok(()) };
         let mut nodes = self.nodes.lock();
-        if nodes.get(id)?.moved_appends.is_stale(handle, end) {
-            let reason = "another host has appended in front of bytes that this descriptor may have read";
-            return Err(Error::Explained(Errno::STALE, reason.to_owned()));
-        }
+        nodes.get(id)?.moved_appends.check_read(handle, end)?;
         match open.appended_from().filter(|base_length| end > *base_length) {
             Some(base_length) => nodes.update(id, |node| node.moved_appends.note_shown(base_length)),
             None => Ok(()),
