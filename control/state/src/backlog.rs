@@ -256,8 +256,7 @@ impl State {
         let path = self.path_of(file);
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
-        self.objects.content_stored(file.mount, store_path, to);
-        self.attributes.content_stored(file.mount, store_path, self.time_of_day_ms(now_ms));
+        self.content_stored(file.mount, store_path, to, now_ms);
         // For a writer that overwrites the file, this version is no foreign change.
         if let Some(writer) = self.namespace.links(file.inode).writer {
             self.files.change(writer, |_, write| write.replaces = Some(token.into()));

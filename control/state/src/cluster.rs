@@ -66,8 +66,7 @@ impl State {
             return Err(Failure::new(Status::FileBusy, text));
         }
         if let Some(outer) = self.mount_of(&path).map(|mount| mount.id) {
-            self.remove_rules(outer, self.store_path(outer, &path), effects);
-            self.ttls.remove_tree(outer, self.store_path(outer, &path));
+            self.hide_entries(outer, self.store_path(outer, &path), effects);
         }
         self.lineage.path_changed(|| path.clone());
         Ok(Reply::Mount(self.insert_mount(path, spec, effects)))
@@ -128,12 +127,8 @@ impl State {
             return Err(Failure::new(Status::FileBusy, text));
         }
         self.mounts.by_id.remove(&id);
-        self.attributes.remove_mount(id);
-        self.objects.remove_mount(id);
-        self.conditions.take_conflicts(&path);
         self.lineage.path_changed(|| path.clone());
-        self.remove_rules(id, "", effects);
-        self.ttls.remove_tree(id, "");
+        self.remove_entries_of(id, effects);
         self.namespace.relink(inode, |links| links.mount = None);
         self.bump_view_version(effects);
         Ok(Reply::Done)

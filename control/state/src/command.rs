@@ -315,15 +315,6 @@ pub enum Action {
         /// Whether a file at `to` is replaced.
         overwrite: bool,
     },
-    /// Publishes a small file that is already staged.
-    Put {
-        /// The path.
-        path: String,
-        /// Whether a file there is replaced.
-        overwrite: bool,
-        /// The under-store's record of the staged write.
-        record: Vec<u8>,
-    },
 }
 
 /// Version tokens of the files that were at the paths of an action just before it. They show after an interruption

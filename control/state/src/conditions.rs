@@ -76,13 +76,11 @@ pub struct Conflict {
     pub kept_at: NamespacePath,
 }
 
-/// All conditions and conflicts.
+/// All conditions.
 #[derive(Clone, Default)]
 pub(super) struct Conditions {
     /// Without the files whose condition is `Absent`, which nearly all have.
     pub(super) by_file: BTreeMap<FileKey, PersistCondition>,
-    /// The former names of files in conflict, by their paths.
-    pub(super) conflicts: BTreeMap<String, String>,
 }
 
 impl Conditions {
@@ -95,17 +93,6 @@ impl Conditions {
 
     pub(super) fn take(&mut self, file: FileKey) -> PersistCondition {
         self.by_file.remove(&file).unwrap_or(PersistCondition::Absent)
-    }
-
-    /// Removes and returns the conflicts whose files are at or below a path, which is not `/`.
-    pub(super) fn take_conflicts(&mut self, path: &NamespacePath) -> Vec<(String, String)> {
-        if self.conflicts.is_empty() {
-            return Vec::new();
-        }
-        // `0` is the character after `/`.
-        let below = self.conflicts.range(format!("{path}/")..format!("{path}0")).map(|(at, _)| at.clone());
-        let paths: Vec<String> = below.chain([path.to_string()]).collect();
-        paths.iter().filter_map(|at| self.conflicts.remove_entry(at)).collect()
     }
 }
 
@@ -131,9 +118,8 @@ impl State {
 
     /// The conflicts that nobody has resolved yet. Allocates.
     pub fn conflicts(&self) -> impl Iterator<Item = Conflict> {
-        // A rename of their directory may have made a path too long, and then nothing can be done with it.
-        self.conditions.conflicts.iter().filter_map(|(kept_at, name)| {
-            let kept_at = NamespacePath::parse(kept_at).ok()?;
+        self.entries.indexes().conflicts.iter().filter_map(|((mount, store_path), name)| {
+            let kept_at = self.path_in(*mount, store_path)?;
             Some(Conflict { path: kept_at.parent()?.join(name).ok()?, kept_at })
         })
     }
@@ -150,7 +136,7 @@ impl State {
         match change {
             ConditionChange::Set { file, replaces } => self.set_condition(*file, replaces.as_deref(), effects)?,
             ConditionChange::RecordConflict { file, name } => self.record_conflict(*file, name, effects)?,
-            ConditionChange::ForgetConflict(path) => drop(self.conditions.conflicts.remove(path)),
+            ConditionChange::ForgetConflict(path) => self.forget_conflict(&NamespacePath::parse(path)?)?,
         }
         Ok(Reply::Done)
     }
@@ -175,6 +161,12 @@ impl State {
         Ok(())
     }
 
+    fn forget_conflict(&mut self, path: &NamespacePath) -> Result<(), Failure> {
+        let (mount, store_path) = self.locate_in_mount(path)?;
+        self.entries.change(mount.id, store_path, |entry| entry.conflict = None);
+        Ok(())
+    }
+
     fn record_conflict(&mut self, key: FileKey, name: &str, effects: &mut Vec<Effect>) -> Result<(), Failure> {
         let file = self.find_unpublished(key)?;
         let from = self.path_of(file);
@@ -185,23 +177,25 @@ impl State {
         if self.namespace.find(&to).is_some() {
             return Err(exists_failure(&to));
         }
-        if self.conditions.conflicts.len() >= CONFLICTS_MAX || !self.namespace.has_room() {
+        if self.entries.indexes().conflicts.len() >= CONFLICTS_MAX || !self.namespace.has_room() {
             let text = format!("the master has no room for another conflict: rename or delete {from} yourself");
             return Err(Failure::new(Status::NoSpace, text));
         }
         self.cancel_attempt(key, effects);
         self.conditions.take(key);
-        self.conditions.take_conflicts(&from);
-        self.conditions.conflicts.insert(to.to_string(), from.name().unwrap_or_default().to_owned());
+        self.forget_conflict(&from)?;
         let inode = self.namespace.ensure(&to);
         let slot = self.files.find(key).expect("the file was just found");
         let slot = self.files.complete(slot, WrittenFile { inode, ..file });
         self.namespace.relink(inode, |links| links.file = Some(slot));
         self.namespace.relink(file.inode, |links| links.file = None);
         // The content keeps its permissions, and so does the name.
-        if let Some(entry) = self.attributes.get(file.mount, self.store_path(file.mount, &from)).cloned() {
-            self.attributes.copy_to(file.mount, self.store_path(file.mount, &to), entry);
-        }
+        let attributes = self.entry_at(&from).and_then(|entry| entry.attributes.clone());
+        let attributes = attributes.filter(|_| self.has_room_for_attributes());
+        self.entries.change(file.mount, self.store_path(file.mount, &to), |entry| {
+            entry.attributes = attributes.or(entry.attributes.take());
+            entry.conflict = from.name().map(Box::from);
+        });
         self.lineage.path_changed(|| from);
         Ok(())
     }
@@ -213,19 +207,6 @@ impl State {
             let condition = self.condition_at(to).cloned().unwrap_or_else(stored);
             self.conditions.set(file.key, condition);
         }
-        self.conditions.take_conflicts(to);
-        for (path, name) in self.conditions.take_conflicts(from) {
-            // A rename of the file itself resolves its conflict.
-            if let Some(rest) = path.strip_prefix(from.as_str()).filter(|rest| !rest.is_empty()) {
-                self.conditions.conflicts.insert(format!("{to}{rest}"), name);
-            }
-        }
-    }
-
-    /// Gives all complete files the condition that they had in snapshots of version 6, which lack this table.
-    pub(super) fn assume_no_conditions(&mut self) {
-        let complete = self.files.iter().filter(WrittenFile::is_complete);
-        self.conditions.by_file = complete.map(|file| (file.key, PersistCondition::Any)).collect();
     }
 
     pub(super) fn validate_conditions(&self) {
@@ -233,6 +214,6 @@ impl State {
             assert!(self.file(*key).is_some_and(|file| file.is_complete()), "a condition ends with its file");
             assert_ne!(*condition, PersistCondition::Absent);
         }
-        assert!(self.conditions.conflicts.len() <= CONFLICTS_MAX);
+        assert!(self.entries.indexes().conflicts.len() <= CONFLICTS_MAX);
     }
 }

@@ -96,22 +96,17 @@ fn unshare<T: Clone>(chunk: &mut Arc<[T]>) {
 pub(super) struct CowMap<V> {
     /// No chunk is empty.
     chunks: Vec<Arc<Vec<(String, V)>>>,
-    len: usize,
 }
 
 impl<V> Default for CowMap<V> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), len: 0 }
+        Self { chunks: Vec::new() }
     }
 }
 
 impl<V: Clone> CowMap<V> {
-    pub(super) fn len(&self) -> usize {
-        self.len
-    }
-
     pub(super) fn is_empty(&self) -> bool {
-        self.len == 0
+        self.chunks.is_empty()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &(String, V)> {
@@ -131,10 +126,7 @@ impl<V: Clone> CowMap<V> {
         let chunk = Arc::make_mut(&mut self.chunks[number]);
         match search(chunk, &key) {
             Ok(at) => chunk[at].1 = value,
-            Err(at) => {
-                chunk.insert(at, (key, value));
-                self.len += 1;
-            }
+            Err(at) => chunk.insert(at, (key, value)),
         }
         if chunk.len() >= CHUNK_ITEMS {
             let upper = chunk.split_off(CHUNK_ITEMS / 2);
@@ -160,8 +152,11 @@ impl<V: Clone> CowMap<V> {
         parts.into_iter().rev().flatten().collect()
     }
 
-    /// Removes and returns the entries at and below a path.
+    /// Removes and returns the entries at and below a path. All are below the empty one.
     pub(super) fn remove_tree(&mut self, top: &str) -> Vec<(String, V)> {
+        if top.is_empty() {
+            return std::mem::take(self).chunks.into_iter().flat_map(Arc::unwrap_or_clone).collect();
+        }
         // `0` is the character after `/`.
         let mut removed = self.remove_range(&format!("{top}/")..&format!("{top}0"));
         removed.extend(self.remove(top).map(|value| (top.to_owned(), value)));
@@ -176,7 +171,6 @@ impl<V: Clone> CowMap<V> {
     }
 
     fn drain(&mut self, number: usize, positions: Range<usize>) -> Vec<(String, V)> {
-        self.len -= positions.len();
         let chunk = Arc::make_mut(&mut self.chunks[number]);
         let removed = chunk.drain(positions).collect();
         chunk.shrink_to(2 * chunk.len());
@@ -246,7 +240,7 @@ mod tests {
                 clones.push((map.clone(), model.clone()));
             }
             for (map, model) in clones {
-                prop_assert_eq!(map.len(), model.len());
+                prop_assert_eq!(map.is_empty(), model.is_empty());
                 prop_assert!(map.iter().cloned().eq(model));
             }
         }

@@ -49,7 +49,6 @@ pub(super) enum Purpose {
     Mkdir,
     Delete,
     Rename,
-    Put,
 }
 
 /// The claim of an intent to a name.
@@ -62,7 +61,7 @@ pub(super) struct Claim {
 impl Claim {
     /// Whether the claim includes everything below the name.
     pub(super) fn is_deep(self) -> bool {
-        !matches!(self.purpose, Purpose::Mkdir | Purpose::Put)
+        self.purpose != Purpose::Mkdir
     }
 }
 

@@ -14,8 +14,8 @@
 
 use super::State;
 use super::command::{Caller, Change, Effect, Reply};
+use super::entries::{EntryLoader, Field, TtlEntry};
 use super::files::{AbortReason, WrittenFile};
-use super::ttls::TtlEntry;
 use citius_wire::{
     ClientId, Epoch, Failure, FileKey, JobId, JobInfo, JobKind, JobSpec, JobState, MountId, NamespacePath, Share,
     Status, Tally, TaskId, TaskSpec, Ttl, TtlAction, WorkerId,
@@ -147,6 +147,7 @@ pub(super) enum JobRecord {
     Totals(JobTotals),
     Job(Box<Job>),
     Fenced(ClientId, u64),
+    /// Only in version 7.
     Ttl(MountId, String, TtlEntry),
 }
 
@@ -481,13 +482,13 @@ impl State {
         }
     }
 
-    pub(super) fn restore_job_record(&mut self, record: JobRecord) {
+    pub(super) fn restore_job_record(&mut self, record: JobRecord, entries: &mut EntryLoader) {
         match record {
             JobRecord::Totals(totals) => self.jobs.totals = totals,
             JobRecord::Job(job) if job.ended_ms.is_some() => drop(self.jobs.ended.insert(job.id, job.into())),
             JobRecord::Job(job) => drop(self.jobs.active.insert(job.id, job.into())),
             JobRecord::Fenced(client, since) => drop(self.jobs.fenced.insert(client, since)),
-            JobRecord::Ttl(mount, path, entry) => self.ttls.insert(mount, path, entry),
+            JobRecord::Ttl(mount, path, entry) => entries.load_field(mount, &path, Field::Ttl(entry.into())),
         }
     }
 

@@ -12,13 +12,11 @@
 //! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
-//! | `attributes` | owner, mode, times and extended attributes that users set |
+//! | `entries/` | all that belongs to a path: id, attributes, properties, pin, quota, TTL |
 //! | `locks` | advisory locks on files |
 //! | `reservations` | the names of exclusive creates, which outlast a write that fails |
-//! | `stable_ids` | the ids that follow files through renames |
-//! | `objects/` | properties of versions, multipart uploads and access keys |
-//! | `cache_rules` | pins and quotas |
-//! | `jobs`, `ttls` | jobs with their tasks; times to live, which start jobs |
+//! | `objects/` | the terms of writes, multipart uploads and access keys |
+//! | `jobs` | jobs with their tasks |
 //! | `lineage/` | commands from which lost files are recomputed; checkpointing |
 //! | `recovery` | continuing from a backup, or from the log of one master |
 //! | `read` | queries, answered under a read lock |
@@ -41,9 +39,7 @@
 //! - A name that an intent has claimed is changed only by that intent.
 //! - The ring of a file's epoch is kept as long as the file.
 
-mod attributes;
 mod backlog;
-mod cache_rules;
 mod children;
 mod cluster;
 mod command;
@@ -51,6 +47,7 @@ mod conditions;
 mod copies;
 mod cow;
 mod create_many;
+mod entries;
 mod file_table;
 mod files;
 mod frozen;
@@ -71,9 +68,7 @@ mod recovery;
 mod reservations;
 mod sessions;
 mod snapshot;
-mod stable_ids;
 mod tree_snapshot;
-mod ttls;
 mod users;
 mod workers;
 mod write;
@@ -88,6 +83,7 @@ pub use command::{
 pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
+pub use entries::TTLS_MAX;
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
     WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
@@ -105,14 +101,12 @@ pub use recovery::{Abandoned, Recovery};
 pub use sessions::{ANSWERS_MAX, ANSWERS_PER_CLIENT_MAX, Answer, CLIENTS_MAX};
 pub use snapshot::NamelessState;
 pub use tree_snapshot::{NameLoader, TreeSection};
-pub use ttls::TTLS_MAX;
 pub use users::AccessChange;
 pub use workers::Worker;
 
-use attributes::AttributeTable;
-use cache_rules::RuleTable;
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
 use conditions::Conditions;
+use entries::Entries;
 use file_table::Files;
 use files::WriteOutcomes;
 use intents::Intents;
@@ -122,7 +116,6 @@ use name_changes::Begun;
 use namespace::{Links, Namespace};
 use sessions::Sessions;
 use std::collections::BTreeMap;
-use ttls::TtlTable;
 use workers::Workers;
 
 /// The cluster's id and keys.
@@ -143,15 +136,12 @@ pub struct State {
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
-    attributes: AttributeTable,
+    entries: Entries,
     locks: locks::LockTable,
     reservations: reservations::Reservations,
-    stable_ids: stable_ids::StableIds,
     objects: objects::Objects,
     users: users::Users,
-    rules: RuleTable,
     jobs: Jobs,
-    ttls: TtlTable,
     lineage: lineage::Records,
     recovery: Option<Recovery>,
     sessions: Sessions,
@@ -179,15 +169,12 @@ impl State {
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
-            attributes: AttributeTable::default(),
+            entries: Entries::default(),
             locks: locks::LockTable::default(),
             reservations: reservations::Reservations::default(),
-            stable_ids: stable_ids::StableIds::default(),
             objects: objects::Objects::default(),
             users: users::Users::default(),
-            rules: RuleTable::default(),
             jobs: Jobs::default(),
-            ttls: TtlTable::default(),
             lineage: lineage::Records::default(),
             recovery: None,
             sessions: Sessions::new(),
@@ -301,13 +288,10 @@ impl State {
         self.files.validate();
         self.write_outcomes.validate();
         self.intents.validate();
-        self.attributes.validate();
         self.locks.validate();
-        self.stable_ids.validate();
-        self.rules.validate();
         self.jobs.validate();
         self.lineage.validate();
-        self.validate_ttls();
+        self.validate_entries();
         self.validate_objects();
         self.validate_users();
         self.validate_reservations();
@@ -320,8 +304,6 @@ impl State {
             let found = self.files.iter().filter(|file| file.epoch == ring.epoch).count();
             assert_eq!(found as u64, files, "files placed by epoch {}", ring.epoch);
         }
-        assert!(self.attributes.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
-        assert!(self.rules.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
         assert!(self.orphaned_uploads.len() + self.files.writes_count() <= WRITES_MAX);
         for (key, upload) in &self.orphaned_uploads {
             assert!(self.files.find(*key).is_none(), "an aborted file is not in the table");

@@ -1,4 +1,4 @@
-//! Commands that change names: mkdir, delete, rename, and put, which adds a whole file.
+//! Commands that change names: mkdir, delete and rename.
 //!
 //! Each one is an intent: it is logged, executed in the under-store, and then logged as done. The state changes in
 //! these steps:
@@ -7,7 +7,6 @@
 //! |---|---|---|
 //! | mkdir | the name is claimed | |
 //! | delete | the name is claimed; writes at and below it are aborted | files in memory at and below it are dropped |
-//! | put | the name is claimed | a file in memory at the name is dropped |
 //! | rename | both names are claimed; writes at and below both are aborted | files at and below move |
 //!
 //! A rename becomes visible only when the under-store has made it. Otherwise a reader could find the file under neither
@@ -16,13 +15,12 @@
 //! under-store must not take their place. Readers see each name until it is really gone, because a delete can fail.
 
 use super::State;
-use super::attributes::CLOCK_SKEW_MS_MAX;
 use super::command::{Action, Caller, Effect, PriorVersions, Reply};
 use super::file_table::FileSlot;
 use super::files::AbortReason;
 use super::intents::{Claim, INTENTS_MAX, Intent, IntentId, Purpose};
 use super::namespace::Inode;
-use super::write::{check_record, claimed_failure, exists_failure, publishing_failure};
+use super::write::{claimed_failure, exists_failure, publishing_failure};
 use citius_wire::{Failure, MountId, NamespacePath, PATH_BYTES_MAX, Status};
 
 impl Action {
@@ -32,14 +30,13 @@ impl Action {
             Self::Mkdir { .. } => Purpose::Mkdir,
             Self::Delete { .. } => Purpose::Delete,
             Self::Rename { .. } => Purpose::Rename,
-            Self::Put { .. } => Purpose::Put,
         }
     }
 
     /// The names that the action claims. The source of a rename comes first.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (first, second) = match self {
-            Self::Mkdir { path, .. } | Self::Delete { path, .. } | Self::Put { path, .. } => (path, None),
+            Self::Mkdir { path, .. } | Self::Delete { path, .. } => (path, None),
             Self::Rename { from, to, .. } => (from, Some(to)),
         };
         std::iter::once(first).chain(second).map(String::as_str)
@@ -87,14 +84,6 @@ impl State {
                 let action = Action::Mkdir { path: path.as_str().to_owned(), parents: *parents };
                 Ok(self.claim(begun, action, &[path], false))
             }
-            Action::Put { path, overwrite, record } => {
-                let path = NamespacePath::parse(path)?;
-                self.check_put(&path, begun, *overwrite, record)?;
-                self.cancel_attempts_below(&path, effects);
-                let action =
-                    Action::Put { path: path.as_str().to_owned(), overwrite: *overwrite, record: record.clone() };
-                Ok(self.claim(begun, action, &[path], false))
-            }
             Action::Delete { path, recursive } => {
                 let path = NamespacePath::parse(path)?;
                 let affected = self.check_delete(&path, mount, *recursive)?;
@@ -138,29 +127,6 @@ impl State {
             return Err(Failure::new(Status::AlreadyExists, format!("{path} already exists, as {what}")));
         }
         Ok(())
-    }
-
-    fn check_put(
-        &self,
-        path: &NamespacePath,
-        begun: &Begun<'_>,
-        overwrite: bool,
-        record: &[u8],
-    ) -> Result<(), Failure> {
-        check_record(record)?;
-        let Some(inode) = self.find_writable(path, begun.mount)? else { return Ok(()) };
-        let links = self.namespace.links(inode);
-        if links.claim.is_some() {
-            return Err(claimed_failure(path));
-        }
-        if let Some(slot) = links.writer {
-            return Err(self.busy_failure(slot, path, begun.now_ms));
-        }
-        if links.mount.is_some() || self.namespace.has_children(inode) {
-            let text = format!("{path} is a directory: write to a name inside it");
-            return Err(Failure::new(Status::IsADirectory, text));
-        }
-        if links.file.is_some() && !overwrite { Err(exists_failure(path)) } else { self.check_not_persisting(inode) }
     }
 
     fn check_delete(&self, path: &NamespacePath, mount: MountId, recursive: bool) -> Result<AffectedFiles, Failure> {
@@ -296,14 +262,12 @@ impl State {
         let Some(intent) = self.intents.by_id.remove(&id) else { return Reply::Done };
         let paths: Vec<NamespacePath> =
             intent.action.paths().map(|path| NamespacePath::parse(path).expect("the path was parsed before")).collect();
-        match (&intent.action, &paths[..], result) {
-            (Action::Delete { .. }, [path], Ok(())) => drop(self.conditions.take_conflicts(path)),
-            (Action::Rename { .. }, [from, to], Ok(())) => self.rename_conditions(&intent, from, to),
-            _ => {}
+        if let ([from, to], Ok(())) = (&paths[..], result) {
+            self.rename_conditions(&intent, from, to);
         }
         // A replaced file has nothing below it.
         let deleted_or_replaced = match (&intent.action, &paths[..]) {
-            (Action::Delete { .. } | Action::Put { .. }, [path]) | (_, [_, path]) => Some(path),
+            (Action::Delete { .. }, [path]) | (_, [_, path]) => Some(path),
             _ => None,
         };
         if let (Some(path), Ok(())) = (deleted_or_replaced, result)
@@ -324,21 +288,9 @@ impl State {
             self.requeue_marker(to, intent.began_ms);
         }
         if result.is_ok() {
-            self.update_rules(&intent, effects);
-            self.update_ttls(&intent);
+            self.update_entries(&intent, now_ms, effects);
             self.lineage.names_changed(&intent.action, &paths);
             self.locks.names_changed(&intent.action);
-            self.stable_ids.names_changed(&intent);
-            self.objects.names_changed(&intent, self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX);
-            match intent.action {
-                Action::Mkdir { .. } => {}
-                Action::Put { .. } => self.attributes.content_changed(intent.mount, &intent.store_path),
-                Action::Delete { .. } => drop(self.attributes.remove_tree(intent.mount, &intent.store_path)),
-                Action::Rename { .. } => {
-                    let copied_ms = self.remote_time_ms(intent.mount, now_ms);
-                    self.attributes.rename(intent.mount, &intent.store_path, &intent.store_path_to, copied_ms)
-                }
-            }
         }
         if let Some(caller) = intent.caller {
             let answer = match result {

@@ -8,7 +8,7 @@
 //! that it shows, so a chmod need not touch them.
 
 use super::State;
-use super::attributes::AttributeEntry;
+use super::entries::AttributeEntry;
 use super::mounts::Mount;
 use citius_wire::{
     Acl, Attributes, EntryKind, Failure, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY, SYMLINK_MODE,
@@ -139,7 +139,7 @@ fn denied(text: String) -> Failure {
 
 impl Rights<'_> {
     fn in_force(&self, mount: &Mount, store_path: &str) -> InForce<'_> {
-        let entry = |store_path| self.state.attributes.get(mount.id, store_path);
+        let entry = |store_path| self.state.entries.attributes(mount.id, store_path);
         if !mount.has_folder_permissions() {
             return InForce { own: entry(store_path), folder: None, root: entry("") };
         }
@@ -190,8 +190,10 @@ impl Rights<'_> {
 
     /// Whether the permissions of a path have more than a mode can express.
     pub fn has_acl(&self, mount: MountId, store_path: &str) -> bool {
-        let mount =
-            self.state.mount(mount).filter(|it| self.state.attributes.has_extended() || it.has_folder_permissions());
+        let mount = self
+            .state
+            .mount(mount)
+            .filter(|it| self.state.entries.indexes().extended_bytes > 0 || it.has_folder_permissions());
         mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| {
             found.extended_acl().is_some() || found.default_acl().is_some_and(|acl| !acl.0.is_empty())
         })
@@ -219,7 +221,7 @@ impl Rights<'_> {
             root.check(user, SEARCH, mount.path.as_str())?;
         }
         let check = |end: usize, wanted| {
-            let found = match self.state.attributes.get(mount.id, &store_path[..end]) {
+            let found = match self.state.entries.attributes(mount.id, &store_path[..end]) {
                 _ if is_in_folder => self.in_force(mount, &store_path[..end]),
                 // It has the permissions of the root, which the user has just passed.
                 None if wanted == SEARCH && end > 0 => return Ok(()),
@@ -274,28 +276,31 @@ impl Rights<'_> {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.in_force(mount, "");
             let is_open = found.allows(user, 7) && (found.mode() & STICKY == 0 || found.is_owner(user));
-            is_open && !store_path.is_empty() && !self.state.attributes.has_tree(mount.id, store_path)
+            is_open && !store_path.is_empty() && !self.state.entries.has_attributes_below(mount.id, store_path)
         })
     }
 }
 
 impl State {
-    fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
+    pub(super) fn locate_in_mount<'a>(&self, path: &'a NamespacePath) -> Result<(&Mount, &'a str), Failure> {
         let mount = self.mount_of(path).ok_or_else(super::not_initialized)?;
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
     /// Whether the log has attributes, a file or a mount at or below a path.
     pub fn has_records_below(&self, path: &NamespacePath) -> bool {
-        let has_attributes = |(mount, store_path): (&Mount, &str)| self.attributes.has_tree(mount.id, store_path);
+        let has_attributes =
+            |(mount, store_path): (&Mount, &str)| self.entries.has_attributes_below(mount.id, store_path);
         self.resolve(path).is_ok_and(|resolution| !matches!(resolution.overlay, super::Overlay::None))
             || self.locate_in_mount(path).is_ok_and(has_attributes)
     }
 
     /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
-        let own =
-            self.locate_in_mount(path).ok().and_then(|(mount, store_path)| self.attributes.get(mount.id, store_path));
+        let own = self
+            .locate_in_mount(path)
+            .ok()
+            .and_then(|(mount, store_path)| self.entries.attributes(mount.id, store_path));
         own.and_then(|entry| self.user(entry.attributes.owner.as_ref()?)).is_some()
     }
 
@@ -303,7 +308,7 @@ impl State {
     pub fn may_inherit_acl(&self, path: &NamespacePath) -> bool {
         self.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let has_default = |end| {
-                self.attributes.get(mount.id, &store_path[..end]).is_some_and(|it| it.text(DEFAULT_ACL).is_some())
+                self.entries.attributes(mount.id, &store_path[..end]).is_some_and(|it| it.text(DEFAULT_ACL).is_some())
             };
             self.has_attributes(mount.id)
                 && (has_default(0) || store_path.match_indices('/').any(|(end, _)| has_default(end)))
@@ -313,7 +318,7 @@ impl State {
     /// The user with whose rights the TTL of a path deletes it; `None` for all rights.
     pub fn ttl_owner(&self, path: &NamespacePath) -> Option<&str> {
         let (mount, store_path) = self.locate_in_mount(path).ok()?;
-        self.attributes.get(mount.id, store_path)?.text(TTL_OWNER)
+        self.entries.attributes(mount.id, store_path)?.text(TTL_OWNER)
     }
 
     pub(super) fn set_permissions(
@@ -326,13 +331,13 @@ impl State {
         let (path, Permissions { owner, group, access, default, .. }) = (NamespacePath::parse(path)?, permissions);
         let (store_path, is_owned) =
             (self.check_attributes_of(&path, mount)?, |it: &AttributeEntry| it.attributes.owner.is_some());
-        if !replaces_owner && self.attributes.get(mount, store_path).is_some_and(is_owned) {
+        if !replaces_owner && self.entries.attributes(mount, store_path).is_some_and(is_owned) {
             return Ok(());
         }
         let access = access.is_extended().then(|| access.to_string());
         let default = (!default.0.is_empty()).then(|| default.to_string());
-        self.attributes.check_room_for(&path, access.iter().chain(&default).map(String::len).sum())?;
-        self.attributes.change(mount, store_path, |entry| {
+        self.check_room_for_extended(&path, access.iter().chain(&default).map(String::len).sum())?;
+        self.entries.change_attributes(mount, store_path, |entry| {
             (entry.attributes.owner, entry.attributes.group) = (owner.clone(), group.clone());
             entry.attributes.mode =
                 entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE).or(Some(permissions.mode()));
@@ -345,7 +350,7 @@ impl State {
     pub(super) fn clear_permissions(&mut self, path: &str, mount: MountId) -> Result<(), Failure> {
         let path = NamespacePath::parse(path)?;
         let store_path = self.check_attributes_of(&path, mount)?;
-        self.attributes.change(mount, store_path, |entry| {
+        self.entries.change_attributes(mount, store_path, |entry| {
             (entry.attributes.owner, entry.attributes.group, entry.attributes.mode) = (None, None, None);
             [ACCESS_ACL, DEFAULT_ACL].into_iter().for_each(|name| entry.set_text(name, None));
         });
@@ -355,8 +360,8 @@ impl State {
     pub(super) fn set_ttl_owner(&mut self, path: &str, mount: MountId, user: Option<&str>) -> Result<(), Failure> {
         let path = NamespacePath::parse(path)?;
         let store_path = self.check_attributes_of(&path, mount)?;
-        self.attributes.check_room_for(&path, user.map_or(0, str::len))?;
-        self.attributes.change(mount, store_path, |entry| entry.set_text(TTL_OWNER, user.map(str::to_owned)));
+        self.check_room_for_extended(&path, user.map_or(0, str::len))?;
+        self.entries.change_attributes(mount, store_path, |entry| entry.set_text(TTL_OWNER, user.map(str::to_owned)));
         Ok(())
     }
 }

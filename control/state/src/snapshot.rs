@@ -9,15 +9,14 @@
 //! reader close to that of the state itself. The same state always gives the same bytes: maps are written in order of
 //! their keys, sessions and outcomes of writes from old to new, and names as `tree_snapshot` describes.
 //!
-//! Version 7 only adds kinds of sections. A snapshot of version 6 is read as a state without them.
+//! Version 8 has one kind of section for entries. Version 7 has one for each of their fields, and is still read.
 //!
 //! The raft log verifies checksums. This module only checks that the bytes are a valid state.
 
-use super::attributes::{AttributeEntry, AttributeTable, Details};
 use super::backlog::BacklogEntry;
-use super::cache_rules::Rule;
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::conditions::{Conditions, PersistCondition};
+use super::entries::{AttributeEntry, Details, EntryLoader, EntryRecord, Field, Rule};
 use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
 use super::intents::{Intent, IntentId, Intents};
@@ -29,7 +28,6 @@ use super::objects::{ObjectRecord, Objects};
 use super::recovery::Recovery;
 use super::reservations::{KeptName, Reservations};
 use super::sessions::{Answer, Session};
-use super::stable_ids::StableIds;
 use super::tree_snapshot::{self, FileLoader, NameLoader, TreeSection};
 use super::users::{UserRecord, Users};
 use super::workers::{Worker, Workers};
@@ -38,16 +36,13 @@ use citius_wire::{
     ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
 };
 use rkyv::{Archive, Deserialize, Serialize, rancor};
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"CITIUSST";
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
 /// The oldest version that this release reads.
-const VERSION_MIN: u32 = 6;
-/// The first version with the conditions of unpersisted files.
-const VERSION_WITH_CONDITIONS: u32 = 7;
+const VERSION_MIN: u32 = 7;
 const HEADER_BYTES: usize = 16;
 
 /// A section ends when it has about this many bytes.
@@ -77,42 +72,34 @@ enum Section {
     Generations(Vec<(MountId, u64)>),
     /// When intents began, and what they found.
     IntentsBegun(Vec<(IntentId, u64, PriorVersions)>),
+    /// Only in version 7.
     Attributes(Vec<(MountId, String, AttributeEntry)>),
-    /// Pins and quotas.
+    /// Only in version 7.
     Rules(Vec<(MountId, String, Rule)>),
     Backlog(Vec<(FileKey, BacklogEntry)>),
     Tree(TreeSection),
-    /// Jobs and TTLs.
     Jobs(Vec<JobRecord>),
     /// The id of the newest lineage record.
     LastLineage(LineageId),
     Lineage(Vec<Record>),
-    /// Since version 7.
     Conditions(Vec<(FileKey, PersistCondition)>),
-    /// Paths of files in conflict, with their former names; since version 7.
+    /// Only in version 7.
     Conflicts(Vec<(String, String)>),
-    /// Since version 7.
     TimeOfDayOffset(i64),
-    /// Since version 7.
     Recovery(Box<Recovery>),
-    /// Workers that drain; since version 7.
+    /// Workers that drain.
     Draining(Vec<WorkerId>),
-    /// Since version 7.
+    /// Only in version 7.
     AttributeDetails(Vec<(MountId, String, Details)>),
-    /// Since version 7.
     Locks(Vec<(LockKey, HeldLocks)>),
-    /// Since version 7.
     LastStableId(StableId),
-    /// Since version 7.
+    /// Only in version 7.
     StableIds(Vec<(String, StableId)>),
-    /// Since version 7.
     Objects(Vec<ObjectRecord>),
-    /// Since version 7.
     Users(Vec<UserRecord>),
-    /// Since version 7.
     ReservingWrites(Vec<(FileKey, ClientId)>),
-    /// Since version 7.
     KeptNames(Vec<(String, KeptName)>),
+    Entries(Vec<EntryRecord>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -150,7 +137,7 @@ impl State {
         self.freeze()?.write_to(to)
     }
 
-    /// Takes a snapshot that can be written later, while commands go on. Does not visit names, files, attributes or answers.
+    /// Takes a snapshot that can be written later, while commands go on. Does not visit names, files, entries or answers.
     ///
     /// # Errors
     /// If a table cannot be serialised.
@@ -210,10 +197,8 @@ impl State {
             |(.., versions)| version_bytes(&versions.source) + version_bytes(&versions.target),
             Section::IntentsBegun,
         )?;
-        let rules = self.rules.iter().map(|(mount, path, rule)| (mount, path.to_owned(), rule));
-        write_all(to, rules, |(_, path, _)| path.len(), Section::Rules)?;
-        let (jobs, ttls) = (self.jobs.clone(), self.ttls.clone());
-        to.defer(move |to| write_all(to, jobs.records().chain(ttls.records()), JobRecord::bytes, Section::Jobs));
+        let jobs = self.jobs.clone();
+        to.defer(move |to| write_all(to, jobs.records(), JobRecord::bytes, Section::Jobs));
         if self.lineage.last != LineageId(0) {
             write_section(to, &Section::LastLineage(self.lineage.last))?;
         }
@@ -222,13 +207,12 @@ impl State {
         }
         let records = self.lineage.by_id.clone().into_values().map(Arc::unwrap_or_clone);
         to.defer(move |to| write_all(to, records, Record::stored_bytes, Section::Lineage));
-        let attributes = self.attributes.clone();
-        to.defer(move |to| write_attributes(to, &attributes));
+        write_section(to, &Section::LastStableId(self.entries.last_id()))?;
+        let entries = self.entries.freeze();
+        to.defer(move |to| write_all(to, entries.records(), EntryRecord::bytes, Section::Entries));
         write_all(to, self.locks.0.clone().into_iter(), |(_, held)| held.bytes(), Section::Locks)?;
         write_all(to, self.reservations.writes.clone().into_iter(), |_| 0, Section::ReservingWrites)?;
         write_all(to, self.reservations.kept.clone().into_iter(), |(path, _)| path.len(), Section::KeptNames)?;
-        let stable_ids = self.stable_ids.clone();
-        to.defer(move |to| write_stable_ids(to, &stable_ids));
         let objects = self.objects.clone();
         to.defer(move |to| write_all(to, objects.records(), ObjectRecord::bytes, Section::Objects));
         let users = self.users.clone();
@@ -276,11 +260,7 @@ impl NamelessState {
         if from.read(&mut [0])? != 0 {
             return Err(invalid("bytes follow its end"));
         }
-        let mut state = contents.build()?;
-        if version < VERSION_WITH_CONDITIONS {
-            state.assume_no_conditions();
-        }
-        Ok(Self(state))
+        contents.build().map(Self)
     }
 
     /// Completes the state with the loader that got all its sections.
@@ -292,28 +272,12 @@ impl NamelessState {
     }
 }
 
-fn write_attributes(to: &mut dyn Write, attributes: &AttributeTable) -> io::Result<()> {
-    let entries = attributes.iter().map(|(mount, path, entry)| (mount, path.clone(), entry.clone()));
-    write_all(to, entries, |(_, path, _)| path.len(), Section::Attributes)?;
-    let detailed = attributes.iter().filter(|(.., entry)| entry.details != Details::default());
-    let details = detailed.map(|(mount, path, entry)| (mount, path.clone(), entry.details.clone()));
-    write_all(to, details, |(_, path, details)| path.len() + details.bytes(), Section::AttributeDetails)
-}
-
-fn write_stable_ids(to: &mut dyn Write, table: &StableIds) -> io::Result<()> {
-    if table.last != StableId(0) {
-        write_section(to, &Section::LastStableId(table.last))?;
-    }
-    write_all(to, table.ids.iter().cloned(), |(place, _)| place.len(), Section::StableIds)
-}
-
-fn write_conditions(to: &mut dyn Write, Conditions { by_file, conflicts }: Conditions) -> io::Result<()> {
+fn write_conditions(to: &mut dyn Write, Conditions { by_file }: Conditions) -> io::Result<()> {
     let token_bytes = |(_, condition): &(_, PersistCondition)| match condition {
         PersistCondition::Version(token) => token.len(),
         PersistCondition::Absent | PersistCondition::Any => 0,
     };
-    write_all(to, by_file.into_iter(), token_bytes, Section::Conditions)?;
-    write_all(to, conflicts.into_iter(), |(path, name)| path.len() + name.len(), Section::Conflicts)
+    write_all(to, by_file.into_iter(), token_bytes, Section::Conditions)
 }
 
 fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item = SessionRecord> {
@@ -344,14 +308,11 @@ struct Contents {
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
-    attributes: Vec<(MountId, String, AttributeEntry)>,
-    details: BTreeMap<(MountId, String), Details>,
+    entries: EntryLoader,
     locks: LockTable,
     reservations: Reservations,
-    stable_ids: StableIds,
     objects: Objects,
     users: Users,
-    rules: Vec<(MountId, String, Rule)>,
     jobs: Vec<JobRecord>,
     lineage: super::lineage::Records,
     recovery: Option<Recovery>,
@@ -380,23 +341,30 @@ impl Contents {
             }
             Section::Backlog(items) => self.backlog.extend(items),
             Section::Conditions(items) => self.conditions.by_file.extend(items),
-            Section::Conflicts(items) => self.conditions.conflicts.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
-            Section::Attributes(items) => self.attributes.extend(items),
-            Section::AttributeDetails(items) => {
-                self.details.extend(items.into_iter().map(|(mount, path, details)| ((mount, path), details)))
+            Section::LastStableId(id) => self.entries.set_last_id(id),
+            Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
+            Section::Attributes(items) => self.take_fields(items, Field::Attributes),
+            Section::AttributeDetails(items) => self.take_fields(items, Field::Details),
+            Section::Rules(items) => self.take_fields(items, Field::Rule),
+            Section::StableIds(items) => {
+                items.into_iter().for_each(|(place, id)| self.entries.load_field_by_place(place, Field::Id(id.into())));
             }
-            Section::LastStableId(id) => self.stable_ids.last = id,
-            Section::StableIds(items) => items.into_iter().for_each(|(place, id)| self.stable_ids.insert(place, id)),
-            Section::Objects(items) => items.into_iter().for_each(|record| self.objects.restore(record)),
+            Section::Conflicts(items) => {
+                for (path, name) in items {
+                    self.entries.load_field_by_path(path, Field::Conflict(name.into()));
+                }
+            }
+            Section::Objects(items) => {
+                items.into_iter().for_each(|record| self.objects.restore(record, &mut self.entries))
+            }
             Section::Users(items) => items.into_iter().for_each(|record| self.users.restore(record)),
             Section::Locks(items) => self.locks.0.extend(items),
             Section::ReservingWrites(items) => self.reservations.writes.extend(items),
             Section::KeptNames(items) => self.reservations.kept.extend(items),
-            Section::Rules(items) => self.rules.extend(items),
             Section::Jobs(items) => self.jobs.extend(items),
             Section::Sessions(items) => self.sessions.extend(items),
             Section::LastLineage(id) => self.lineage.last = id,
@@ -405,6 +373,10 @@ impl Contents {
             Section::End => return Ok(false),
         }
         Ok(true)
+    }
+
+    fn take_fields<T>(&mut self, items: Vec<(MountId, String, T)>, field: fn(Box<T>) -> Field) {
+        items.into_iter().for_each(|(mount, path, item)| self.entries.load_field(mount, &path, field(item.into())));
     }
 
     fn build(mut self) -> io::Result<State> {
@@ -416,7 +388,8 @@ impl Contents {
         state.lineage = self.lineage;
         state.conditions = self.conditions;
         state.reservations = self.reservations;
-        (state.locks, state.stable_ids, state.objects) = (self.locks, self.stable_ids, self.objects);
+        state.locks = self.locks;
+        state.objects = self.objects;
         (state.recovery, state.users) = (self.recovery, self.users);
         let mounts = self.mounts.into_iter().map(MountRecord::into_mount);
         state.mounts = Mounts {
@@ -447,16 +420,8 @@ impl Contents {
             }
             state.write_outcomes.record(key, outcome);
         }
-        for (mount, path, mut entry) in self.attributes {
-            entry.details = self.details.remove(&(mount, path.clone())).unwrap_or_default();
-            state.mount(mount).ok_or_else(|| invalid("attributes belong to no mount"))?;
-            state.attributes.insert(mount, path, entry);
-        }
-        self.jobs.into_iter().for_each(|record| state.restore_job_record(record));
-        for (mount, path, rule) in self.rules {
-            state.mount(mount).ok_or_else(|| invalid("a pin or quota belongs to no mount"))?;
-            state.rules.set(mount, path, rule);
-        }
+        self.jobs.into_iter().for_each(|record| state.restore_job_record(record, &mut self.entries));
+        state.entries = self.entries.finish(&state.mounts).ok_or_else(|| invalid("an entry belongs to no mount"))?;
         self.files.finish(&mut state)?;
         for (key, entry) in self.backlog {
             let file = state.files.by_key(key).filter(|file| file.is_complete());

@@ -185,10 +185,7 @@ impl State {
         }
         self.check_not_persisting(file.inode)?;
 
-        if self.has_attributes(file.mount) {
-            self.attributes.content_changed(file.mount, self.store_path(file.mount, &path()));
-        }
-        self.fulfil_terms(file, key, now_ms);
+        self.content_changed(file, key, now_ms);
         self.reservations.writes.remove(&key);
         let inode = file.inode;
         let replaced = self.complete_file_at(inode).and_then(|old| self.backlog.get(old.key));
@@ -336,8 +333,7 @@ impl State {
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
 
-        self.attributes.content_changed(file.mount, store_path);
-        self.fulfil_terms(file, to, now_ms);
+        self.content_changed(file, to, now_ms);
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
         let (inode, write_type) = (file.inode, file.write_type);
@@ -385,7 +381,8 @@ impl State {
             && self.files.write(slot).replaces.is_none()
             && self.namespace.links(inode).file.is_none()
         {
-            self.attributes.remove(mount, self.store_path(mount, &self.namespace.path(inode)));
+            let path = self.namespace.path(inode);
+            self.entries.change(mount, self.store_path(mount, &path), |entry| entry.attributes = None);
         }
         self.objects.take_terms(key);
         self.keep_reserved_name(slot, reason);

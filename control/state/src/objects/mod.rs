@@ -2,34 +2,30 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `properties` | the properties of versions and directories, and the terms of writes |
 //! | `uploads` | multipart uploads and their parts |
 //! | `keys` | access keys |
 
 mod keys;
-mod properties;
 mod uploads;
 
 use super::State;
 use super::command::{Caller, Reply};
 use super::cow::CowMap;
+use super::entries::{EntryLoader, Field, PropertyEntry};
 use citius_wire::{AccessKey, Failure, FileKey, ObjectChange, Part, Properties, Status, Upload, WriteTerms};
-use properties::PropertyEntry;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Limit for the properties of one file or directory. The reply to 256 opens must fit into a frame.
 const PROPERTY_BYTES_MAX: usize = 10 << 10;
 /// Limit for the memory of properties, terms, uploads and parts together.
-const BYTES_MAX: usize = if cfg!(test) { 2 * PROPERTY_BYTES_MAX } else { 2 << 30 };
+pub(super) const BYTES_MAX: usize = if cfg!(test) { 2 * PROPERTY_BYTES_MAX } else { 2 << 30 };
 /// The estimated memory of an entry, and of a property, without their texts.
 const ENTRY_BYTES: usize = 192;
 const PROPERTY_BYTES: usize = 64;
 
 #[derive(Clone, Default)]
 pub(super) struct Objects {
-    /// By [`place`](super::stable_ids::place).
-    properties: Table<PropertyEntry>,
     /// By the key of the file being written.
     terms: Table<WriteTerms>,
     /// By path and id.
@@ -43,6 +39,7 @@ pub(super) struct Objects {
 /// An entry of a table, in a snapshot.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) enum ObjectRecord {
+    /// Only in version 7.
     Properties(String, PropertyEntry),
     Terms(String, WriteTerms),
     Upload(String, Upload),
@@ -57,7 +54,7 @@ struct Table<V> {
     bytes: usize,
 }
 
-trait Weighed: Clone {
+pub(super) trait Weighed: Clone {
     /// The memory of its texts.
     fn bytes(&self) -> usize;
 }
@@ -68,7 +65,13 @@ impl Weighed for Properties {
     }
 }
 
-fn weight(key: &str, value: &impl Weighed) -> usize {
+impl Weighed for WriteTerms {
+    fn bytes(&self) -> usize {
+        self.properties.bytes()
+    }
+}
+
+pub(super) fn weight(key: &str, value: &impl Weighed) -> usize {
     ENTRY_BYTES + key.len() + value.bytes()
 }
 
@@ -103,28 +106,26 @@ impl<V: Weighed> Table<V> {
 impl ObjectRecord {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Properties(key, entry) => weight(key, entry),
             Self::Terms(key, terms) => weight(key, terms),
             Self::Upload(key, upload) => weight(key, upload),
             Self::Part(key, part) => weight(key, part),
-            Self::Key(_) => 0,
+            Self::Properties(..) | Self::Key(_) => 0,
         }
     }
 }
 
 impl Objects {
     pub(super) fn records(&self) -> impl Iterator<Item = ObjectRecord> {
-        self.properties
-            .records(ObjectRecord::Properties)
-            .chain(self.terms.records(ObjectRecord::Terms))
+        self.terms
+            .records(ObjectRecord::Terms)
             .chain(self.uploads.records(ObjectRecord::Upload))
             .chain(self.parts.records(ObjectRecord::Part))
             .chain(self.keys.values().cloned().map(ObjectRecord::Key))
     }
 
-    pub(super) fn restore(&mut self, record: ObjectRecord) {
+    pub(super) fn restore(&mut self, record: ObjectRecord, entries: &mut EntryLoader) {
         match record {
-            ObjectRecord::Properties(key, entry) => self.properties.insert(key, entry),
+            ObjectRecord::Properties(key, entry) => entries.load_field_by_place(key, Field::Properties(entry.into())),
             ObjectRecord::Terms(key, terms) => self.terms.insert(key, terms),
             ObjectRecord::Upload(key, upload) => self.uploads.insert(key, upload),
             ObjectRecord::Part(key, part) => self.parts.insert(key, part),
@@ -132,19 +133,42 @@ impl Objects {
         }
     }
 
+    pub(super) fn has_terms(&self) -> bool {
+        !self.terms.entries.is_empty()
+    }
+
+    pub(super) fn terms(&self, file: FileKey) -> Option<&WriteTerms> {
+        self.terms.entries.get(&file.to_string())
+    }
+
+    pub(super) fn set_terms(&mut self, file: FileKey, terms: WriteTerms) {
+        self.terms.insert(file.to_string(), terms);
+    }
+
+    pub(super) fn take_terms(&mut self, file: FileKey) -> Option<WriteTerms> {
+        if self.has_terms() { self.terms.remove(&file.to_string()) } else { None }
+    }
+
     fn bytes(&self) -> usize {
-        self.properties.bytes + self.terms.bytes + self.uploads.bytes + self.parts.bytes
+        self.terms.bytes + self.uploads.bytes + self.parts.bytes
+    }
+}
+
+impl State {
+    /// The memory of properties, terms, uploads and parts.
+    pub(super) fn object_bytes(&self) -> usize {
+        self.objects.bytes() + self.entries.indexes().property_bytes
     }
 
     /// Checks that an entry with these properties may be added.
-    fn check_room(&self, properties: &Properties) -> Result<(), Failure> {
+    pub(super) fn check_room_for_properties(&self, properties: &Properties) -> Result<(), Failure> {
         if properties.bytes() > PROPERTY_BYTES_MAX {
             let text = format!(
                 "metadata and tags may have {PROPERTY_BYTES_MAX} bytes, and each name counts {PROPERTY_BYTES} more"
             );
             return Err(Failure::new(Status::InvalidArgument, text));
         }
-        if self.bytes() + properties.bytes() > BYTES_MAX {
+        if self.object_bytes() + properties.bytes() > BYTES_MAX {
             let text = format!(
                 "the masters hold {BYTES_MAX} bytes of metadata, tags and uploads, which is the limit: delete objects"
             );
@@ -152,9 +176,7 @@ impl Objects {
         }
         Ok(())
     }
-}
 
-impl State {
     pub(super) fn change_objects(
         &mut self,
         change: &ObjectChange,
@@ -165,7 +187,7 @@ impl State {
             ObjectChange::SetTerms(file, terms) => self.set_terms(*file, terms, caller, now_ms)?,
             ObjectChange::SetProperties { path, version, changes } => self.set_properties(path, *version, changes)?,
             ObjectChange::BeginUpload(name, properties) => self.begin_upload(name, properties, now_ms)?,
-            ObjectChange::AddPart(name, part) => self.objects.add_part(name, part, now_ms)?,
+            ObjectChange::AddPart(name, part) => self.add_part(name, part, now_ms)?,
             ObjectChange::AbortUpload(name) => self.abort_upload(name, now_ms)?,
             ObjectChange::ForgetUpload(name) => self.objects.forget_upload(name),
             ObjectChange::AddKey(key) => self.objects.add_key(key)?,

@@ -34,30 +34,20 @@ fn listed<'a>(uploads: impl Iterator<Item = &'a Upload>) -> Vec<Upload> {
 }
 
 impl Objects {
-    pub(super) fn check_open(&self, name: &UploadName) -> Result<(), Failure> {
+    pub(crate) fn check_open(&self, name: &UploadName) -> Result<(), Failure> {
         match self.uploads.entries.get(&key_of(name)) {
             Some(Upload { phase: UploadPhase::Open, .. }) => Ok(()),
             _ => Err(Failure::new(Status::Aborted, "the upload was completed or aborted, or has expired")),
         }
     }
 
-    pub(super) fn set_phase(&mut self, name: &UploadName, phase: UploadPhase, now_ms: u64) {
+    pub(crate) fn set_phase(&mut self, name: &UploadName, phase: UploadPhase, now_ms: u64) {
         let Some(mut upload) = self.uploads.remove(&key_of(name)) else { return };
         if phase != UploadPhase::Open {
             upload.properties = Vec::new();
             self.parts.remove_tree(&name.id.to_string());
         }
         self.uploads.insert(key_of(name), Upload { phase, changed_ms: now_ms, ..upload });
-    }
-
-    pub(super) fn add_part(&mut self, name: &UploadName, part: &Part, now_ms: u64) -> Result<(), Failure> {
-        if !(1..=PART_NUMBER_MAX).contains(&part.number) || part.checksum.len() > CHECKSUM_BYTES_MAX {
-            return Err(Failure::new(Status::InvalidArgument, "the number or the checksum of the part is invalid"));
-        }
-        self.check_open(name).and_then(|()| self.check_room(&Vec::new()))?;
-        self.parts.insert(format!("{}/{:05}", name.id, part.number), part.clone());
-        self.set_phase(name, UploadPhase::Open, now_ms);
-        Ok(())
     }
 
     pub(super) fn forget_upload(&mut self, name: &UploadName) {
@@ -110,6 +100,17 @@ impl State {
         Ok(())
     }
 
+    pub(super) fn add_part(&mut self, name: &UploadName, part: &Part, now_ms: u64) -> Result<(), Failure> {
+        if !(1..=PART_NUMBER_MAX).contains(&part.number) || part.checksum.len() > CHECKSUM_BYTES_MAX {
+            return Err(Failure::new(Status::InvalidArgument, "the number or the checksum of the part is invalid"));
+        }
+        self.objects.check_open(name)?;
+        self.check_room_for_properties(&Vec::new())?;
+        self.objects.parts.insert(format!("{}/{:05}", name.id, part.number), part.clone());
+        self.objects.set_phase(name, UploadPhase::Open, now_ms);
+        Ok(())
+    }
+
     pub(crate) fn begin_upload(
         &mut self,
         name: &UploadName,
@@ -119,7 +120,7 @@ impl State {
         let path = NamespacePath::parse(&name.path)?;
         let mount = self.resolve(&path)?.mount;
         self.find_writable(&path, mount.id)?;
-        self.objects.check_room(properties)?;
+        self.check_room_for_properties(properties)?;
         if path.as_str() != name.path || self.upload(name).is_some() {
             return Err(Failure::new(Status::InvalidArgument, "an upload needs a normalized path and a new id"));
         }

@@ -5,8 +5,8 @@ use citius_wire::{EXTENDED_BYTES_MAX, ExtendedChange, SYMLINK_MODE};
 
 /// The paths that have a mode, relative to their mounts.
 fn modes(fixture: &Fixture) -> Vec<(&str, u32)> {
-    let entries = fixture.state.attributes.iter();
-    entries.filter_map(|(_, path, entry)| Some((path.as_str(), entry.attributes.mode?))).collect()
+    let entries = fixture.state.entries.iter();
+    entries.filter_map(|(_, path, entry)| Some((path.as_str(), entry.attributes.as_ref()?.attributes.mode?))).collect()
 }
 
 #[test]
@@ -28,18 +28,28 @@ fn attributes_follow_renames_and_deletes_of_their_subtree_only() {
     assert_eq!(modes(&fixture), [("d.txt", 3), ("d0", 4)]);
 }
 
+/// In a bucket, another program can put an object where a private directory is.
+#[test]
+fn a_file_takes_nothing_from_the_directory_that_it_hides() {
+    let versions = PriorVersions { source: Some(b"v1".to_vec()), target: None };
+    let rename = |from: &str, to: &str| Action::Rename { from: from.to_owned(), to: to.to_owned(), overwrite: true };
+    for action in [rename("/d", "/e"), rename("/e", "/d"), Action::Delete { path: "/d".to_owned(), recursive: false }] {
+        let mut fixture = Fixture::new();
+        fixture.done(chmod("/d/private", 0o600));
+        let (intent, _) = fixture.begun(Change::IntentBegin { mount: ROOT, action, versions: versions.clone() });
+        fixture.finish(intent, Ok(()));
+        assert_eq!(modes(&fixture), [("d/private", 0o600)]);
+    }
+}
+
 #[test]
 fn new_content_unsets_only_the_modification_time() {
-    let writes: [fn(&mut Fixture); 3] = [
+    let writes: [fn(&mut Fixture); 2] = [
         |fixture| fixture.file(key(1), "/f"),
         |fixture| {
             fixture.done(Change::Create(overwrite(key(1), "/f", WriteType::CacheThrough, Some(b"v1"))));
             fixture.done(intend(key(1)));
             fixture.done(Change::PublishDone { file: key(1), token: b"v2".to_vec() });
-        },
-        |fixture| {
-            let (put, _) = fixture.begun(begin(Action::Put { path: "/f".to_owned(), overwrite: true, record: vec![] }));
-            fixture.finish(put, Ok(()));
         },
     ];
     for write in writes {

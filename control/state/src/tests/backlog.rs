@@ -29,7 +29,6 @@ fn changes() -> impl Iterator<Item = (Fixture, Change)> {
         (None, rename(PATH, "/data/g", false)),
         (None, rename("/data/d", "/data/e", false)),
         (None, rename("/data/g", PATH, true)),
-        (None, begin(Action::Put { path: PATH.to_owned(), overwrite: true, record: Vec::new() })),
         (Some(WriteType::AsyncThrough), Change::Complete { file: OTHER, length: 1 }),
         (Some(WriteType::CacheThrough), intend(OTHER)),
     ];

@@ -64,24 +64,6 @@ fn invalid_deletes_are_refused() {
     assert_eq!(fixture.refused(elsewhere), Status::Unavailable, "the mounts have changed");
 }
 
-/// A file that is put replaces one in memory only after it is in the under-store.
-#[test]
-fn put_claims_its_name_and_replaces_a_file_in_memory() {
-    let mut fixture = Fixture::new();
-    fixture.file(key(1), "/f");
-    let put = |path: &str, overwrite| begin(Action::Put { path: path.to_owned(), overwrite, record: RECORD.to_vec() });
-    assert_eq!(fixture.refused(put("/f", false)), Status::AlreadyExists);
-    assert_eq!(fixture.refused(put("/data", true)), Status::IsADirectory);
-    let (id, _) = fixture.begun(put("/f", true));
-    assert!(fixture.state.file(key(1)).is_some());
-    assert_eq!(fixture.refused(put("/f", true)), Status::Unavailable);
-    assert_eq!(fixture.refused(Change::Create(create(key(2), "/f", WriteType::MustCache))), Status::Unavailable);
-    fixture.finish(id, Ok(()));
-    assert!(fixture.state.file(key(1)).is_none());
-    fixture.done(Change::Create(create(key(2), "/g", WriteType::MustCache)));
-    assert_eq!(fixture.refused(put("/g", true)), Status::FileBusy);
-}
-
 #[test]
 fn claimed_names_refuse_other_operations() {
     let mut fixture = Fixture::new();

@@ -516,7 +516,6 @@ fn name_of(change: &Change) -> &'static str {
         Change::IntentBegin { action: Action::Mkdir { .. }, .. } => "Mkdir",
         Change::IntentBegin { action: Action::Delete { .. }, .. } => "Delete",
         Change::IntentBegin { action: Action::Rename { .. }, .. } => "Rename",
-        Change::IntentBegin { action: Action::Put { .. }, .. } => "Put",
         Change::IntentDone { .. } => "IntentDone",
         Change::FinishRecovery | Change::ForgetOutdated { .. } => "Recovery",
     }

@@ -15,15 +15,14 @@ fn golden(name: &str, written: &[u8]) -> Vec<u8> {
 
 /// A state with every kind of content.
 fn fixture_with_everything() -> Fixture {
-    let mut fixture = fixture_of_version_6();
+    let mut fixture = fixture_with_jobs();
     fixture.file(key(0xe2), "/contested");
     fixture.done(conditions::conflict(key(0xe2), "kept"));
     fixture.done(conditions::set(key(0xe2), Some(b"v1")));
     fixture
 }
 
-/// The same, restricted to what version 6 could store.
-fn fixture_of_version_6() -> Fixture {
+fn fixture_with_jobs() -> Fixture {
     let mut fixture = fixture_with_rules();
     fixture.done(jobs::ttl("/w", 5, citius_wire::TtlAction::Free));
     for (job, retry_reason) in [(1, None), (2, Some("no answer"))] {
@@ -136,7 +135,7 @@ fn a_restored_state_behaves_like_the_original() {
 #[test]
 fn the_golden_snapshot_is_read_and_written() {
     let mut fixture = fixture_with_everything();
-    let golden = golden("snapshot-7.bin", &snapshot_of(&fixture.state));
+    let golden = golden("snapshot-8.bin", &snapshot_of(&fixture.state));
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
     assert!(snapshot_of(&fixture.state) == golden, "the format of snapshots has changed without a new version");
@@ -144,14 +143,33 @@ fn the_golden_snapshot_is_read_and_written() {
 }
 
 #[test]
-fn snapshots_of_version_6_are_the_oldest_that_are_read() {
-    let (mut fixture, mut golden) = (fixture_of_version_6(), golden("snapshot-6.bin", &[]));
-    fixture.state.assume_no_conditions();
+fn snapshots_of_version_7_are_the_oldest_that_are_read() {
+    let mut golden = golden("snapshot-7.bin", &[]);
     let mut restored = State::restore(&mut golden.as_slice()).unwrap();
     restored.validate();
-    assert_same_behavior(&mut fixture.state, &mut restored);
-    golden[8] = 5;
+    assert_same_behavior(&mut fixture_with_everything().state, &mut restored);
+    golden[8] = 6;
     assert_eq!(State::restore(&mut golden.as_slice()).err().unwrap().kind(), std::io::ErrorKind::Unsupported);
+}
+
+/// Version 7 had each of these fields in a table of its own.
+#[test]
+fn all_fields_of_an_entry_are_read_from_version_7() {
+    let mut fixture = Fixture::new();
+    for at in ["/f", "/data/d/f"] {
+        let change = Box::new(citius_wire::ExtendedChange { path: at.into(), name: "n".into(), value: Some(vec![1]) });
+        fixture.done(Change::SetExtendedAttribute { mount: mount_of(at), change });
+        fixture.done(Change::Identify(at.to_owned()));
+        let changes = vec![("n".to_owned(), Some("v".to_owned()))];
+        let properties = citius_wire::ObjectChange::SetProperties { path: at.to_owned(), version: None, changes };
+        fixture.done(Change::Object(Box::new(properties)));
+        fixture.done(pin(at, true));
+        fixture.done(jobs::ttl(at, 5, citius_wire::TtlAction::Free));
+    }
+    fixture.done(chmod("/f", 0o600));
+    let golden = golden("snapshot-7-entries.bin", &snapshot_of(&fixture.state));
+    assert_eq!(golden[8], 7);
+    assert!(snapshot_of(&State::restore(&mut golden.as_slice()).unwrap()) == snapshot_of(&fixture.state));
 }
 
 /// Regression: the whole state was serialised while commands waited, for a second with a million names.

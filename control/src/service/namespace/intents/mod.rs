@@ -112,7 +112,7 @@ impl Service {
     pub(crate) async fn conclude(self: &Arc<Self>, id: IntentId) {
         let Some(intent) = self.state(|state| state.intent(id).cloned()) else { return };
         let scope = match intent.action {
-            Action::Mkdir { .. } | Action::Put { .. } => LockScope::Name,
+            Action::Mkdir { .. } => LockScope::Name,
             Action::Delete { .. } => LockScope::Tree,
             Action::Rename { .. } => LockScope::Rename,
         };
@@ -311,7 +311,6 @@ fn to_failure(error: &StoreError, mounted: &Mounted, intent: &Intent) -> Failure
 fn doing(intent: &Intent) -> &'static str {
     match intent.action {
         Action::Mkdir { .. } => "making",
-        Action::Put { .. } => "writing",
         Action::Delete { .. } => "deleting",
         Action::Rename { .. } => "renaming",
     }

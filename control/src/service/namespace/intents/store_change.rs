@@ -1,8 +1,7 @@
 //! The requests of an intent to its under-store, and how to find out what they have done after an interruption.
 
 use citius_understore::{
-    Condition, Depth, Error as StoreError, Kind, MovedFile, Seen, Settled, StagedRecord, Stat, StorePath, UnderStore,
-    VersionToken,
+    Condition, Depth, Error as StoreError, Kind, MovedFile, Seen, Stat, StorePath, UnderStore, VersionToken,
 };
 
 use crate::state::{Action, Intent};
@@ -21,15 +20,6 @@ pub(super) enum ChangedScope {
 }
 
 pub(super) type StoreResult = citius_understore::Result<ChangedScope>;
-
-/// Finds out whether a small file was published, and makes sure that this stays true. No request for it may be in flight.
-/// Only the logs of earlier builds have such intents: workers publish all files now.
-async fn settle_put(store: &dyn UnderStore, record: &[u8]) -> StoreResult {
-    match store.settle(&StagedRecord::decode(record)?.not_published_since(0)).await? {
-        Settled::Published(_) => Ok(ChangedScope::Name),
-        Settled::Absent => Ok(ChangedScope::Nothing),
-    }
-}
 
 /// An intent with its store.
 #[derive(Clone, Copy)]
@@ -51,7 +41,6 @@ impl StoreChange<'_> {
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
         let scope = if seen.source.is_some() { ChangedScope::Name } else { ChangedScope::Tree };
         match &intent.action {
-            Action::Put { record, .. } => settle_put(store, record).await,
             Action::Mkdir { parents: true, .. } => mkdir_all(store, at).await.map(|()| ChangedScope::Name),
             Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
             Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
@@ -99,7 +88,6 @@ impl StoreChange<'_> {
                 return Ok(ChangedScope::Name);
             }
             Action::Mkdir { .. } => return Ok(ChangedScope::Nothing),
-            Action::Put { record, .. } => return settle_put(store, record).await,
             Action::Delete { .. } | Action::Rename { .. } if intent.moves_overlay_file => {
                 let may_be_left = prior.source.is_some() && source.is_some();
                 return Ok(if may_be_left { ChangedScope::Nothing } else { ChangedScope::Name });

@@ -3,12 +3,11 @@
 //! Invariant: a reader gets the properties of the version that it reads. They wait in the terms of their write, and replace the old
 //! ones in the step that replaces the content. An entry names its version, so it does not apply to a file of another program.
 
-use super::{BYTES_MAX, Objects, Weighed};
+use super::Entry;
 use crate::State;
-use crate::command::{Action, Caller};
+use crate::command::Caller;
 use crate::files::{WriteOutcome, WrittenFile};
-use crate::intents::Intent;
-use crate::stable_ids::place;
+use crate::objects::{BYTES_MAX, weight};
 use citius_wire::{
     Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties, Status, UploadName, UploadPhase,
     WriteTerms,
@@ -35,75 +34,37 @@ impl Subject {
     }
 }
 
-impl Weighed for PropertyEntry {
-    fn bytes(&self) -> usize {
-        self.properties.bytes()
-    }
-}
-
-impl Weighed for WriteTerms {
-    fn bytes(&self) -> usize {
-        self.properties.bytes()
-    }
-}
-
-impl Objects {
-    pub(crate) fn take_terms(&mut self, file: FileKey) -> Option<WriteTerms> {
-        if self.terms.entries.is_empty() { None } else { self.terms.remove(&file.to_string()) }
+impl PropertyEntry {
+    fn of(subject: Subject, properties: Properties) -> Option<Box<Self>> {
+        (!properties.is_empty()).then(|| Box::new(Self { subject, properties }))
     }
 
-    pub(crate) fn content_stored(&mut self, mount: MountId, store_path: &str, version: FileKey) {
-        if let Some(entry) = self.properties.remove(&place(mount, store_path)) {
-            self.put(place(mount, store_path), Subject::Version(version), entry.properties);
+    /// Its estimated memory at a path.
+    pub(super) fn weight(&self, path: &str) -> usize {
+        weight(path, &self.properties)
+    }
+
+    pub(super) fn renamed(&mut self, modified_ms_max: u64) {
+        if self.subject != Subject::Directory {
+            self.subject = Subject::RenamedFile(modified_ms_max);
         }
-    }
-
-    pub(crate) fn names_changed(&mut self, intent: &Intent, modified_ms_max: u64) {
-        if self.properties.entries.is_empty() || matches!(intent.action, Action::Mkdir { .. }) {
-            return;
-        }
-        let (from, to) = (place(intent.mount, &intent.store_path), place(intent.mount, &intent.store_path_to));
-        let removed = self.properties.remove_tree(&from);
-        if let Action::Rename { .. } = intent.action {
-            self.properties.remove_tree(&to);
-            for (old, PropertyEntry { subject, properties }) in removed {
-                let subject =
-                    if subject == Subject::Directory { subject } else { Subject::RenamedFile(modified_ms_max) };
-                self.put(format!("{to}{}", &old[from.len()..]), subject, properties);
-            }
-        }
-    }
-
-    pub(crate) fn remove_mount(&mut self, mount: MountId) {
-        self.properties.remove_tree(&mount.to_string());
-    }
-
-    fn put(&mut self, place: String, subject: Subject, properties: Properties) {
-        if properties.is_empty() {
-            self.properties.remove(&place);
-        } else {
-            self.properties.insert(place, PropertyEntry { subject, properties });
-        }
-    }
-
-    fn has_no_properties(&self) -> bool {
-        self.properties.entries.is_empty() && self.terms.entries.is_empty()
     }
 }
 
 impl State {
     /// The properties of a version of a file, or of a directory if that is `None`. `modified_ms` is its time in the under-store, or 0.
     pub fn properties(&self, path: &NamespacePath, version: Option<FileKey>, modified_ms: u64) -> &[(String, String)] {
-        let Some(Ok(found)) = (!self.objects.has_no_properties()).then(|| self.resolve(path)) else { return &[] };
+        let has_any = self.entries.indexes().property_bytes > 0 || self.objects.has_terms();
+        let Some(Ok(found)) = has_any.then(|| self.resolve(path)) else { return &[] };
         // The under-store shows a new version before the log knows of it.
         if let Some(file) = found.writer.filter(|file| file.is_unsettled() && self.replaced_by(*file) != version) {
-            return self.objects.terms.entries.get(&file.key.to_string()).map_or(&[], |terms| &terms.properties);
+            return self.objects.terms(file.key).map_or(&[], |terms| &terms.properties);
         }
         let applies = |entry: &&PropertyEntry| match entry.subject {
             Subject::RenamedFile(until_ms) => version.is_some() && modified_ms <= until_ms,
             subject => subject == Subject::of(version),
         };
-        let entry = self.objects.properties.entries.get(&place(found.mount.id, found.store_path));
+        let entry = self.entries.get(found.mount.id, found.store_path).and_then(|entry| entry.properties.as_deref());
         entry.filter(applies).map_or(&[], |entry| &entry.properties)
     }
 
@@ -114,16 +75,13 @@ impl State {
 
     /// Whether further directories may be marked as implied. The marks leave half of the room to metadata and uploads.
     pub fn has_room_for_implied(&self) -> bool {
-        self.objects.bytes() < BYTES_MAX / 2
+        self.object_bytes() < BYTES_MAX / 2
     }
 
     /// Whether a directory is implied, and no user has set anything on it that would end with it.
     pub fn may_prune(&self, path: &NamespacePath) -> bool {
-        let Ok(found) = self.resolve(path) else { return false };
         matches!(self.properties(path, None, 0), [(name, _)] if name == IMPLIED_PROPERTY)
-            && self.attributes.get(found.mount.id, found.store_path).is_none()
-            && self.ttl_action(path).is_none()
-            && !self.rules.iter().any(|(mount, ruled, _)| (mount, ruled) == (found.mount.id, found.store_path))
+            && matches!(self.entry_at(path), Some(Entry { attributes: None, rule: None, ttl: None, .. }))
     }
 
     /// Compares the version at a path with the condition of a change.
@@ -144,17 +102,18 @@ impl State {
         }
     }
 
-    /// Carries out the terms of a write whose content becomes visible as `version`.
-    pub(crate) fn fulfil_terms(&mut self, file: WrittenFile, version: FileKey, now_ms: u64) {
-        if self.objects.has_no_properties() {
+    /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the terms of its write.
+    pub(crate) fn content_changed(&mut self, file: WrittenFile, version: FileKey, now_ms: u64) {
+        let terms = self.objects.take_terms(file.key);
+        if terms.is_none() && !self.entries.has_mount(file.mount) {
             return;
         }
-        let (path, terms) = (self.path_of(file), self.objects.take_terms(file.key).unwrap_or_default());
-        self.objects.put(
-            place(file.mount, self.store_path(file.mount, &path)),
-            Subject::Version(version),
-            terms.properties,
-        );
+        let path = self.path_of(file);
+        let terms = terms.unwrap_or_default();
+        self.entries.change(file.mount, self.store_path(file.mount, &path), |entry| {
+            entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
+            entry.properties = PropertyEntry::of(Subject::Version(version), terms.properties);
+        });
         if let Some((id, digest)) = terms.completes {
             self.objects.set_phase(
                 &UploadName { path: path.into_string(), id },
@@ -164,8 +123,17 @@ impl State {
         }
     }
 
+    /// Keeps the time and the properties of a file that has been persisted as `version`.
+    pub(crate) fn content_stored(&mut self, mount: MountId, store_path: &str, version: FileKey, now_ms: u64) {
+        let stored_ms = Some(self.time_of_day_ms(now_ms));
+        self.entries.change(mount, store_path, |entry| {
+            entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(stored_ms));
+            entry.properties.iter_mut().for_each(|properties| properties.subject = Subject::Version(version));
+        });
+    }
+
     /// The condition holds until the publication: the write keeps other clients away, and the under-store checks the same version.
-    pub(super) fn set_terms(
+    pub(crate) fn set_terms(
         &mut self,
         key: FileKey,
         terms: &WriteTerms,
@@ -182,14 +150,14 @@ impl State {
         upload.iter().try_for_each(|name| self.objects.check_open(name))?;
         self.check_expected(terms.replaces, self.replaced_by(file))?;
         if !terms.properties.is_empty() {
-            self.objects.check_room(&terms.properties)?;
+            self.check_room_for_properties(&terms.properties)?;
         }
         upload.inspect(|name| self.objects.set_phase(name, UploadPhase::Open, now_ms));
-        self.objects.terms.insert(key.to_string(), terms.clone());
+        self.objects.set_terms(key, terms.clone());
         Ok(())
     }
 
-    pub(super) fn set_properties(
+    pub(crate) fn set_properties(
         &mut self,
         path: &str,
         version: Option<FileKey>,
@@ -204,14 +172,15 @@ impl State {
         if let crate::Overlay::File(file) = found.overlay {
             self.check_expected(Expected::Version(file.key), version)?;
         }
-        let (place, mut properties) =
-            (place(found.mount.id, found.store_path), self.properties(&path, version, 0).to_vec());
+        let mount = found.mount.id;
+        let mut properties = self.properties(&path, version, 0).to_vec();
         properties.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
         properties.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
         if changes.iter().any(|(_, value)| value.is_some()) {
-            self.objects.check_room(&properties)?;
+            self.check_room_for_properties(&properties)?;
         }
-        self.objects.put(place, Subject::of(version), properties);
+        let properties = PropertyEntry::of(Subject::of(version), properties);
+        self.entries.change(mount, self.store_path(mount, &path), |entry| entry.properties = properties);
         Ok(())
     }
 

@@ -1,0 +1,208 @@
+//! Attributes that users have set: owner, group, mode, times and extended attributes.
+
+use super::CLOCK_SKEW_MS_MAX;
+use crate::State;
+use crate::command::Reply;
+use crate::permissions::TTL_OWNER;
+use crate::write::claimed_failure;
+use citius_wire::{
+    Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status,
+};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// Limit for paths with attributes. They take more than 1 GB then.
+const ATTRIBUTED_PATHS_MAX: usize = if cfg!(test) { 8 } else { 1 << 22 };
+/// Limit for the extended attributes of all paths.
+const ALL_EXTENDED_BYTES_MAX: usize = if cfg!(test) { 2 * EXTENDED_BYTES_MAX } else { 256 << 20 };
+
+/// The attributes of one path.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AttributeEntry {
+    pub(crate) attributes: Attributes,
+    /// The real modification time when a user set another. If it changes, another program has changed the content.
+    content_modified_ms: u64,
+    /// Snapshots have it as a field of its own.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(crate) details: Details,
+}
+
+/// The parts that most entries lack.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Details {
+    /// Sorted by name.
+    extended: Vec<(String, Vec<u8>)>,
+    /// A time of day until which Citius itself may have stored or copied the content, which changes its real modification time.
+    stored_ms: Option<u64>,
+    /// Whether the next content is the target of a new symbolic link. Other content replaces a link by a file.
+    awaits_target: bool,
+}
+
+impl Details {
+    fn set(&mut self, name: &str, value: Option<Vec<u8>>) {
+        self.extended.retain(|(own, _)| own != name);
+        self.extended.extend(value.map(|value| (name.to_owned(), value)));
+        self.extended.sort();
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+}
+
+impl AttributeEntry {
+    pub(super) fn is_empty(&self) -> bool {
+        self.attributes.is_empty() && self.details.extended.is_empty()
+    }
+
+    /// The value of an extended attribute, if it is text.
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        str::from_utf8(&self.details.extended.iter().find(|(own, _)| own == name)?.1).ok()
+    }
+
+    pub(crate) fn set_text(&mut self, name: &str, text: Option<String>) {
+        self.details.set(name, text.map(String::into_bytes));
+    }
+
+    /// Attributes that have only the owner of the TTL, if these have one. A TTL that stays must not gain rights.
+    pub(super) fn only_ttl_owner(&self) -> Option<Box<Self>> {
+        let mut kept = Box::<Self>::default();
+        kept.inherit_ttl_owner(self);
+        Some(kept).filter(|kept| !kept.is_empty())
+    }
+
+    pub(super) fn inherit_ttl_owner(&mut self, replaced: &Self) {
+        let owner = self.text(TTL_OWNER).or(replaced.text(TTL_OWNER)).map(str::to_owned);
+        self.set_text(TTL_OWNER, owner);
+    }
+
+    /// Unsets what described the previous content.
+    pub(super) fn content_changed(&mut self) {
+        self.attributes.modified_ms = None;
+        self.details.stored_ms = None;
+        if !core::mem::take(&mut self.details.awaits_target) {
+            self.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE);
+        }
+    }
+
+    /// The time that a user has set, unless another program has changed the content since.
+    pub(crate) fn modified_ms(&self, content_modified_ms: u64) -> Option<u64> {
+        let is_own = self.details.stored_ms.is_some_and(|time_ms| content_modified_ms <= time_ms + CLOCK_SKEW_MS_MAX);
+        self.attributes.modified_ms.filter(|_| is_own || is_same_time(self.content_modified_ms, content_modified_ms))
+    }
+
+    pub(super) fn stored_at(&mut self, time_ms: Option<u64>) {
+        self.details.stored_ms = self.attributes.modified_ms.and(time_ms.or(self.details.stored_ms));
+    }
+}
+
+impl State {
+    /// Whether any path of a mount has attributes.
+    #[inline]
+    pub fn has_attributes(&self, mount: MountId) -> bool {
+        self.entries.indexes().attributed_paths.contains_key(&mount)
+    }
+
+    /// The extended attributes of a path, sorted by name.
+    pub fn extended_attributes(&self, mount: MountId, store_path: &str) -> &[(String, Vec<u8>)] {
+        self.entries.attributes(mount, store_path).map_or(&[], |entry| &entry.details.extended)
+    }
+
+    /// Whether another path can get attributes.
+    pub(crate) fn has_room_for_attributes(&self) -> bool {
+        self.attributed_paths() < ATTRIBUTED_PATHS_MAX
+    }
+
+    /// Checks that the master's own extended attributes of a path can have this many bytes.
+    pub(crate) fn check_room_for_extended(&self, path: &NamespacePath, bytes: usize) -> Result<(), Failure> {
+        if bytes == 0 || self.entries.indexes().extended_bytes + bytes <= ALL_EXTENDED_BYTES_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "no room for the ACL of {path}: all ACLs and extended attributes may have {ALL_EXTENDED_BYTES_MAX} bytes"
+        );
+        Err(Failure::new(Status::NoSpace, text))
+    }
+
+    pub(crate) fn set_attributes(
+        &mut self,
+        path: &str,
+        mount: MountId,
+        change: &Attributes,
+        content_modified_ms: u64,
+        now_ms: u64,
+    ) -> Result<Reply, Failure> {
+        let path = NamespacePath::parse(path)?;
+        change.check()?;
+        let store_path = self.check_attributes_of(&path, mount)?;
+        let is_written = self.namespace.find(&path).is_some_and(|inode| self.namespace.links(inode).writer.is_some());
+        // For a file that it has just published, the master knows only its own time.
+        let stored_ms = self.remote_time_ms(mount, now_ms);
+        self.entries.change_attributes(mount, store_path, |entry| {
+            let mode = entry.attributes.mode.filter(|mode| *mode == SYMLINK_MODE && !is_written).or(change.mode);
+            entry.attributes = Attributes { mode, ..change.clone() }.or(core::mem::take(&mut entry.attributes));
+            entry.details.awaits_target |= is_written && change.mode == Some(SYMLINK_MODE);
+            if change.modified_ms.is_some() {
+                (entry.content_modified_ms, entry.details.stored_ms) = (content_modified_ms, stored_ms);
+            }
+        });
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn set_extended_attribute(&mut self, mount: MountId, change: &ExtendedChange) -> Result<Reply, Failure> {
+        let path = NamespacePath::parse(&change.path)?;
+        let store_path = self.check_attributes_of(&path, mount)?;
+        let mut details =
+            self.entries.attributes(mount, store_path).map(|entry| entry.details.clone()).unwrap_or_default();
+        let room = ALL_EXTENDED_BYTES_MAX.saturating_sub(self.entries.indexes().extended_bytes - details.bytes());
+        details.set(&change.name, change.value.clone());
+        if details.bytes() > room.min(EXTENDED_BYTES_MAX) {
+            let text = format!(
+                "no room for this extended attribute of {path}: a path may have {EXTENDED_BYTES_MAX} bytes of them, and all \
+                 paths {ALL_EXTENDED_BYTES_MAX}"
+            );
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        self.entries.change_attributes(mount, store_path, |entry| entry.details = details);
+        Ok(Reply::Done)
+    }
+
+    /// The time of day, unless the mount is of a folder, which has exact times and keeps them through renames.
+    pub(crate) fn remote_time_ms(&self, mount: MountId, now_ms: u64) -> Option<u64> {
+        let uri = &self.mount(mount)?.uri;
+        (uri.contains("://") && !uri.starts_with("file:")).then(|| self.time_of_day_ms(now_ms))
+    }
+
+    /// Checks that the attributes of a path can be changed. Returns the path relative to its mount.
+    pub(crate) fn check_attributes_of<'a>(&self, path: &'a NamespacePath, mount: MountId) -> Result<&'a str, Failure> {
+        // The root of a read-only mount has the permissions of all its files.
+        let is_root = self.mount(mount).is_some_and(|it| it.read_only && it.path == *path);
+        if !is_root && self.find_writable(path, mount)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some())
+        {
+            return Err(claimed_failure(path));
+        }
+        let store_path = self.store_path(mount, path);
+        if self.entries.attributes(mount, store_path).is_none() && !self.has_room_for_attributes() {
+            let text = format!(
+                "cannot set attributes of {path}: {ATTRIBUTED_PATHS_MAX} paths have some, which is the limit; delete some of them"
+            );
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        Ok(store_path)
+    }
+
+    pub(super) fn validate_attributes(&self) {
+        assert!(self.attributed_paths() <= ATTRIBUTED_PATHS_MAX);
+        let mut all = self.entries.iter().filter_map(|(.., entry)| entry.attributes.as_ref());
+        assert!(all.all(|entry| !entry.is_empty() && entry.attributes.check().is_ok()));
+    }
+
+    fn attributed_paths(&self) -> usize {
+        self.entries.indexes().attributed_paths.values().sum()
+    }
+}
+
+/// Some object stores report milliseconds in listings, but whole seconds for a single object.
+fn is_same_time(one_ms: u64, other_ms: u64) -> bool {
+    let (earlier, later) = (one_ms.min(other_ms), one_ms.max(other_ms));
+    earlier == later || earlier == later - later % 1000
+}

@@ -1,0 +1,182 @@
+//! Entries: all that the log knows of a path, beyond the files that only workers have.
+//!
+//! Only a path for which something was set has an entry. A delete ends it, and a rename moves it.
+//!
+//! | field | new content through Citius | content of another program | a rename onto the path | a mount over the path |
+//! |---|---|---|---|---|
+//! | id | stays | stays | ends | stays |
+//! | owner, mode, ACLs, extended attributes | stay | stay | end | stay |
+//! | time of modification | ends | is not shown | ends | stays |
+//! | properties | are replaced | are not shown | end | stay |
+//! | pin and quota, TTL | stay | stay | stay, unless the source has its own | end |
+//! | conflict | stays | stays | ends | ends |
+//!
+//! | file | content |
+//! |---|---|
+//! | `table` | the entries by mount and path, and the indexes that are derived from them |
+//! | `records` | their form in a snapshot |
+//! | `attributes` | owner, mode, times and extended attributes |
+//! | `properties` | the properties of versions and directories, and the terms of writes |
+//! | `stable_ids` | the ids that follow files through renames |
+//! | `cache_rules`, `ttls` | pins and quotas; times to live, which start jobs |
+
+mod attributes;
+mod cache_rules;
+mod properties;
+mod records;
+mod stable_ids;
+mod table;
+mod ttls;
+
+pub(crate) use attributes::{AttributeEntry, Details};
+pub(crate) use cache_rules::Rule;
+pub(crate) use properties::PropertyEntry;
+pub(crate) use records::{EntryLoader, EntryRecord, Field};
+pub(crate) use table::Entries;
+pub use ttls::TTLS_MAX;
+pub(crate) use ttls::TtlEntry;
+
+use crate::State;
+use crate::command::{Action, Effect};
+use crate::intents::Intent;
+use citius_wire::{MountId, NamespacePath, StableId};
+
+/// How far the clock of an under-store may be ahead. Some round up to whole seconds.
+const CLOCK_SKEW_MS_MAX: u64 = 2000;
+
+/// The fields of one path. Most entries have only one, so each is boxed.
+#[derive(Clone, Default)]
+pub(crate) struct Entry {
+    pub(crate) id: Option<StableId>,
+    pub(crate) attributes: Option<Box<AttributeEntry>>,
+    pub(crate) properties: Option<Box<PropertyEntry>>,
+    pub(crate) rule: Option<Box<Rule>>,
+    pub(crate) ttl: Option<Box<TtlEntry>>,
+    /// The former name of a file that was renamed because another program had written its path.
+    pub(crate) conflict: Option<Box<str>>,
+}
+
+/// What a delete or a rename takes from a path.
+#[derive(Clone, Copy)]
+enum Extent {
+    /// In a bucket, the paths below a file belong to a directory that the file hides. They keep their permissions.
+    File,
+    Tree,
+}
+
+impl Entry {
+    fn is_empty(&self) -> bool {
+        matches!(self, Self { id: None, attributes: None, properties: None, rule: None, ttl: None, conflict: None })
+    }
+
+    /// The fields that outlast a rename onto the path. That is how programs update a file.
+    fn replaced(self) -> Self {
+        let attributes = self.attributes.and_then(|attributes| attributes.only_ttl_owner());
+        Self { attributes, rule: self.rule, ttl: self.ttl, ..Self::default() }
+    }
+
+    /// This entry at its new path, which had kept the fields of `replaced`.
+    fn moved_onto(mut self, replaced: Self) -> Self {
+        if let Some(kept) = replaced.attributes {
+            self.attributes.get_or_insert_default().inherit_ttl_owner(&kept);
+        }
+        let ttl = self.ttl.map(|ttl| Box::new(ttl.without_job()));
+        Self { rule: self.rule.or(replaced.rule), ttl: ttl.or(replaced.ttl), ..self }
+    }
+
+    /// Drops the fields that nobody could remove at a path that cannot be named.
+    fn put_out_of_reach(&mut self) {
+        self.rule = None;
+        self.ttl = None;
+        self.conflict = None;
+    }
+}
+
+impl State {
+    /// Deletes or moves entries, after an intent has succeeded.
+    pub(crate) fn update_entries(&mut self, intent: &Intent, now_ms: u64, effects: &mut Vec<Effect>) {
+        let is_file = intent.versions.source.is_some() || intent.moves_overlay_file;
+        let extent = if is_file { Extent::File } else { Extent::Tree };
+        match intent.action {
+            Action::Mkdir { .. } => {}
+            Action::Delete { .. } => drop(self.take_entries(intent.mount, &intent.store_path, extent, effects)),
+            Action::Rename { overwrite, .. } => {
+                if overwrite {
+                    effects.push(Effect::Free { mount: intent.mount, path: intent.store_path_to.clone() });
+                }
+                self.move_entries(intent, extent, now_ms, effects);
+            }
+        }
+    }
+
+    /// Ends the entries of a mount that is removed.
+    pub(crate) fn remove_entries_of(&mut self, mount: MountId, effects: &mut Vec<Effect>) {
+        self.take_entries(mount, "", Extent::Tree, effects);
+    }
+
+    /// Updates the entries at and below a path that a new mount hides.
+    pub(crate) fn hide_entries(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) {
+        for (path, mut entry) in self.take_entries(mount, top, Extent::Tree, effects) {
+            entry.put_out_of_reach();
+            self.entries.insert(mount, path, entry);
+        }
+    }
+
+    /// Removes the entries of files that leave the namespace, and tells the workers: their blocks lose their pins.
+    fn take_entries(
+        &mut self,
+        mount: MountId,
+        top: &str,
+        extent: Extent,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<(String, Entry)> {
+        effects.push(Effect::Free { mount, path: top.to_owned() });
+        let taken = self.entries.take(mount, top, extent);
+        if taken.iter().any(|(_, entry)| entry.rule.is_some()) {
+            self.bump_view_version(effects);
+        }
+        taken
+    }
+
+    fn move_entries(&mut self, intent: &Intent, extent: Extent, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Intent { mount, store_path: ref from, store_path_to: ref to, .. } = *intent;
+        for (path, entry) in self.entries.take(mount, to, extent) {
+            self.entries.insert(mount, path, entry.replaced());
+        }
+        let copied_ms = self.remote_time_ms(mount, now_ms);
+        let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;
+        for (path, mut entry) in self.take_entries(mount, from, extent, effects) {
+            entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(copied_ms));
+            entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
+            // A rename of the file itself resolves its conflict.
+            entry.conflict.take_if(|_| path == *from);
+            let path = format!("{to}{}", &path[from.len()..]);
+            let is_indexed = entry.rule.is_some() || entry.ttl.is_some() || entry.conflict.is_some();
+            if is_indexed && self.path_in(mount, &path).is_none() {
+                entry.put_out_of_reach();
+            }
+            self.entries.change(mount, &path, |kept| *kept = entry.moved_onto(core::mem::take(kept)));
+        }
+    }
+
+    /// The entry of a path, if it has one.
+    pub(crate) fn entry_at(&self, path: &NamespacePath) -> Option<&Entry> {
+        let (mount, store_path) = self.locate_in_mount(path).ok()?;
+        self.entries.get(mount.id, store_path)
+    }
+
+    /// The namespace path of an entry; `None` if it would be too long.
+    pub(crate) fn path_in(&self, mount: MountId, store_path: &str) -> Option<NamespacePath> {
+        let top = self.mount(mount)?.path.as_str().trim_end_matches('/');
+        NamespacePath::parse(&format!("{top}/{store_path}")).ok()
+    }
+
+    pub(crate) fn validate_entries(&self) {
+        self.entries.validate();
+        assert!(self.entries.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
+        self.validate_attributes();
+        self.validate_stable_ids();
+        self.validate_rules();
+        self.validate_ttls();
+    }
+}

@@ -1,0 +1,142 @@
+//! Entries in a snapshot: each is a list of the fields that it has, so a new kind of field needs no new format.
+
+use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, TtlEntry};
+use crate::cow::CowMap;
+use crate::mounts::Mounts;
+use citius_wire::{MountId, NamespacePath, StableId};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// One field. Each is boxed, so that all have the same length in an archive.
+#[derive(Archive, Serialize, Deserialize)]
+pub(crate) enum Field {
+    Id(Box<StableId>),
+    Attributes(Box<AttributeEntry>),
+    Details(Box<Details>),
+    Properties(Box<PropertyEntry>),
+    Rule(Box<Rule>),
+    Ttl(Box<TtlEntry>),
+    Conflict(Box<str>),
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+pub(crate) struct EntryRecord {
+    mount: MountId,
+    path: String,
+    fields: Vec<Field>,
+}
+
+impl EntryRecord {
+    fn of(mount: MountId, path: String, entry: Entry) -> Self {
+        let Entry { id, mut attributes, properties, rule, ttl, conflict } = entry;
+        let details = attributes.as_mut().map(|attributes| core::mem::take(&mut attributes.details));
+        let fields = [
+            id.map(Box::new).map(Field::Id),
+            attributes.map(Field::Attributes),
+            details.filter(|details| *details != Details::default()).map(Box::new).map(Field::Details),
+            properties.map(Field::Properties),
+            rule.map(Field::Rule),
+            ttl.map(Field::Ttl),
+            conflict.map(Field::Conflict),
+        ];
+        Self { mount, path, fields: fields.into_iter().flatten().collect() }
+    }
+
+    /// The length of its texts.
+    pub(crate) fn bytes(&self) -> usize {
+        let field_bytes = self.fields.iter().map(|field| match field {
+            Field::Details(details) => details.bytes(),
+            Field::Properties(properties) => properties.weight(""),
+            Field::Conflict(name) => name.len(),
+            Field::Id(_) | Field::Attributes(_) | Field::Rule(_) | Field::Ttl(_) => 0,
+        });
+        self.path.len() + field_bytes.sum::<usize>()
+    }
+}
+
+impl Entry {
+    fn set(&mut self, field: Field) {
+        match field {
+            Field::Id(id) => self.id = Some(*id),
+            Field::Attributes(attributes) => self.attributes = Some(attributes),
+            Field::Details(details) => self.attributes.get_or_insert_default().details = *details,
+            Field::Properties(properties) => self.properties = Some(properties),
+            Field::Rule(rule) => self.rule = Some(rule),
+            Field::Ttl(ttl) => self.ttl = Some(ttl),
+            Field::Conflict(name) => self.conflict = Some(name),
+        }
+    }
+}
+
+/// The entries at one moment. It shares its memory with the table.
+pub(crate) struct FrozenEntries(BTreeMap<MountId, CowMap<Entry>>);
+
+impl FrozenEntries {
+    pub(crate) fn records(&self) -> impl Iterator<Item = EntryRecord> {
+        self.0.iter().flat_map(|(mount, entries)| {
+            entries.iter().map(|(path, entry)| EntryRecord::of(*mount, path.clone(), entry.clone()))
+        })
+    }
+}
+
+impl Entries {
+    pub(crate) fn freeze(&self) -> FrozenEntries {
+        FrozenEntries(self.by_mount.clone())
+    }
+
+    pub(crate) fn last_id(&self) -> StableId {
+        self.last_id
+    }
+}
+
+/// Builds the table from a snapshot.
+#[derive(Default)]
+pub(crate) struct EntryLoader {
+    entries: Entries,
+    /// Fields of version 7 whose mounts must be looked up: by namespace path, and by mount id, slash and path.
+    by_path: Vec<(String, Field)>,
+    by_place: Vec<(String, Field)>,
+}
+
+impl EntryLoader {
+    pub(crate) fn set_last_id(&mut self, id: StableId) {
+        self.entries.last_id = id;
+    }
+
+    pub(crate) fn load(&mut self, EntryRecord { mount, path, fields }: EntryRecord) {
+        self.entries.change(mount, &path, |entry| fields.into_iter().for_each(|field| entry.set(field)));
+    }
+
+    /// Version 7 has a section for each field.
+    pub(crate) fn load_field(&mut self, mount: MountId, path: &str, field: Field) {
+        // Attributes that are empty so far get their details from a later section, which makes them again.
+        self.entries.change(mount, path, |entry| entry.set(field));
+    }
+
+    pub(crate) fn load_field_by_path(&mut self, path: String, field: Field) {
+        self.by_path.push((path, field));
+    }
+
+    pub(crate) fn load_field_by_place(&mut self, place: String, field: Field) {
+        self.by_place.push((place, field));
+    }
+
+    /// `None` if an entry belongs to no mount.
+    pub(crate) fn finish(mut self, mounts: &Mounts) -> Option<Entries> {
+        for (place, field) in core::mem::take(&mut self.by_place) {
+            let (mount, path) = place.split_once('/')?;
+            // The ids of removed mounts were kept.
+            if let Some(mount) = mounts.by_id.get(&MountId(mount.parse().ok()?)) {
+                self.load_field(mount.id, path, field);
+            }
+        }
+        for (path, field) in core::mem::take(&mut self.by_path) {
+            // A rename may have made the path too long.
+            let Ok(path) = NamespacePath::parse(&path) else { continue };
+            let places = mounts.by_id.values().filter_map(|mount| Some((mount.id, path.relative_to(&mount.path)?)));
+            let (mount, store_path) = places.min_by_key(|(_, store_path)| store_path.len())?;
+            self.load_field(mount, store_path, field);
+        }
+        self.entries.by_mount.keys().all(|mount| mounts.by_id.contains_key(mount)).then_some(self.entries)
+    }
+}

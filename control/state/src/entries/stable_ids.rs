@@ -1,0 +1,43 @@
+//! The ids that follow files through renames.
+
+use crate::State;
+use crate::command::Reply;
+use citius_wire::{Failure, NamespacePath, StableId};
+
+const IDS_MAX: usize = if cfg!(test) { 4 } else { StableId::COUNT_MAX };
+
+impl State {
+    /// The id of a path, if it has been given one.
+    pub fn stable_id(&self, path: &NamespacePath) -> Option<StableId> {
+        self.entry_at(path)?.id
+    }
+
+    /// The path that has an id now. `None` if the id has ended, or another mount hides its file.
+    pub fn locate(&self, id: StableId) -> Option<NamespacePath> {
+        let (mount, store_path) = self.entries.indexes().ids.get(&id)?;
+        self.path_in(*mount, store_path).filter(|path| self.stable_id(path) == Some(id))
+    }
+
+    /// Gives a path an id, unless it has one. If there are too many, the oldest ends.
+    pub(crate) fn identify(&mut self, path: &str) -> Result<Reply, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let mount = self.locate_in_mount(&path)?.0.id;
+        if let Some(id) = self.stable_id(&path) {
+            return Ok(Reply::Identified(id));
+        }
+        let ids = &self.entries.indexes().ids;
+        if let Some((mount, oldest)) = ids.values().next().filter(|_| ids.len() == IDS_MAX).cloned() {
+            self.entries.change(mount, &oldest, |entry| entry.id = None);
+        }
+        self.entries.last_id.0 += 1;
+        let id = self.entries.last_id;
+        self.entries.change(mount, self.store_path(mount, &path), |entry| entry.id = Some(id));
+        Ok(Reply::Identified(id))
+    }
+
+    pub(super) fn validate_stable_ids(&self) {
+        let ids = &self.entries.indexes().ids;
+        assert!(ids.len() <= IDS_MAX && ids.keys().all(|id| *id <= self.entries.last_id));
+        assert_eq!(self.entries.iter().filter(|(.., entry)| entry.id.is_some()).count(), ids.len(), "ids are unique");
+    }
+}

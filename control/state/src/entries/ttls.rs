@@ -1,0 +1,182 @@
+//! Times to live. If a path ends in a way that the log does not see, the leader removes its TTL.
+//!
+//! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew or
+//! given more time meanwhile is safe.
+
+use super::table::Place;
+use crate::command::Effect;
+use crate::jobs::Job;
+use crate::write::claimed_failure;
+use crate::{State, not_initialized};
+use citius_wire::{Failure, JobId, JobKind, JobSpec, JobState, NamespacePath, Status, Ttl, TtlAction, TtlInfo};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// Limit for paths with a TTL.
+pub const TTLS_MAX: usize = 1 << 16;
+/// The most paths in one job.
+const EXPIRED_TOGETHER_MAX: usize = 256;
+/// The pause before a delete that has failed is tried again.
+const RETRY_PAUSE_MS: u64 = 600_000;
+/// A directory is deleted by one request, which can take long.
+const REQUEST_TIMEOUT_MS: u64 = 600_000;
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TtlEntry {
+    expires_ms: u64,
+    action: TtlAction,
+    /// The job that is acting on it.
+    job: Option<JobId>,
+}
+
+impl TtlEntry {
+    /// The job names the old path of a renamed file, so the TTL is due again.
+    pub(super) fn without_job(self) -> Self {
+        Self { job: None, ..self }
+    }
+}
+
+impl State {
+    /// The TTLs after that of a path, or all; sorted by mount and path.
+    pub fn ttls(&self, after: Option<&NamespacePath>) -> impl Iterator<Item = TtlInfo> {
+        let start = after.and_then(|path| self.ttl_key(path)).map_or(Bound::Unbounded, Bound::Excluded);
+        self.all_ttls().range((start, Bound::Unbounded)).filter_map(|(key, entry)| {
+            let expires_ms = self.time_of_day_ms(entry.expires_ms);
+            Some(TtlInfo { path: self.ttl_path(key)?, expires_ms, action: entry.action })
+        })
+    }
+
+    /// Number of paths with a TTL.
+    pub fn ttl_count(&self) -> usize {
+        self.all_ttls().len()
+    }
+
+    /// The action of the TTL that a path has itself.
+    pub fn ttl_action(&self, path: &NamespacePath) -> Option<TtlAction> {
+        Some(self.entry_at(path)?.ttl.as_ref()?.action)
+    }
+
+    /// The paths with a TTL that are at, above or below a path, in its mount.
+    pub fn ttls_around(&self, path: &NamespacePath) -> Vec<NamespacePath> {
+        let Some((mount, top)) = self.ttl_key(path) else { return Vec::new() };
+        let ends = top.match_indices('/').map(|(end, _)| end).chain([top.len()]);
+        let above = ends.filter_map(|end| Some(self.all_ttls().get_key_value(&(mount, top[..end].to_owned()))?.0));
+        let prefix = if top.is_empty() { String::new() } else { format!("{top}/") };
+        let later = self.all_ttls().range((mount, prefix.clone())..).map(|(key, _)| key);
+        let below = later.take_while(|(other, path)| *other == mount && path.starts_with(&prefix));
+        above.chain(below).filter_map(|(mount, path)| self.path_in(*mount, path)).collect()
+    }
+
+    /// Whether a path has a TTL, and no intent is about to move or remove it.
+    pub fn has_settled_ttl(&self, path: &NamespacePath) -> bool {
+        let is_unclaimed = |inode: Option<_>| inode.is_none_or(|inode| self.namespace.links(inode).claim.is_none());
+        self.ttl_action(path).is_some() && self.find_changeable(path).is_ok_and(is_unclaimed)
+    }
+
+    /// Whether a TTL has ended and has no job yet.
+    pub fn has_due_ttls(&self, now_ms: u64) -> bool {
+        self.due_ttls(now_ms).next().is_some()
+    }
+
+    /// Whether a job is to delete this path because its TTL has ended.
+    pub fn is_expired(&self, path: &NamespacePath) -> bool {
+        let entry = self.entry_at(path).and_then(|entry| entry.ttl.as_ref());
+        entry.is_some_and(|entry| entry.action == TtlAction::Delete && entry.job.is_some())
+    }
+
+    pub(crate) fn set_ttl(&mut self, path: &str, ttl: Option<Ttl>, now_ms: u64) -> Result<(), Failure> {
+        let path = NamespacePath::parse(path)?;
+        let key = self.ttl_key(&path).ok_or_else(not_initialized)?;
+        let Some(Ttl { duration_ms, action }) = ttl else {
+            let missing = || Failure::new(Status::NotFound, format!("{path} has no TTL: `citius ttl ls` lists all"));
+            return self.replace_ttl(&key, None).then_some(()).ok_or_else(missing);
+        };
+        if action == TtlAction::Delete {
+            self.check_no_mount(&path, "set a TTL that deletes")?;
+            self.find_writable(&path, key.0)?;
+        }
+        if self.find_changeable(&path)?.is_some_and(|inode| self.namespace.links(inode).claim.is_some()) {
+            return Err(claimed_failure(&path));
+        }
+        if self.ttl_count() >= TTLS_MAX && !self.all_ttls().contains_key(&key) {
+            let text = format!(
+                "cannot set a TTL for {path}: {TTLS_MAX} paths have one, which is the limit; set TTLs on directories instead \
+                 of their files"
+            );
+            return Err(Failure::new(Status::NoSpace, text));
+        }
+        self.replace_ttl(&key, Some(TtlEntry { expires_ms: now_ms.saturating_add(duration_ms), action, job: None }));
+        Ok(())
+    }
+
+    /// Submits a job for each action that is due. What finds no room stays due.
+    pub(crate) fn expire_ttls(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        for action in [TtlAction::Free, TtlAction::Delete] {
+            let due = self.due_ttls(now_ms).filter(|(_, entry)| entry.action == action).take(EXPIRED_TOGETHER_MAX);
+            let due: Vec<_> = due.map(|(key, entry)| (key.clone(), *entry)).collect();
+            let paths = due.iter().filter_map(|(key, _)| self.ttl_path(key)).collect();
+            let spec = JobSpec { timeout_ms: REQUEST_TIMEOUT_MS, ..JobSpec::new(JobKind::Expire(action), paths) };
+            if !due.is_empty()
+                && let Ok(job) = self.submit_job(spec, now_ms, effects)
+            {
+                for (key, entry) in due {
+                    self.replace_ttl(&key, Some(TtlEntry { job: Some(job), ..entry }));
+                }
+            }
+        }
+    }
+
+    /// Ends the TTLs that a job has acted on, and sets those that it asks for.
+    pub(crate) fn update_ttls_after(&mut self, job: &mut Job, now_ms: u64) {
+        let state = job.state();
+        if let JobKind::Expire(action) = job.spec.kind {
+            let is_retried = action == TtlAction::Delete && state == JobState::Failed;
+            let retry = is_retried.then_some(TtlEntry { expires_ms: now_ms + RETRY_PAUSE_MS, action, job: None });
+            let own = self.all_ttls().iter().filter(|(_, entry)| entry.job == Some(job.id));
+            for key in own.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                self.replace_ttl(&key, retry);
+            }
+        }
+        let Some(ttl) = job.spec.ttl else { return };
+        // After a failure, what is at a target may not be the job's own.
+        if state == JobState::Succeeded || (ttl.action == TtlAction::Free && job.tally.files > 0) {
+            for path in if job.spec.targets.is_empty() { &job.spec.paths } else { &job.spec.targets } {
+                if let Err(failure) = self.set_ttl(path, Some(ttl), now_ms) {
+                    job.tally.fail(failure);
+                }
+            }
+        }
+    }
+
+    pub(super) fn validate_ttls(&self) {
+        assert!(self.ttl_count() <= TTLS_MAX);
+        for (key, entry) in self.all_ttls() {
+            assert!(self.ttl_path(key).is_some(), "a TTL has a path in the namespace");
+            assert!(entry.job.is_none_or(|id| self.job(id).is_some_and(|job| job.ended_ms.is_none())));
+        }
+    }
+
+    fn all_ttls(&self) -> &BTreeMap<Place, TtlEntry> {
+        &self.entries.indexes().ttls
+    }
+
+    fn due_ttls(&self, now_ms: u64) -> impl Iterator<Item = (&Place, &TtlEntry)> {
+        self.all_ttls().iter().filter(move |(_, entry)| entry.job.is_none() && entry.expires_ms <= now_ms)
+    }
+
+    /// Returns whether the path had a TTL.
+    fn replace_ttl(&mut self, (mount, path): &Place, ttl: Option<TtlEntry>) -> bool {
+        self.entries.change(*mount, path, |entry| core::mem::replace(&mut entry.ttl, ttl.map(Box::new)).is_some())
+    }
+
+    fn ttl_key(&self, path: &NamespacePath) -> Option<Place> {
+        let (mount, store_path) = self.locate_in_mount(path).ok()?;
+        Some((mount.id, store_path.to_owned()))
+    }
+
+    /// `None` if the path would be too long.
+    fn ttl_path(&self, (mount, path): &Place) -> Option<String> {
+        self.path_in(*mount, path).map(NamespacePath::into_string)
+    }
+}
