@@ -2,7 +2,7 @@
 #![no_main]
 
 mod corpus;
-#[path = "../../../control/src/service/mounts/event_formats.rs"]
+#[path = "../../../control/master/src/mounts/event_formats.rs"]
 mod event_formats;
 
 const SAMPLES: [&str; 5] = [

@@ -5,7 +5,7 @@
 #![no_main]
 
 mod corpus;
-#[path = "../../../control/src/http/headers.rs"]
+#[path = "../../../control/master/src/http/headers.rs"]
 mod headers;
 
 use axum::Router;

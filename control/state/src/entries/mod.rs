@@ -56,7 +56,7 @@ pub(crate) struct Entry {
     pub(crate) conflict: Option<Box<str>>,
 }
 
-/// What a delete or a rename takes from a path.
+/// The entries that a delete or a rename takes from a path.
 #[derive(Clone, Copy)]
 enum Extent {
     /// In a bucket, the paths below a file belong to a directory that the file hides. They keep their permissions.

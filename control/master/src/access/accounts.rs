@@ -1,0 +1,171 @@
+//! The operations on users, tokens and ACLs.
+
+use citius_wire::{
+    ADMIN_USER, AccessOperation, AccessOutcome, AclChange, CLIENT_USER, Failure, NamespacePath, Outcome, Role, Secret,
+    SignedIn, Status, TokenId, TokenInfo, Ttl, TtlAction, User, UserRole,
+};
+
+use super::Access;
+use crate::callers::Principal;
+use crate::namespace::resolve::{PathEntry, not_found};
+use crate::state::{AccessChange, Change};
+
+/// Items in one reply; with the longest names they still fit into a frame.
+const PAGE_USERS_MAX: usize = 64;
+const PAGE_TOKENS_MAX: usize = 512;
+/// Valid tokens from which on a user gets no more by signing in, so that one user cannot take all.
+const SIGN_INS_MAX: usize = 16 << 10;
+
+impl Principal {
+    fn can_see(&self, token: &TokenInfo) -> bool {
+        self.user.role == UserRole::Administrator || token.user == self.user.name
+    }
+}
+
+impl Access {
+    pub(crate) async fn read_access(
+        &self,
+        principal: &Principal,
+        operation: &AccessOperation,
+    ) -> Result<Outcome, Failure> {
+        let now_ms = self.leader.now_ms();
+        let outcome = match operation {
+            AccessOperation::WhoAmI => AccessOutcome::Users(vec![User::clone(&principal.user)]),
+            AccessOperation::Users(after) => {
+                AccessOutcome::Users(self.leader.state(|state| state.users_after(after, PAGE_USERS_MAX)))
+            }
+            AccessOperation::Tokens(after) => AccessOutcome::Tokens(self.leader.state(|state| {
+                let shown = |token: &TokenInfo| TokenInfo {
+                    expires_ms: token.expires_ms.map(|time_ms| state.time_of_day_ms(time_ms)),
+                    ..token.clone()
+                };
+                let tokens = state.tokens_after(*after, now_ms).filter(|token| principal.can_see(token));
+                tokens.take(PAGE_TOKENS_MAX).map(shown).collect()
+            })),
+            AccessOperation::Permissions(path) => {
+                let path = NamespacePath::parse(path)?;
+                let is_directory = match self.resolver.resolve(&path, now_ms).await?.entry {
+                    PathEntry::Missing => return Err(not_found(&path)),
+                    entry => matches!(entry, PathEntry::Directory { .. }),
+                };
+                AccessOutcome::Permissions(self.leader.rights(|rights| rights.permissions(&path, is_directory))?)
+            }
+            _ => unreachable!("the batch executes changes elsewhere"),
+        };
+        Ok(Outcome::Access(Box::new(outcome)))
+    }
+
+    pub(crate) async fn prepare_access(
+        &self,
+        principal: &Principal,
+        operation: &AccessOperation,
+    ) -> Result<Change, Failure> {
+        let change = match operation.clone() {
+            AccessOperation::AddUser(user) => AccessChange::AddUser(user),
+            AccessOperation::SetUser(user) => AccessChange::SetUser(user),
+            AccessOperation::RemoveUser(name) => AccessChange::RemoveUser(name),
+            AccessOperation::IssueToken { user, note, lifetime_ms } => {
+                AccessChange::IssueToken(self.new_token(user, note, lifetime_ms)?)
+            }
+            AccessOperation::RevokeToken(id) => {
+                let is_allowed = |token| principal.peer.role == Role::Administrator || principal.can_see(token);
+                if !self
+                    .leader
+                    .state(|state| state.token(id, self.leader.now_ms()).cloned())
+                    .as_ref()
+                    .is_some_and(is_allowed)
+                {
+                    return Err(Failure::new(
+                        Status::NotFound,
+                        format!("there is no token {id}: see `citius token ls`"),
+                    ));
+                }
+                AccessChange::RevokeToken(id)
+            }
+            AccessOperation::ChangeAcl(path, change) => {
+                self.prepare_acl(&NamespacePath::parse(&path)?, &change).await?
+            }
+            _ => unreachable!("the batch executes reads elsewhere"),
+        };
+        Ok(change.into())
+    }
+
+    fn new_token(&self, user: String, note: String, lifetime_ms: Option<u64>) -> Result<TokenInfo, Failure> {
+        let mut id = TokenId([0; 8]);
+        getrandom::fill(&mut id.0).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+        // Far enough for any purpose, and near enough to be shown as a date.
+        let expires_ms = lifetime_ms.map(|lifetime_ms| self.leader.now_ms() + lifetime_ms.min(1 << 46));
+        Ok(TokenInfo { id, user, note, expires_ms })
+    }
+
+    /// A token for a user whose identity is verified. `note` names the proof: those who show the same one share a token while it has half
+    /// of `lifetime_ms` left, so most commands need no log entry to sign in.
+    pub(crate) async fn sign_in(&self, user: &str, note: &str, lifetime_ms: u64) -> Result<SignedIn, Failure> {
+        self.leader.check_read_lease()?;
+        if [ADMIN_USER, CLIENT_USER].contains(&user) || self.leader.state(|state| state.user(user).is_none()) {
+            let message = format!("{user:?} cannot sign in: only the users of `citius user add` can");
+            return Err(Failure::new(Status::Unauthenticated, message));
+        }
+        let now_ms = self.leader.now_ms();
+        let left_ms = |token: &TokenInfo| token.expires_ms.map_or(0, |end_ms| end_ms - now_ms);
+        let (shared, count) = self.leader.state(|state| {
+            let own: Vec<_> = state.tokens_after(None, now_ms).filter(|token| token.user == user).collect();
+            (
+                own.iter().copied().find(|token| token.note == note && left_ms(token) > lifetime_ms / 2).cloned(),
+                own.len(),
+            )
+        });
+        let token = match shared {
+            Some(token) => token,
+            None if count >= SIGN_INS_MAX => {
+                let message =
+                    format!("{user} has {count} valid tokens: wait until some expire, or use `citius token rm`");
+                return Err(Failure::new(Status::NoSpace, message));
+            }
+            None => {
+                let token = self.new_token(user.to_owned(), note.to_owned(), Some(lifetime_ms))?;
+                self.leader.propose(None, AccessChange::IssueToken(token.clone()).into()).await?;
+                token
+            }
+        };
+        let digits = self.leader.config.token.for_user(token.id).to_hex();
+        Ok(SignedIn { token: digits.into(), lifetime_ms: left_ms(&token), masters: String::new() })
+    }
+
+    async fn prepare_acl(&self, path: &NamespacePath, change: &AclChange) -> Result<AccessChange, Failure> {
+        let resolved = self.resolver.resolve_existing_or_written(path).await?;
+        let is_directory = matches!(resolved.entry, PathEntry::Directory { .. });
+        if !is_directory && !change.default.set.is_empty() {
+            return Err(Failure::new(
+                Status::NotADirectory,
+                format!("{path} is a file: only directories have a default ACL"),
+            ));
+        }
+        let permissions = self.leader.rights(|rights| rights.permissions(path, is_directory))?.change(change)?;
+        Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions))
+    }
+
+    /// The reply to the one who has asked for a token.
+    pub(crate) fn issued_token(&self, id: TokenId) -> Outcome {
+        Outcome::Access(Box::new(AccessOutcome::Issued(Secret::from(self.leader.config.token.for_user(id).to_hex()))))
+    }
+
+    /// Logs with whose rights a TTL that is about to be set will delete its path.
+    pub(crate) async fn log_ttl_owner(
+        &self,
+        principal: &Principal,
+        path: &NamespacePath,
+        ttl: Ttl,
+    ) -> Result<(), Failure> {
+        let owner = principal.restricted_name();
+        let change = self.leader.state(|state| {
+            let mount =
+                state.mount_of(path).filter(|_| ttl.action == TtlAction::Delete && state.ttl_owner(path) != owner)?;
+            Some(AccessChange::SetTtlOwner(path.to_string(), mount.id, owner.map(str::to_owned)))
+        });
+        match change {
+            Some(change) => self.leader.propose(None, change.into()).await.map(drop),
+            None => Ok(()),
+        }
+    }
+}

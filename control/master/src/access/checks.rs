@@ -1,0 +1,240 @@
+//! The rights that each operation needs beyond its role, and what its result may show.
+
+use std::sync::Arc;
+
+use citius_wire::{
+    AccessOperation, Attributes, ClientId, Failure, JobOperation, JobSpec, LineageOperation, NamespacePath,
+    ObjectChange, ObjectOperation, Opened, Operation, Origin, Outcome, READ, Right, Rule, Status, TtlAction,
+    UploadName, User, UserRole, WRITE, WorkersOutcome,
+};
+
+use super::Access;
+use super::hidden_directories::PathUse;
+use crate::callers::{Parts, Principal, Viewer, denied};
+use crate::state::{Rights, State};
+
+impl Access {
+    /// Checks that a user may list a directory.
+    pub(crate) async fn authorize_listing(&self, user: &User, path: &str) -> Result<(), Failure> {
+        self.check_hidden_directory(user, path, PathUse::Read)?;
+        self.leader.read_folders(&[path]).await?;
+        self.check_rule(user, &Rule::of_listing(path))
+    }
+
+    /// Checks the paths of a rule.
+    fn check_rule(&self, user: &User, Rule { paths, rights, .. }: &Rule<'_>) -> Result<(), Failure> {
+        paths
+            .iter()
+            .flatten()
+            .zip([*rights, 0])
+            .try_for_each(|(path, wanted)| self.leader.check_rights(user, path, wanted))
+    }
+
+    /// Checks all rights of an operation but its role. A change calls this with its paths locked. New names are checked when
+    /// they are found to be new: see [`Self::claim_name`].
+    pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        Parts::of(principal).check(operation)?;
+        self.check_hidden_directories(&principal.user, operation)?;
+        if self.leader.stores.has_folder_permissions() {
+            self.leader.read_folders(&operation.rule().paths.into_iter().flatten().collect::<Vec<_>>()).await?;
+        }
+        if let Operation::Job(job) = operation
+            && let JobOperation::DeleteExpired(path) = &**job
+        {
+            return Box::pin(self.authorize_expiry(&NamespacePath::parse(path)?)).await;
+        }
+        if principal.user.is_superuser() {
+            return Ok(());
+        }
+        self.check_rule(&principal.user, &operation.rule())?;
+        Box::pin(self.authorize_further(principal, operation)).await
+    }
+
+    async fn authorize_further(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        let (user, parse) = (&*principal.user, NamespacePath::parse);
+        match operation {
+            Operation::Delete { path, recursive } => self.check_removal(user, &parse(path)?, *recursive).await,
+            Operation::Rename { from, to, .. } => self.check_rename(user, &parse(from)?, &parse(to)?).await,
+            Operation::SetAttributes { path, attributes } => {
+                self.leader.rights(|rights| check_attributes(rights, user, &parse(path)?, attributes))
+            }
+            Operation::Access(it) if let AccessOperation::ChangeAcl(path, _) = &**it => {
+                self.leader.rights(|rights| rights.check_owner(user, &parse(path)?))
+            }
+            // As on Linux, only a user who could open a file can keep others from locking it.
+            Operation::SetLocks(it) if !it.is_held && !it.locks.is_empty() => self.leader.rights(|rights| {
+                let path = parse(&it.file.path)?;
+                check_owner_or_writer(rights, user, &path).or_else(|_| rights.check_rights(user, &path, READ))
+            }),
+            Operation::Persist { path } => {
+                self.leader.rights(|rights| check_owner_or_writer(rights, user, &parse(path)?))
+            }
+            Operation::Object(it) => match &**it {
+                ObjectOperation::DeleteFile(path, _)
+                | ObjectOperation::DeleteDirectory(path)
+                | ObjectOperation::PruneDirectory(path) => self.check_removal(user, &parse(path)?, false).await,
+                ObjectOperation::Change(ObjectChange::BeginUpload(name, _)) => {
+                    self.check_could_write(user, &parse(&name.path)?).await
+                }
+                ObjectOperation::Upload(name, _)
+                | ObjectOperation::Change(ObjectChange::AddPart(name, _) | ObjectChange::AbortUpload(name)) => {
+                    self.leader.state(|state| check_upload(state, principal, name))
+                }
+                ObjectOperation::Change(ObjectChange::SetTerms(file, terms)) => self.leader.state(|state| {
+                    let Some(((id, _), file)) = terms.completes.zip(state.file(*file)) else { return Ok(()) };
+                    check_upload(state, principal, &UploadName { path: state.path_of(file).into_string(), id })
+                }),
+                _ => Ok(()),
+            },
+            Operation::Job(it) => match &**it {
+                JobOperation::Submit(spec) => self.check_job_paths(user, spec).await,
+                JobOperation::Get { job, .. } | JobOperation::Cancel(job) => self.leader.state(|state| {
+                    state.find_job(*job)?;
+                    check_manages(principal, state.job_owner(*job), &format!("job {job}"))
+                }),
+                JobOperation::SetTtl(path, Some(ttl)) if ttl.action == TtlAction::Delete => {
+                    self.check_removal(user, &parse(path)?, true).await
+                }
+                JobOperation::DeleteMoved(moved) => self.check_removal(user, &parse(&moved.from)?, false).await,
+                _ => Ok(()),
+            },
+            Operation::Lineage(it) => match &**it {
+                LineageOperation::Create(spec) => {
+                    self.leader.read_folders(&spec.inputs).await?;
+                    spec.inputs.iter().try_for_each(|input| self.leader.check_rights(user, input, READ))?;
+                    for output in &spec.outputs {
+                        self.check_could_write(user, &parse(output)?).await?;
+                    }
+                    Ok(())
+                }
+                LineageOperation::Get(id) | LineageOperation::Remove(id) | LineageOperation::Recompute(id) => self
+                    .leader
+                    .state(|state| check_manages(principal, state.lineage_owner(*id), &format!("record {id}"))),
+                LineageOperation::List(_) | LineageOperation::Report(..) => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    /// A TTL deletes only what its user could delete now.
+    async fn authorize_expiry(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let owner =
+            self.leader.state(|state| state.ttl_owner(path).map(|name| (name.to_owned(), state.user(name).cloned())));
+        match owner {
+            None => Ok(()),
+            Some((_, Some(user))) if user.role >= UserRole::Writer => self.check_removal(&user, path, true).await,
+            Some((name, _)) => Err(denied(format!("{name} has set the TTL of {path}, and may no longer delete files"))),
+        }
+    }
+
+    /// The tasks check each file. This keeps the checks of the submission from telling what exists.
+    async fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
+        self.leader.read_folders(&spec.paths).await?;
+        self.leader.read_folders(&spec.targets).await?;
+        if spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete) {
+            return Err(denied(
+                "only a superuser copies with a TTL that deletes: use `citius ttl set` afterwards".to_owned(),
+            ));
+        }
+        if spec.ttl.is_some() && spec.targets.is_empty() {
+            if user.role < UserRole::Writer {
+                return Err(denied(format!("{} needs the role writer to set a TTL", user.name)));
+            }
+            spec.paths.iter().try_for_each(|path| self.leader.check_rights(user, path, WRITE))?;
+        }
+        spec.paths.iter().chain(&spec.targets).try_for_each(|path| self.leader.check_rights(user, path, 0))
+    }
+
+    /// Removes the paths that the user cannot reach from a result.
+    pub(crate) fn conceal(&self, principal: &Principal, mut outcome: Outcome) -> Result<Outcome, Failure> {
+        let is_visible = |path: &str| self.leader.rights(|rights| rights.is_visible_to(&principal.user, path));
+        match &mut outcome {
+            Outcome::Located(path) => {
+                drop(path.take_if(|path| self.leader.check_rights(&principal.user, path, 0).is_err()))
+            }
+            Outcome::CacheRules(rules) => rules.retain(|rule| is_visible(&rule.path)),
+            Outcome::Workers(outcome) => {
+                if let WorkersOutcome::List(workers) = &mut **outcome {
+                    for worker in workers {
+                        worker.holdings.paths.retain(|path| is_visible(path));
+                        let failures = worker.holdings.failure.iter_mut().chain(&mut worker.journal.failure);
+                        failures.for_each(|failure| *failure = Viewer::hidden(failure));
+                    }
+                }
+            }
+            Outcome::Writers(writers) => {
+                writers.retain(|writer| writer.client == principal.client || is_visible(&writer.path));
+                let own = writers.iter_mut().filter(|writer| writer.client == principal.client);
+                own.for_each(|writer| writer.client = principal.peer.client);
+            }
+            _ => {}
+        }
+        Ok(outcome)
+    }
+
+    /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first check.
+    pub(crate) async fn check_opened(&self, user: &User, opened: &Opened) -> Result<(), Failure> {
+        let (walks, path) =
+            (self.leader.read_folders(&[&opened.info.path]).await?, NamespacePath::parse(&opened.info.path)?);
+        self.leader.state(|state| {
+            let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
+            Rights { state, folders }.check_rights(user, &path, READ)?;
+            let Some(walk) = walks.get(&opened.info.mount) else { return Ok(()) };
+            let right = Right::check(&opened.capability, state.keys(), 0)?;
+            match (walk.get(&right.path).and_then(|step| step.inode), right.origin) {
+                // The version token of a folder begins with the inode, and workers serve only that version.
+                (Some(inode), Origin::UnderStore { token }) if token.starts_with(&inode.to_le_bytes()) => Ok(()),
+                _ => Err(Failure::new(Status::Busy, format!("{path} was replaced while it was opened"))),
+            }
+        })
+    }
+}
+
+impl Principal {
+    /// Replaces the ids of clients in an operation by those of this user.
+    pub(crate) fn translate(&self, operation: &mut Operation) {
+        let id: &mut ClientId = match operation {
+            Operation::AbortWrites(client) => client,
+            Operation::CreateReserved(create) => &mut create.holder,
+            Operation::Locks(file) => &mut file.holder,
+            Operation::SetLocks(change) => &mut change.file.holder,
+            _ => return,
+        };
+        *id = self.own_client(*id);
+    }
+}
+
+fn check_manages(principal: &Principal, owner: Option<&str>, work: &str) -> Result<(), Failure> {
+    match principal.can_manage(owner) {
+        true => Ok(()),
+        false => {
+            Err(Failure::new(Status::PermissionDenied, format!("{work} does not belong to {}", principal.user.name)))
+        }
+    }
+}
+
+/// The parts of an upload have no permissions, so only the user who has begun it can use it.
+fn check_upload(state: &State, principal: &Principal, name: &UploadName) -> Result<(), Failure> {
+    state.upload(name).map_or(Ok(()), |_| check_manages(principal, state.upload_owner(name), "the upload"))
+}
+
+fn check_owner_or_writer(rights: Rights<'_>, user: &User, path: &NamespacePath) -> Result<(), Failure> {
+    rights.check_owner(user, path).or_else(|_| rights.check_rights(user, path, WRITE))
+}
+
+/// The rules of chown(2), chmod(2) and utimensat(2).
+fn check_attributes(rights: Rights<'_>, user: &User, path: &NamespacePath, change: &Attributes) -> Result<(), Failure> {
+    if change.owner.is_none() && change.group.is_none() && change.mode.is_none() {
+        return check_owner_or_writer(rights, user, path);
+    }
+    rights.check_owner(user, path)?;
+    if change.owner.as_ref().is_some_and(|owner| *owner != user.name) {
+        return Err(denied(format!("only a superuser gives {path} to another owner")));
+    }
+    match &change.group {
+        Some(group) if !user.is_in(group) && rights.permissions(path, false)?.group != change.group => {
+            Err(denied(format!("{} cannot give {path} to the group {group} without being in it", user.name)))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,38 @@
+//! Access control: whether a caller may do what it asks. Every request of every interface passes through here.
+//!
+//! ```text
+//!  hello ─▶ Peer ─ for each request ─▶ Principal ─▶ role ─▶ rights on its paths ─▶ execute ─▶ conceal what belongs to others
+//! ```
+//!
+//! Budget: a superuser pays one search of the path. Others pay one lookup for each directory of a path, and a log entry
+//! for each new name.
+//!
+//! | file | content |
+//! |---|---|
+//! | `checks` | the rights that each operation needs, and what its result may show |
+//! | `names` | the rights to create, delete and rename, and the permissions of new names |
+//! | `hidden_directories` | guards the second path of objects that another object hides |
+//! | `accounts` | the operations on users, tokens and ACLs |
+
+mod accounts;
+mod checks;
+mod hidden_directories;
+pub(crate) mod names;
+
+use std::sync::Arc;
+
+use crate::leader::Leader;
+use crate::namespace::{Reader, Resolver};
+
+/// Checks rights, and manages users.
+pub(crate) struct Access {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+    reader: Arc<Reader>,
+}
+
+impl Access {
+    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>, reader: &Arc<Reader>) -> Arc<Self> {
+        Arc::new(Self { leader: Arc::clone(leader), resolver: Arc::clone(resolver), reader: Arc::clone(reader) })
+    }
+}

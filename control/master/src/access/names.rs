@@ -1,0 +1,207 @@
+//! The rights to create, delete and rename, and the permissions of new names. The caller holds the locks on the paths.
+//!
+//! Invariant: a new name has its permissions in the log before it exists, so it is never open to more users than it should be.
+
+use std::sync::Arc;
+
+use citius_wire::{EntryKind, Failure, List, ListPage, NamespacePath, Permissions, READ, SEARCH, Status, User, WRITE};
+
+use super::Access;
+use crate::callers::Parts;
+use crate::leader::Leader;
+use crate::metadata_cache::Found;
+use crate::namespace::batch_cache::BatchCache;
+use crate::namespace::listing::PageSink;
+use crate::namespace::resolve::{PathEntry, not_found};
+use crate::state::{AccessChange, Command};
+use crate::stores::table::Mounted;
+
+/// A name that was just found missing, and is about to be created.
+#[derive(Clone, Copy)]
+pub(crate) struct NewName<'a> {
+    pub(crate) mounted: &'a Arc<Mounted>,
+    pub(crate) path: &'a NamespacePath,
+    pub(crate) kind: EntryKind,
+    pub(crate) parents: Parents,
+}
+
+/// The facts known about the directories above a new name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Parents {
+    Exist,
+    Required,
+    /// Missing ones are created with it.
+    Created,
+}
+
+impl Parents {
+    pub(crate) const fn of(are_created: bool) -> Self {
+        if are_created { Self::Created } else { Self::Required }
+    }
+}
+
+impl Access {
+    /// Checks that a user may create a name, and logs its permissions and those of its missing parents.
+    pub(crate) async fn claim_name(
+        &self,
+        user: &User,
+        new: NewName<'_>,
+        batch_cache: &BatchCache,
+    ) -> Result<(), Failure> {
+        if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
+    }
+
+    /// Whether a new name gets permissions, or loses those of an earlier file.
+    pub(crate) fn needs_claim(&self, user: &User, path: &NamespacePath) -> bool {
+        !user.is_superuser() || self.leader.state(|state| state.may_inherit_acl(path) || state.has_user_as_owner(path))
+    }
+
+    async fn log_claims(&self, user: &User, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
+        let NewName { mounted, path, kind, parents } = new;
+        let (mut names, mut top) = (vec![path.clone()], path.clone());
+        while parents != Parents::Exist
+            && let Err(failure) = self.resolver.check_parent(&top, None, batch_cache).await
+        {
+            top = top
+                .parent()
+                .filter(|_| parents == Parents::Created && failure.status == Status::NotFound)
+                .ok_or(failure)?;
+            names.push(top.clone());
+        }
+        let directory = top.parent().unwrap_or_else(NamespacePath::root);
+        self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
+        // The cache may have said that it is missing. A file that another program has just put there must not become readable.
+        let is_secret = self.leader.rights(|rights| rights.check_rights(user, path, READ)).is_err();
+        let is_taken = is_secret && self.resolver.stat_uncached(mounted, path).await? != Found::Nothing;
+        if is_taken || self.has_writer(path) {
+            let message = format!("another client or program is writing {path}: try again when it is done");
+            return Err(Failure::new(Status::FileBusy, message));
+        }
+        let (mut above, mut commands) =
+            (self.leader.rights(|rights| rights.permissions(&directory, true))?, Vec::new());
+        if user.is_superuser()
+            && above.default.0.is_empty()
+            && self.leader.state(|state| state.has_user_as_owner(path))
+            && self.resolver.stat_uncached(mounted, path).await? == Found::Nothing
+        {
+            let change = AccessChange::ClearPermissions(path.to_string(), mounted.id).into();
+            commands.push(Command { caller: None, change });
+        }
+        while let Some(name) = names.pop()
+            && (!user.is_superuser() || !above.default.0.is_empty())
+        {
+            above = above.of_new_entry(user, kind == EntryKind::Directory || !names.is_empty());
+            // The files of superusers have the owner of their mount, with or without an ACL.
+            let group = above.group.clone().filter(|group| !user.is_superuser() || group != user.primary_group());
+            let own =
+                Permissions { owner: above.owner.clone().filter(|_| !user.is_superuser()), group, ..above.clone() };
+            let claim = if names.is_empty() { AccessChange::ClaimName } else { AccessChange::ClaimParent };
+            commands.push(Command { caller: None, change: claim(name.into_string(), mounted.id, own).into() });
+        }
+        self.leader.propose_all(&commands).await.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    fn has_writer(&self, path: &NamespacePath) -> bool {
+        self.leader.state(|state| state.resolve(path).is_ok_and(|found| found.writer.is_some()))
+    }
+
+    async fn is_free(&self, path: &NamespacePath) -> Result<bool, Failure> {
+        Ok(matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Missing) && !self.has_writer(path))
+    }
+
+    /// Checks that a user could write a file now, for work that will do so later.
+    pub(super) async fn check_could_write(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
+        self.leader.read_folders(&[path.as_str()]).await?;
+        self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
+        let (mut existing, mut wanted) = (path.clone(), WRITE);
+        while matches!(self.resolver.resolve(&existing, self.leader.now_ms()).await?.entry, PathEntry::Missing)
+            && let Some(parent) = existing.parent()
+        {
+            (existing, wanted) = (parent, WRITE | SEARCH);
+        }
+        self.leader.rights(|rights| rights.check_rights(user, &existing, wanted))
+    }
+
+    /// Checks that a user may delete a path. Unlike `rm -r` on Linux, a refusal leaves the whole tree in place.
+    pub(super) async fn check_removal(
+        &self,
+        user: &User,
+        path: &NamespacePath,
+        is_recursive: bool,
+    ) -> Result<(), Failure> {
+        if let Err(refusal) = self.leader.rights(|rights| rights.check_unlink(user, path)) {
+            self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
+            return Err(if self.is_free(path).await? { not_found(path) } else { refusal });
+        }
+        if !is_recursive
+            || user.is_superuser()
+            || self.leader.rights(|rights| rights.is_tree_open_to(user, path))
+            || !matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Directory { .. })
+        {
+            return Ok(());
+        }
+        // The log does not know which paths are directories, nor those without permissions of their own.
+        let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
+        while let Some(directory) = tree.pending.pop() {
+            let list = List { path: directory.to_string(), after: String::new(), limit: 0, may_be_cached: false };
+            tree.directory = directory;
+            match self.reader.list(list, Parts::Shown, &mut tree).await {
+                Err(failure) if failure.status == Status::NotFound => {}
+                last => tree.page(last?).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The rules of rename(2).
+    pub(super) async fn check_rename(
+        &self,
+        user: &User,
+        from: &NamespacePath,
+        to: &NamespacePath,
+    ) -> Result<(), Failure> {
+        self.check_removal(user, from, false).await?;
+        let directory = to.parent().unwrap_or_else(NamespacePath::root);
+        self.leader.rights(|rights| rights.check_rights(user, &directory, WRITE | SEARCH))?;
+        if let Err(refusal) = self.leader.rights(|rights| rights.check_unlink(user, to))
+            && !self.is_free(to).await?
+        {
+            return Err(refusal);
+        }
+        // On Linux the entry `..` of a directory changes.
+        match self.leader.rights(|rights| rights.check_rights(user, from, WRITE)) {
+            Err(refusal)
+                if from.parent_str() != to.parent_str()
+                    && matches!(self.resolver.resolve_uncached(from).await?.entry, PathEntry::Directory { .. }) =>
+            {
+                Err(refusal)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Checks the entries of the directories of a tree that is to be deleted.
+struct TreeCheck<'a> {
+    leader: &'a Leader,
+    user: &'a User,
+    /// The one that is being listed.
+    directory: NamespacePath,
+    pending: Vec<NamespacePath>,
+}
+
+impl PageSink for TreeCheck<'_> {
+    async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
+        self.leader.rights(|rights| {
+            if !page.entries.is_empty() || page.unnameable > 0 {
+                rights.check_rights(self.user, &self.directory, READ | WRITE | SEARCH)?;
+            }
+            for entry in page.entries {
+                let path = self.directory.join(&entry.path)?;
+                rights.check_unlink(self.user, &path)?;
+                self.pending.extend((entry.kind == EntryKind::Directory).then_some(path));
+            }
+            Ok(())
+        })
+    }
+}

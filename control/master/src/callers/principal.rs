@@ -1,0 +1,120 @@
+//! The user of a connection. It is looked up for each request, so a revocation or a new role holds at once.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use citius_wire::{ADMIN_USER, CLIENT_USER, Callers, ClientId, Failure, Interface, Login, Role, Rule, User, UserRole};
+
+use super::denied;
+use crate::state::State;
+
+/// The caller of a connection: what its handshake has proven, and what it has claimed.
+pub(crate) struct Peer {
+    pub(crate) client: ClientId,
+    pub(crate) role: Role,
+    pub(crate) login: Login,
+    pub(crate) address: IpAddr,
+}
+
+/// The sender of a request.
+#[derive(Clone)]
+pub(crate) struct Principal {
+    pub(crate) peer: Arc<Peer>,
+    /// The user whose rights count.
+    pub(crate) user: Arc<User>,
+    /// The user of the token, if that acts for another.
+    pub(crate) actor: Option<Arc<User>>,
+    /// The id under which the master knows the client; see [`Principal::own_client`].
+    pub(crate) client: ClientId,
+}
+
+impl Peer {
+    /// A caller that has proven nothing, only for the audit log.
+    pub(crate) fn unknown(address: IpAddr, interface: &str) -> Self {
+        let login = Login { interface: interface.to_owned(), ..Login::default() };
+        Self { client: ClientId([0; 16]), role: Role::Client, login, address }
+    }
+
+    /// Whether its user can never change.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.role == Role::Administrator && self.login.acts_for.is_none()
+    }
+
+    pub(crate) fn principal(self: &Arc<Self>, state: &State, now_ms: u64) -> Result<Principal, Failure> {
+        let name = match (self.role, self.login.token) {
+            (Role::Administrator, _) => ADMIN_USER,
+            (Role::Client, None) => CLIENT_USER,
+            (Role::Client, Some(id)) => &state.token(id, now_ms).ok_or_else(Failure::invalid_token)?.user,
+        };
+        let own = Arc::clone(state.user(name).ok_or_else(Failure::invalid_token)?);
+        let (user, actor) = match self.login.acts_for.as_deref().filter(|other| *other != name) {
+            None => (own, None),
+            Some(other) => (impersonate(state, &own, other)?, Some(own)),
+        };
+        let mut principal = Principal { peer: Arc::clone(self), user, actor, client: self.client };
+        principal.client = principal.own_client(self.client);
+        Ok(principal)
+    }
+}
+
+fn impersonate(state: &State, actor: &User, name: &str) -> Result<Arc<User>, Failure> {
+    match state.user(name) {
+        Some(user) if actor.role == UserRole::Administrator || actor.can_impersonate && !user.is_superuser() => {
+            Ok(Arc::clone(user))
+        }
+        // The job of a removed user must still be claimed, so that it can fail.
+        None if actor.role == UserRole::Administrator => Ok(User::new(name, UserRole::Monitor).into()),
+        _ => Err(denied(format!(
+            "{} may not act for {name:?}: that needs `citius user set --impersonate`, and a user who exists and is no superuser",
+            actor.name
+        ))),
+    }
+}
+
+impl Principal {
+    /// Clients choose their ids, which own open writes, locks and recorded replies. So each user has a range of ids, and cannot take
+    /// over the client of another. Superusers need no such fence.
+    pub(crate) fn own_client(&self, chosen: ClientId) -> ClientId {
+        if self.user.is_superuser() {
+            return chosen;
+        }
+        let mut id = ClientId([0; 16]);
+        blake3::Hasher::new().update(&chosen.0).update(self.user.name.as_bytes()).finalize_xof().fill(&mut id.0);
+        id
+    }
+
+    /// The user who owns the jobs of this caller; `None` if they have all rights.
+    pub(crate) fn restricted_name(&self) -> Option<&str> {
+        (!self.user.is_superuser()).then_some(&self.user.name)
+    }
+
+    /// Whether it has introduced itself as an S3 endpoint. Any client can do so, so this proves no right.
+    pub(crate) fn is_s3_endpoint(&self) -> bool {
+        self.peer.login.interface == Interface::S3.name()
+    }
+
+    /// Whether it may see and change work of this owner.
+    pub(crate) fn can_manage(&self, owner: Option<&str>) -> bool {
+        self.restricted_name().is_none_or(|name| owner == Some(name))
+    }
+
+    /// Checks that its role allows an operation.
+    pub(crate) fn check_role(&self, rule: &Rule<'_>) -> Result<(), Failure> {
+        let (User { name, role, .. }, action) = (&*self.user, rule.action);
+        match rule.callers {
+            Callers::Users(least) if *role >= least => Ok(()),
+            Callers::Servers | Callers::ServersOrAdministrators if self.peer.role == Role::Administrator => Ok(()),
+            Callers::ServersOrAdministrators if *role == UserRole::Administrator => Ok(()),
+            Callers::Users(least) if least < UserRole::Administrator => Err(denied(format!(
+                "{name} has the role {}, and {action} needs the role {}",
+                role.name(),
+                least.name()
+            ))),
+            _ => Err(denied(format!(
+                "{} does not change mounts or quotas, or administer the cluster ({action}): use the file token in the home of the \
+                 master",
+                if name == CLIENT_USER { "a client token" } else { name }
+            ))),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The versions in an under-store that unpersisted files hide. A change of such a file replaces or removes only that
+//! version. `conditions` in the state has the rules.
+
+use std::sync::Arc;
+
+use citius_understore::{Capabilities, ConditionalWrite};
+use citius_wire::{Failure, NamespacePath, PATH_BYTES_MAX, Status};
+
+use super::Intents;
+use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::state::{Action, Change, ConditionChange, Intent, PersistCondition};
+use crate::stores::table::Mounted;
+
+impl Intents {
+    /// The token of the version in the under-store that a change of this path replaces or removes. Behind an unpersisted
+    /// file that is only the version which the file hides: nobody has seen what other programs have put there since.
+    pub(crate) async fn version_to_replace(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        match &resolved.entry {
+            PathEntry::StoredFile(file) => Ok(Some(file.token.as_bytes().to_vec())),
+            PathEntry::MemoryFile(_) => self.hidden_version(&resolved.mounted, path).await,
+            PathEntry::Missing | PathEntry::Directory { .. } => Ok(None),
+        }
+    }
+
+    /// The token of the version that the unpersisted file at a path hides, if the under-store still has it.
+    async fn hidden_version(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Option<Vec<u8>>, Failure> {
+        // By path, because a close takes no lock and may have replaced the file. Its successor has the same condition.
+        let condition = self.leader.state(|state| state.condition_at(path).cloned());
+        let Some(condition) = condition.filter(|it| *it != PersistCondition::Absent) else { return Ok(None) };
+        Ok(self.stored_token(mounted, path).await?.filter(|token| condition.allows(token)))
+    }
+
+    async fn stored_token(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Option<Vec<u8>>, Failure> {
+        Ok(self.resolver.stat_uncached(mounted, path).await?.file().map(|file| file.token.as_bytes().to_vec()))
+    }
+
+    pub(crate) async fn log_condition(&self, change: ConditionChange) -> Result<(), Failure> {
+        self.leader.propose(None, Change::Condition(Box::new(change))).await.map(drop)
+    }
+
+    /// Prepares the unpersisted files below a directory for its rename. Refuses paths that they could not be persisted
+    /// under, and drops the conditions that no longer hold, so that [`Self::follow_hidden_versions`] cannot adopt
+    /// another program's file.
+    pub(super) async fn prepare_files_for_rename(
+        &self,
+        mounted: &Arc<Mounted>,
+        from: &NamespacePath,
+        to: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let below_bytes = self.leader.state(|state| state.longest_path_below(from));
+        if below_bytes > path_room(mounted, to)? {
+            let message = format!(
+                "a file below {from} could never be persisted below {to}, because its path would be too long for the \
+                 under-store: choose a shorter name"
+            );
+            return Err(Failure::new(Status::InvalidName, message));
+        }
+        for (file, path) in self.leader.state(|state| state.files_hiding_versions(from)) {
+            if self.hidden_version(mounted, &path).await?.is_none() {
+                self.log_condition(ConditionChange::Set { file, replaces: None }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the conditions below a directory that the under-store has just renamed: a store that copies gives the
+    /// hidden versions new tokens. If this fails, a file is taken to be in conflict, which loses nothing.
+    pub(super) async fn follow_hidden_versions(&self, mounted: &Arc<Mounted>, intent: &Intent) {
+        let (Action::Rename { from, to, .. }, false) = (&intent.action, intent.moves_overlay_file) else { return };
+        let Ok(directory) = NamespacePath::parse(from) else { return };
+        for (file, path) in self.leader.state(|state| state.files_hiding_versions(&directory)) {
+            let follow = async {
+                let moved = NamespacePath::parse(&format!("{to}{}", &path.as_str()[from.len()..]))?;
+                let replaces = self.stored_token(mounted, &moved).await?;
+                self.log_condition(ConditionChange::Set { file, replaces }).await
+            };
+            if let Err(failure) = follow.await {
+                tracing::warn!(%path, %failure, "cannot find the version that a renamed file replaces");
+            }
+        }
+    }
+}
+
+/// Refuses an unpersisted file in the place of a stored one, if the store could never make the exchange.
+pub(crate) fn check_replaceable(capabilities: &Capabilities, path: &NamespacePath) -> Result<(), Failure> {
+    if capabilities.replace != ConditionalWrite::Unsupported {
+        return Ok(());
+    }
+    let message =
+        format!("{path} could never be persisted, because its under-store replaces no files: delete it first");
+    Err(Failure::new(Status::Unsupported, message))
+}
+
+/// The number of bytes by which a path can grow, in the namespace and in its under-store.
+pub(crate) fn path_room(mounted: &Mounted, path: &NamespacePath) -> Result<usize, Failure> {
+    let in_store =
+        mounted.store()?.capabilities().path_bytes_max.saturating_sub(relative_to_mount(mounted, path).len());
+    Ok(in_store.min(PATH_BYTES_MAX - path.as_str().len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn store_that_replaces_nothing_refuses_an_unpersisted_overwrite() {
+        let (path, able) =
+            (NamespacePath::parse("/f").unwrap(), citius_testbed::Bucket::default().mount("").capabilities());
+        assert_eq!(check_replaceable(&able, &path), Ok(()));
+        let unable = Capabilities { replace: ConditionalWrite::Unsupported, ..able };
+        assert_eq!(check_replaceable(&unable, &path).unwrap_err().status, Status::Unsupported);
+    }
+}

@@ -1,0 +1,115 @@
+//! Marks the directories that puts have implied, through an endpoint or straight into a bucket. Only these vanish with
+//! their last key.
+//!
+//! The mark is a property in the log, so it follows renames above it and ends with its directory. A directory without
+//! a mark stays. A crash before the mark is logged, or a full table, therefore costs at most an empty directory.
+//!
+//! Budget: one log entry for a put that makes directories, for the first delete from a prefix of a bucket, and for a
+//! mkdir or a rename of an implied directory.
+
+use std::iter::successors;
+use std::num::NonZeroUsize;
+
+use citius_wire::{Failure, IMPLIED_PROPERTY, NamespacePath, ObjectChange};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use super::Intents;
+use crate::callers::Principal;
+use crate::failure;
+use crate::namespace::resolve::parse_store_path;
+use crate::state::{Change, Command};
+use crate::stores::table::Mounted;
+
+const RECENT_MKDIRS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero");
+/// A put may have raced with a mkdir that began less than this long ago.
+const MKDIR_RACE_MS_MAX: u64 = 60_000;
+
+/// When each directory was last asked for by a mkdir. A put does not lock the directories that it makes, and an object
+/// store accepts a marker twice, so a put and a mkdir can both believe that they have made the same directory.
+pub(super) struct RecentMkdirs(Mutex<LruCache<NamespacePath, u64>>);
+
+impl Default for RecentMkdirs {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(RECENT_MKDIRS_MAX)))
+    }
+}
+
+impl RecentMkdirs {
+    fn record(&self, directory: &NamespacePath, now_ms: u64) {
+        self.0.lock().put(directory.clone(), now_ms);
+    }
+
+    fn contains(&self, directory: &NamespacePath, now_ms: u64) -> bool {
+        self.0.lock().peek(directory).is_some_and(|asked_ms| now_ms < asked_ms + MKDIR_RACE_MS_MAX)
+    }
+}
+
+impl Intents {
+    /// Records the new directories of a request. Those of an S3 endpoint are implied, except for buckets.
+    pub(crate) async fn note_new_directories(
+        &self,
+        principal: &Principal,
+        mut directories: Vec<NamespacePath>,
+    ) -> Result<(), Failure> {
+        if !principal.is_s3_endpoint() {
+            // Another program may have deleted an implied directory of the same name, whose mark is still there.
+            return self.set_implied(&directories, false).await;
+        }
+        let now_ms = self.leader.now_ms();
+        directories
+            .retain(|directory| directory.parent_str() != Some("/") && !self.recent_mkdirs.contains(directory, now_ms));
+        if self.leader.state(|state| state.has_room_for_implied())
+            && let Err(failure) = self.set_implied(&directories, true).await
+        {
+            tracing::debug!(%failure, "cannot mark directories as implied; they will stay when they are empty");
+        }
+        Ok(())
+    }
+
+    /// Call this before an endpoint deletes `entry`. The store then gives its directory a marker, after which a mere
+    /// prefix would look like a directory that somebody has made.
+    pub(super) async fn note_prefix(
+        &self,
+        principal: &Principal,
+        mounted: &Mounted,
+        entry: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let has_no_properties =
+            |path: &NamespacePath| self.leader.state(|state| state.properties(path, None, 0).is_empty());
+        let Some(directory) = entry.parent().filter(|path| principal.is_s3_endpoint() && has_no_properties(path))
+        else {
+            return Ok(());
+        };
+        match mounted.store()?.is_only_prefix(&parse_store_path(mounted, &directory)?).await {
+            Ok(true) => self.note_new_directories(principal, vec![directory]).await,
+            Ok(false) => Ok(()),
+            Err(error) => Err(failure::of_store("listing", &error, &directory)),
+        }
+    }
+
+    /// Records that a user wants a directory, and with `parents` all above it. Call this before looking whether it
+    /// exists.
+    pub(super) async fn keep_directory(&self, path: &NamespacePath, parents: bool) -> Result<(), Failure> {
+        let next = |directory: &NamespacePath| directory.parent().filter(|_| parents);
+        let directories: Vec<_> = successors(Some(path.clone()), next).collect();
+        let now_ms = self.leader.now_ms();
+        directories.iter().for_each(|directory| self.recent_mkdirs.record(directory, now_ms));
+        self.set_implied(&directories, false).await
+    }
+
+    pub(super) async fn set_implied(&self, directories: &[NamespacePath], is_implied: bool) -> Result<(), Failure> {
+        let command = |directory: &NamespacePath| {
+            let changes = vec![(IMPLIED_PROPERTY.to_owned(), is_implied.then(String::new))];
+            let change = ObjectChange::SetProperties { path: directory.to_string(), version: None, changes };
+            Command { caller: None, change: Change::Object(Box::new(change)) }
+        };
+        let commands: Vec<_> = self.leader.state(|state| {
+            directories.iter().filter(|directory| state.is_implied(directory) != is_implied).map(command).collect()
+        });
+        if commands.is_empty() {
+            return Ok(());
+        }
+        Box::pin(self.leader.propose_all(&commands)).await.into_iter().try_for_each(|result| result.map(drop))
+    }
+}

@@ -1,0 +1,350 @@
+//! mkdir, delete and rename: logged as intents, carried out in the under-store, then logged as done.
+//!
+//! ```text
+//!  lock ▶ resolve ▶ IntentBegin ▶ under-store ▶ IntentDone ▶ unlock
+//!                       └ a crash, or a store that does not answer: later a background task looks what has happened
+//! ```
+//!
+//! An intent acts once. After an interruption nothing is deleted or replaced any more: the client has seen the failure, and
+//! what is at the paths then may be new.
+//!
+//! An intent runs in a [`Fence`], so it stops with the lease of this master. Its paths stay locked until none of its requests can
+//! take effect any more, and a successor assumes such requests for each intent that it finds.
+//!
+//! `prepare.rs` has the checks before an intent is logged, and `store_change.rs` its requests to the under-store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_rpc::{Backoff, Tokio};
+use citius_understore::{Error as StoreError, Fence, Lease, StorePath, UnderStore};
+use citius_wire::{Failure, NamespacePath, Status};
+
+use super::Intents;
+use super::store_change::{ChangedScope, StoreChange, mkdir_all_missing};
+use crate::failure;
+use crate::fault::FaultPoint;
+use crate::join::join_bounded;
+use crate::metadata_cache::FoundFile;
+use crate::namespace::pending_intents::unknown_result;
+use crate::namespace::renamed::RenameStart;
+use crate::path_locks::{LockGuard, LockRequest, LockScope};
+use crate::state::{Action, Change, Command, Intent, IntentId};
+use crate::stores::table::Mounted;
+
+/// Intents of a group that wait for under-stores at the same time.
+const CONCURRENT_MAX: usize = 32;
+/// The pauses before a store that did not answer is asked again.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+/// An intent is abandoned after this many failures of a reachable store that reports itself unavailable, because its paths
+/// stay locked until it ends. The limit allows some minutes of retries: an outage can affect writes only.
+const FAILURES_MAX: u32 = 24;
+/// An internal error of the store counts as this many failures. It can be transient too, so it gets some seconds of
+/// retries.
+const STORE_ERROR_WEIGHT: u32 = 3;
+
+/// How far an intent is.
+#[derive(Clone, Copy)]
+enum Progress {
+    New,
+    /// An earlier attempt may have done it, or a part of it.
+    Interrupted,
+    /// An earlier leader may have done it, or a part of it, and its requests may still be in transit.
+    Inherited,
+}
+
+/// The outcome of one attempt at an intent.
+enum Attempt {
+    /// The intent has ended with this result.
+    Finished(Result<(), Failure>),
+    /// The store is unavailable, and the result unknown: it must be asked again.
+    Retry(Failure),
+}
+
+impl Intents {
+    /// Carries out intents that were just logged, and logs their results. The locks are held until all intents have ended;
+    /// if a store does not answer, the background task that waits for it keeps them.
+    pub(crate) async fn execute_intents(
+        self: &Arc<Self>,
+        ids: Vec<IntentId>,
+        guard: LockGuard,
+    ) -> Vec<Result<(), Failure>> {
+        if ids.is_empty() {
+            return Vec::new();
+        }
+        if self.leader.crashes_at(FaultPoint::IntentLogged) {
+            return crash(ids.len(), guard);
+        }
+        let fences: Vec<Fence> = ids.iter().map(|_| self.fence()).collect();
+        let attempts =
+            join_bounded(ids.len(), CONCURRENT_MAX, |i| self.execute(ids[i], Progress::New, &fences[i])).await;
+        if self.leader.crashes_at(FaultPoint::IntentActed) {
+            return crash(ids.len(), guard);
+        }
+        let finished = ids.iter().zip(&attempts).filter_map(|(id, attempt)| match attempt {
+            Attempt::Finished(result) => Some(self.done_command(*id, result.clone())),
+            Attempt::Retry(_) => None,
+        });
+        let mut logged = self.leader.propose_all(&finished.collect::<Vec<_>>()).await.into_iter();
+        let (mut results, mut retried) = (Vec::with_capacity(ids.len()), Vec::new());
+        for ((id, fence), attempt) in ids.into_iter().zip(fences).zip(attempts) {
+            results.push(match attempt {
+                // Success is reported only after the result is logged.
+                Attempt::Finished(result) => logged.next().expect("each command has a reply").and(result),
+                Attempt::Retry(failure) => {
+                    retried.push((id, fence));
+                    Err(failure)
+                }
+            });
+        }
+        if !retried.is_empty() {
+            let intents = Arc::clone(self);
+            self.leader.runtime.spawn(async move {
+                let settle = |i: usize| intents.settle(retried[i].0, Progress::Interrupted, &retried[i].1);
+                join_bounded(retried.len(), CONCURRENT_MAX, settle).await;
+                drop(guard);
+            });
+        }
+        results
+    }
+
+    /// Finds out what became of an intent that was pending when the previous master stopped.
+    pub(crate) async fn conclude(self: &Arc<Self>, id: IntentId) {
+        let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else { return };
+        let scope = match intent.action {
+            Action::Mkdir { .. } => LockScope::Name,
+            Action::Delete { .. } => LockScope::Tree,
+            Action::Rename { .. } => LockScope::Rename,
+        };
+        let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
+        let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
+        let guard = self.resolver.locks.lock(&requests).await;
+        self.settle(id, Progress::Inherited, &self.fence()).await;
+        drop(guard);
+    }
+
+    /// Waits until the store tells what became of an interrupted intent, and logs that. The caller holds its locks.
+    async fn settle(&self, id: IntentId, progress: Progress, fence: &Fence) {
+        let mut backoff = RETRY_BACKOFF;
+        while !self.leader.has_ended() {
+            match self.execute(id, progress, fence).await {
+                Attempt::Finished(result) => {
+                    if let Err(failure) = &result {
+                        tracing::warn!(%failure, "gave up on an intent; its partial changes stay in the under-store");
+                    }
+                    let command = self.done_command(id, result);
+                    match self.leader.propose(None, command.change).await {
+                        Ok(_) => return self.resolver.pending_intents.remove(id),
+                        Err(failure) => tracing::warn!(%failure, "cannot log the result of an intent; retrying"),
+                    }
+                }
+                Attempt::Retry(failure) => tracing::warn!(%failure, "an intent waits for its under-store"),
+            }
+            tokio::time::sleep(backoff.next_pause(&Tokio)).await;
+        }
+    }
+
+    /// A fence for changes of under-stores that end with the term.
+    fn fence(&self) -> Fence {
+        let (raft, term) = (self.leader.raft.clone(), self.leader.term);
+        Fence::new(move || match raft.read_lease() {
+            Ok(()) => Lease::Held,
+            Err(_) if raft.stopped_by().is_none() && *raft.leadership().borrow() == Some(term) => Lease::Lapsed,
+            Err(_) => Lease::Ended,
+        })
+    }
+
+    /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty directories.
+    /// Returns the directories that it has made.
+    pub(crate) async fn make_missing_directory(
+        &self,
+        store: &dyn UnderStore,
+        path: &StorePath,
+        existing: Option<&StorePath>,
+    ) -> citius_understore::Result<Vec<StorePath>> {
+        let made = self.fence().run(mkdir_all_missing(store, path, existing)).await;
+        made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
+    }
+
+    /// Makes a fence wait for the requests of the previous leader, which sent none after this term had begun.
+    fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
+        // Also those of a lone master that has died: the store may be executing them, although their connections were reset.
+        fence.expect_requests_until((self.leader.started + store.request_lifetime()).into());
+    }
+
+    fn done_command(&self, intent: IntentId, result: Result<(), Failure>) -> Command {
+        Command { caller: None, change: Change::IntentDone { intent, result } }
+    }
+
+    /// Carries out an intent in its under-store, once. After an interruption, finds out what has happened instead; see
+    /// [`StoreChange::conclude`].
+    async fn execute(&self, id: IntentId, progress: Progress, fence: &Fence) -> Attempt {
+        let Some(intent) = self.leader.state(|state| state.intent(id).cloned()) else {
+            return Attempt::Finished(Ok(()));
+        };
+        let target = async {
+            let mounted = self.leader.stores.find(intent.mount)?;
+            let store = Arc::clone(mounted.store()?);
+            let parse = |path: &str| StorePath::parse(path).map_err(|error| failure::of_mount(&error));
+            Ok::<_, Failure>((mounted, store, parse(&intent.store_path)?, parse(&intent.store_path_to)?))
+        };
+        let (mounted, store, at, to) = match target.await {
+            Ok(target) => target,
+            Err(failure) if failure.status.is_retryable() => return self.retry_later(&intent, &failure, 0),
+            Err(failure) => return Attempt::Finished(Err(failure)),
+        };
+        // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
+        let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
+        let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing };
+        let (mut copied, began) =
+            (Vec::new(), RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count });
+        let attempt = async {
+            match progress {
+                Progress::New => return change.act(&mut copied).await,
+                Progress::Interrupted => {}
+                Progress::Inherited => self.expect_inherited_requests(fence, &*store),
+            }
+            fence.wait_until_quiet(&*store).await?;
+            let age_ms = self.leader.now_ms().saturating_sub(intent.began_ms);
+            let began_ms =
+                store.traffic().server_now_ms().map_or(intent.began_ms, |now_ms| now_ms.saturating_sub(age_ms));
+            change.conclude(began_ms).await
+        };
+        let _running = self.resolver.running_intents.insert(&intent, fence);
+        let Some(outcome) = fence.run(attempt).await else {
+            return self.retry_later(&intent, &Failure::new(Status::NotLeader, "this master no longer leads"), 0);
+        };
+        let known = self.invalidate_cache(&intent, !matches!(outcome, Ok(ChangedScope::Name)));
+        if let (Action::Rename { .. }, Ok(ChangedScope::Name | ChangedScope::Tree), false) =
+            (&intent.action, &outcome, intent.moves_overlay_file)
+        {
+            self.reader.note_renamed_files(&mounted, &intent, &known);
+            self.reader.note_copied_files(&mounted, &intent, &copied, began);
+        }
+        if matches!(outcome, Ok(ChangedScope::Tree)) {
+            self.follow_hidden_versions(&mounted, &intent).await;
+        }
+        let cause = || self.resolver.pending_intents.cause(id).unwrap_or_else(|| interrupted_failure(&intent));
+        match outcome {
+            Ok(ChangedScope::Nothing) => Attempt::Finished(Err(cause())),
+            // Not a retryable status: a retry would only report that the source is missing.
+            Ok(ChangedScope::Unknown) => {
+                Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
+            }
+            Ok(ChangedScope::Name | ChangedScope::Tree) => Attempt::Finished(Ok(())),
+            Err(error) => {
+                let failure = to_failure(&error, &mounted, &intent);
+                let failures = failure_weight(&*store, &error).await;
+                let is_over_limit =
+                    failures > 0 && self.resolver.pending_intents.failure_count(id) + failures >= FAILURES_MAX;
+                let is_final = is_over_limit || !error.is_transient();
+                if !is_final || !matches!(fence.run(fence.wait_until_quiet(&*store)).await, Some(Ok(()))) {
+                    return self.retry_later(&intent, &failure, failures);
+                }
+                // Not a retryable status: waiting clients must get the error, not repeat the operation.
+                let status = if error.is_transient() { Status::UnderStore } else { failure.status };
+                Attempt::Finished(Err(Failure { status, ..failure }))
+            }
+        }
+    }
+
+    /// Whether the state has names in a directory.
+    fn has_children(&self, path: &str) -> bool {
+        NamespacePath::parse(path)
+            .is_ok_and(|path| self.leader.state(|state| state.children(&path, "").next().is_some()))
+    }
+
+    /// Records that the result of an intent is unknown, with the reason for clients that wait for its paths. `failures` is
+    /// its [`failure_weight`].
+    fn retry_later(&self, intent: &Intent, failure: &Failure, failures: u32) -> Attempt {
+        self.resolver.pending_intents.record_failure(intent, failure.clone(), failures);
+        Attempt::Retry(unknown_result(failure))
+    }
+
+    /// Removes the paths of an intent from the metadata cache, with their subtrees if `is_tree`. Returns the files that it had there.
+    fn invalidate_cache(&self, intent: &Intent, is_tree: bool) -> Vec<(String, FoundFile)> {
+        let source = self.resolver.cache.last(intent.mount, &intent.store_path);
+        let mut files =
+            Vec::from_iter(source.and_then(|found| Some((intent.store_path.clone(), found.file()?.clone()))));
+        let second = matches!(intent.action, Action::Rename { .. }).then_some(&intent.store_path_to);
+        for path in std::iter::once(&intent.store_path).chain(second) {
+            if is_tree {
+                files.extend(self.resolver.cache.changed_under(intent.mount, path));
+            }
+            self.resolver.record_change(intent.mount, path, None);
+        }
+        files
+    }
+}
+
+/// How many of [`FAILURES_MAX`] an error counts for; 0 while the store is unreachable.
+async fn failure_weight(store: &dyn UnderStore, error: &StoreError) -> u32 {
+    let count = match error {
+        _ if error.status() == Status::UnderStore => STORE_ERROR_WEIGHT,
+        StoreError::Unreachable { .. } => 1,
+        _ => return 0,
+    };
+    if store.check().await.is_ok() { count } else { 0 }
+}
+
+/// Simulates a crash of the master in a test: its locks are never released, and its clients get no result.
+fn crash(count: usize, guard: LockGuard) -> Vec<Result<(), Failure>> {
+    std::mem::forget(guard);
+    (0..count).map(|_| Err(Failure::new(Status::Unavailable, "a test crashed the master here"))).collect()
+}
+
+/// Converts a store's error to a failure that names the affected path in the namespace, as far as it is known.
+fn to_failure(error: &StoreError, mounted: &Mounted, intent: &Intent) -> Failure {
+    let (first, second) = (&intent.store_path, &intent.store_path_to);
+    let about = match error {
+        StoreError::AlreadyExists { .. } | StoreError::NotADirectory { .. } | StoreError::Conflict { .. }
+            if !second.is_empty() =>
+        {
+            second
+        }
+        _ => first,
+    };
+    let doing = doing(intent);
+    match mounted.namespace_path(about) {
+        Ok(path) => failure::of_store(doing, error, &path),
+        Err(_) => failure::of_mount(error),
+    }
+}
+
+fn doing(intent: &Intent) -> &'static str {
+    match intent.action {
+        Action::Mkdir { .. } => "making",
+        Action::Delete { .. } => "deleting",
+        Action::Rename { .. } => "renaming",
+    }
+}
+
+/// The failure of an intent that was interrupted and did not happen, or not completely.
+fn interrupted_failure(intent: &Intent) -> Failure {
+    let (doing, path) = (doing(intent), intent.action.paths().next().unwrap_or_default());
+    let message = format!("{doing} {path} was interrupted, and is not continued: look at what is there, and try again");
+    Failure::new(Status::Unavailable, message)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use citius_testbed::Bucket;
+
+    use super::*;
+
+    /// A store that cannot copy one object reports the same error as a store that is down. The copy was once retried for
+    /// ever.
+    #[tokio::test]
+    async fn only_an_unreachable_store_is_retried_without_limit() {
+        let unreachable = StoreError::Unreachable { endpoint: "e".into(), reason: "HTTP 500".into(), advice: "" };
+        let store_error = StoreError::WrongCopy { path: "f".into(), reason: "it has another length" };
+        let reachable = Bucket::default().mount("");
+        assert_eq!(failure_weight(&*reachable, &unreachable).await, 1);
+        assert_eq!(failure_weight(&*reachable, &store_error).await, STORE_ERROR_WEIGHT);
+        let missing = citius_testbed::open(&citius_understore::MountSpec::new("/nothing/is/here")).unwrap();
+        assert_eq!(failure_weight(&*missing, &unreachable).await, 0);
+        assert_eq!(failure_weight(&*missing, &store_error).await, 0);
+    }
+}

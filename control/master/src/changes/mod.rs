@@ -1,0 +1,68 @@
+//! Changes of the namespace: of its names, and of what users set on them.
+//!
+//! | file | content |
+//! |---|---|
+//! | `prepare`, `intents`, `store_change` | mkdir, delete and rename: checked, logged as intents, carried out in the under-store |
+//! | `hidden_versions` | the versions in an under-store that unpersisted files hide |
+//! | `objects` | conditional deletes, properties, uploads and keys |
+//! | `implied` | marks the directories that puts through S3 have made |
+//! | `attributes` | owner, mode, times and extended attributes |
+//! | `cache_rules` | pins and quotas |
+//! | `ttls` | ends the TTLs of paths that have vanished |
+//! | `settings` | refuses changes that would replace or drop a pin, a quota or a TTL |
+
+mod attributes;
+mod cache_rules;
+pub(crate) mod hidden_versions;
+mod implied;
+mod intents;
+mod objects;
+mod prepare;
+pub(crate) mod settings;
+mod store_change;
+mod ttls;
+
+use std::sync::Arc;
+
+use crate::access::Access;
+use crate::leader::Leader;
+use crate::namespace::{Reader, Resolver};
+use implied::RecentMkdirs;
+
+/// Makes, deletes and renames files and directories.
+pub(crate) struct Intents {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+    reader: Arc<Reader>,
+    access: Arc<Access>,
+    recent_mkdirs: RecentMkdirs,
+}
+
+impl Intents {
+    pub(crate) fn new(
+        leader: &Arc<Leader>,
+        resolver: &Arc<Resolver>,
+        reader: &Arc<Reader>,
+        access: &Arc<Access>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            resolver: Arc::clone(resolver),
+            reader: Arc::clone(reader),
+            access: Arc::clone(access),
+            recent_mkdirs: RecentMkdirs::default(),
+        })
+    }
+}
+
+/// Changes the attributes, pins, quotas and TTLs of paths.
+pub(crate) struct Settings {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+}
+
+impl Settings {
+    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>) -> Arc<Self> {
+        Arc::new(Self { leader: Arc::clone(leader), resolver: Arc::clone(resolver) })
+    }
+}

@@ -1,0 +1,73 @@
+//! Ends the TTLs of paths that have ended without being deleted by name: a directory of an object store ends with its last
+//! object, and other programs delete files too. Such a TTL must not act on what is put at its path later.
+//!
+//! So the paths with a TTL are looked at before Citius creates something at, below or above them, after it has removed something
+//! below them, and one after the other in the background.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_wire::{Failure, NamespacePath, Status};
+
+use super::Settings;
+use crate::namespace::resolve::PathEntry;
+use crate::path_locks::{LockRequest, LockScope};
+use crate::state::JobChange;
+
+/// Paths that the background looks at in one round, and the pause between two rounds.
+const WATCHED_TOGETHER_MAX: usize = 16;
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// A round goes on without the under-stores that have not answered by then.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Settings {
+    /// The paths with a TTL at, above or below any of `paths`.
+    pub(crate) fn ttls_around<'a>(&self, paths: impl Iterator<Item = &'a NamespacePath>) -> Vec<NamespacePath> {
+        let mut found: Vec<_> = self.leader.state(|state| match state.ttl_count() {
+            0 => Vec::new(),
+            _ => paths.flat_map(|path| state.ttls_around(path)).collect(),
+        });
+        found.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
+        found.dedup();
+        found
+    }
+
+    /// Removes the TTL of a path if nothing is there. The caller must hold no locks.
+    pub(crate) async fn end_ttl_if_missing(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let is_missing =
+            async || Ok::<_, Failure>(matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Missing));
+        if !is_missing().await? {
+            return Ok(());
+        }
+        // With the lock, nobody sets a new TTL meanwhile.
+        let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
+        let _guard = self.resolver.wait_for_locks(path, self.resolver.locks.lock(&request)).await?;
+        if !self.leader.state(|state| state.has_settled_ttl(path)) || !is_missing().await? {
+            return Ok(());
+        }
+        match self.leader.propose(None, JobChange::SetTtl(path.to_string(), None).into()).await {
+            Err(failure) if failure.status != Status::NotFound => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    /// Looks at the paths of all TTLs in turn, for ever. The sync interval of a mount limits the requests to its under-store.
+    pub(crate) async fn watch_ttls(self: Arc<Self>) {
+        let mut after = None;
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            let paths: Vec<_> = self.leader.state(|state| {
+                let ttls = state.ttls(after.as_ref()).take(WATCHED_TOGETHER_MAX);
+                ttls.filter_map(|ttl| NamespacePath::parse(&ttl.path).ok()).collect()
+            });
+            let looks =
+                paths.iter().map(async |path| match self.resolver.resolve(path, self.leader.now_ms()).await?.entry {
+                    PathEntry::Missing => self.end_ttl_if_missing(path).await,
+                    _ => Ok(()),
+                });
+            // After a failure, the path is looked at again in its next turn.
+            drop(tokio::time::timeout(WATCH_TIMEOUT, futures::future::join_all(looks)).await);
+            after = paths.get(WATCHED_TOGETHER_MAX - 1).cloned();
+        }
+    }
+}

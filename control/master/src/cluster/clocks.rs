@@ -1,0 +1,111 @@
+//! Wall clocks. Nothing expires by them: they only give the time of day that files and jobs show, and their differences are a
+//! warning. Durations are measured by the clock of the log.
+
+use std::collections::BTreeMap;
+
+use citius_wire::WorkerId;
+use parking_lot::Mutex;
+
+use super::Masters;
+use crate::cluster::masters;
+use crate::leader::wall_ms;
+use crate::state::Change;
+
+/// The time of day in the log is corrected when it is off by more.
+const TIME_OF_DAY_ERROR_MS_MAX: u64 = 1000;
+/// A machine whose clock differs by more is a warning.
+const MACHINE_DIFFERENCE_MS_MAX: u64 = 5000;
+/// The same for an under-store, whose answer may have been slow.
+const STORE_DIFFERENCE_MS_MAX: u64 = 30_000;
+
+/// How far the wall clock of each worker was ahead of this master's, in milliseconds.
+#[derive(Default)]
+pub(crate) struct WorkerClocks(Mutex<BTreeMap<WorkerId, i64>>);
+
+impl Masters {
+    /// Logs the median of the masters' wall clocks as the time of day, if that has changed.
+    pub(crate) async fn adjust_time_of_day(&self) {
+        let clocks = self.master_clocks();
+        // The median needs the time of every master that answers.
+        let Some(readings) = clocks.into_iter().map(|(_, ahead_ms)| ahead_ms).collect() else { return };
+        let time_of_day_ms = wall_ms().saturating_add_signed(median(readings));
+        if time_of_day_ms.abs_diff(self.leader.time_of_day_ms()) > TIME_OF_DAY_ERROR_MS_MAX
+            && let Err(failure) = self
+                .leader
+                .propose(None, Change::SetTimeOfDay { offset_ms: difference(time_of_day_ms, self.leader.now_ms()) })
+                .await
+        {
+            tracing::debug!(%failure, "cannot log the time of day; retrying");
+        }
+    }
+
+    pub(crate) fn record_worker_clock(&self, worker: WorkerId, time_ms: u64) {
+        let mut workers = self.worker_clocks.0.lock();
+        workers.insert(worker, difference(time_ms, wall_ms()));
+        self.leader.state(|state| workers.retain(|worker, _| state.is_in_ring(*worker)));
+    }
+
+    pub(super) fn clock_warnings(&self) -> Vec<String> {
+        let masters = self.master_clocks().into_iter().filter_map(|(address, ahead_ms)| Some((address, ahead_ms?)));
+        let mut machines: Vec<_> = masters.map(|(at, ahead_ms)| (format!("the master at {at}"), ahead_ms)).collect();
+        let cluster_ms = median(machines.iter().map(|(_, ahead_ms)| *ahead_ms).collect());
+        let workers = self.worker_clocks.0.lock().clone();
+        machines.extend(self.leader.current_ring().members.iter().filter_map(|member| {
+            Some((format!("the worker at {}", member.data_address), *workers.get(&member.worker)?))
+        }));
+        let stores = self.leader.stores.all().into_iter().filter_map(|mounted| {
+            let ahead_ms = difference(mounted.traffic()?.server_now_ms()?, wall_ms()).saturating_sub(cluster_ms);
+            warning(&format!("the under-store of {}", mounted.path), ahead_ms, STORE_DIFFERENCE_MS_MAX)
+        });
+        let machines = machines.iter().filter_map(|(name, ahead_ms)| {
+            warning(name, ahead_ms.saturating_sub(cluster_ms), MACHINE_DIFFERENCE_MS_MAX)
+        });
+        machines.chain(stores).collect()
+    }
+
+    /// The masters that answer, and how far the wall clock of each is ahead of this one's, if that is known.
+    fn master_clocks(&self) -> Vec<(String, Option<i64>)> {
+        let mut readings = self.leader.raft.wall_clocks();
+        readings.insert(self.leader.raft.id(), 0);
+        let answering =
+            masters::infos(&self.leader.raft).into_iter().filter(|master| master.is_reachable != Some(false));
+        answering.map(|master| (master.address, readings.get(&master.id).copied())).collect()
+    }
+}
+
+fn difference(time_ms: u64, other_ms: u64) -> i64 {
+    (time_ms as i64).saturating_sub(other_ms as i64)
+}
+
+/// The lower one of an even number; 0 for none.
+fn median(mut values: Vec<i64>) -> i64 {
+    values.sort_unstable();
+    values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(0)
+}
+
+fn warning(name: &str, ahead_ms: i64, difference_ms_max: u64) -> Option<String> {
+    let (seconds, side) =
+        (ahead_ms.unsigned_abs().saturating_add(500) / 1000, if ahead_ms > 0 { "ahead of" } else { "behind" });
+    (ahead_ms.unsigned_abs() > difference_ms_max).then(|| {
+        format!(
+            "the clock of {name} is {seconds} s {side} the median of the masters' clocks; synchronize them with NTP"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn one_wrong_clock_of_three_does_not_change_the_time_of_day() {
+        assert_eq!([vec![0, 9_000_000, 2], vec![-9_000_000, 0, 2], vec![7], vec![]].map(median), [2, 0, 7, 0]);
+    }
+
+    #[test]
+    fn only_a_difference_above_the_limit_is_a_warning() {
+        assert!(warning("x", -5600, 5000).unwrap().contains("6 s behind"));
+        assert_eq!(warning("x", 5000, 5000), None);
+    }
+}

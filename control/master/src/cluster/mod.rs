@@ -1,0 +1,94 @@
+//! The processes of the cluster: masters and workers.
+//!
+//! | file | content |
+//! |---|---|
+//! | `masters`, `backups`, `recovery` | operations on the masters; backups; the time after a restore or a recovery |
+//! | `clocks` | the time of day, and warnings about wall clocks |
+//! | `workers` | registration and heartbeats |
+//! | `twins` | refuses a second worker with the same id |
+//! | `suspects` | the under-stores and workers from which this leader may be cut off |
+//! | `interfaces` | the traffic of S3 endpoints and POSIX mounts |
+//! | `report` | cluster and mount information for clients, HTTP and metrics |
+
+mod backups;
+mod clocks;
+mod interfaces;
+pub(crate) mod masters;
+mod recovery;
+pub(crate) mod report;
+pub(crate) mod suspects;
+mod twins;
+mod workers;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::leader::{Addresses, Leader};
+use crate::mounts::Mounts;
+use crate::namespace::Resolver;
+use crate::state::State;
+use crate::writes::Writes;
+use backups::Backups;
+use clocks::WorkerClocks;
+use interfaces::Interfaces;
+use recovery::Recovering;
+
+/// The group of masters: its members, its clock, its backups and its recoveries.
+pub(crate) struct Masters {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+    /// Whether a recovery was unfinished when the term began.
+    began_recovering: bool,
+    recovering: Recovering,
+    backups: Arc<Backups>,
+    worker_clocks: WorkerClocks,
+}
+
+impl Masters {
+    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>) -> Arc<Self> {
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            resolver: Arc::clone(resolver),
+            began_recovering: leader.state(State::is_recovering),
+            recovering: Recovering::default(),
+            backups: Arc::default(),
+            worker_clocks: WorkerClocks::default(),
+        })
+    }
+}
+
+/// Registers workers, and reports on the whole cluster.
+pub(crate) struct Cluster {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+    mounts: Arc<Mounts>,
+    writes: Arc<Writes>,
+    masters: Arc<Masters>,
+    addresses: Addresses,
+    pub(crate) interfaces: Mutex<Interfaces>,
+    /// Why this leader stays, although it is cut off from something that another master reaches.
+    pub(crate) cut_off_warning: Mutex<Option<String>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(
+        leader: &Arc<Leader>,
+        resolver: &Arc<Resolver>,
+        mounts: &Arc<Mounts>,
+        writes: &Arc<Writes>,
+        masters: &Arc<Masters>,
+        addresses: Addresses,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            resolver: Arc::clone(resolver),
+            mounts: Arc::clone(mounts),
+            writes: Arc::clone(writes),
+            masters: Arc::clone(masters),
+            addresses,
+            interfaces: Mutex::default(),
+            cut_off_warning: Mutex::default(),
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! The time after a restore or a recovery, in which workers and under-stores may be ahead of the state.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use citius_wire::{Failure, FileKey, Heartbeat, Status, Work, WorkerId};
+use futures::{StreamExt, stream};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::Masters;
+use crate::metadata_cache::Found;
+use crate::state::Change;
+
+/// Outdated files that are looked up in their under-stores at the same time.
+const LOOKUPS_MAX: usize = 16;
+
+/// The knowledge of a term about recoveries.
+#[derive(Default)]
+pub(crate) struct Recovering {
+    /// For each worker, the number of unknown files in its last heartbeat.
+    unknown_files: Mutex<HashMap<WorkerId, usize>>,
+    is_superseded: AtomicBool,
+}
+
+impl Masters {
+    /// Whether the cluster was recovered without this master, as a worker has shown.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.recovering.is_superseded.load(Relaxed)
+    }
+
+    /// Refuses a worker that has seen a recovery of the cluster which this master has not: its files are unknown here.
+    pub(super) fn check_not_superseded(&self, heartbeat: &Heartbeat) -> Result<(), Failure> {
+        if !self.leader.state(|state| state.is_superseded_by(heartbeat.view_version)) {
+            return Ok(());
+        }
+        // An unknown worker may be from another cluster.
+        let is_own = self.leader.state(|state| state.workers().any(|worker| worker.member.worker == heartbeat.worker));
+        self.recovering.is_superseded.fetch_or(is_own, Relaxed);
+        let message = "this master has no part in the recovery that the worker has seen: stop this master";
+        Err(Failure::new(Status::Unavailable, message))
+    }
+
+    /// Refuses a change of names while a request of the former masters may still arrive. The recovered state lacks their
+    /// intents, so any path of the mount may be affected.
+    pub(crate) fn check_no_former_requests(&self, change: &Change) -> Result<(), Failure> {
+        let mount = match change {
+            Change::Create(create) if self.began_recovering => create.mount,
+            Change::IntentBegin { mount, .. } if self.began_recovering => *mount,
+            _ => return Ok(()),
+        };
+        let mounted = self.leader.stores.find(mount)?;
+        let Some(left) = mounted.store()?.request_lifetime().checked_sub(self.leader.started.elapsed()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the masters were just recovered, and deletes of the former ones may still reach the under-store of {}: it takes \
+             changes again in {} s",
+            mounted.path,
+            left.as_secs() + 1
+        );
+        Err(Failure::new(Status::Busy, message))
+    }
+
+    /// Takes back the tasks that drop unknown files from before the recovery, until it is finished.
+    pub(super) fn spare_unknown_files(&self, worker: WorkerId, work: &mut Vec<Work>) {
+        if self.leader.state(|state| state.is_recovering()) {
+            let prefix = self.leader.key_prefix();
+            let is_older = |work: &mut Work| matches!(work, Work::Drop { file } if !file.0.starts_with(&prefix));
+            let unknown: hashbrown::HashSet<_> = work.extract_if(.., is_older).collect();
+            self.recovering.unknown_files.lock().insert(worker, unknown.len());
+        }
+    }
+
+    pub(super) fn recovery_warning(&self) -> Option<String> {
+        self.leader.state(|state| state.is_recovering()).then(|| {
+            let copies: usize = self.recovering.unknown_files.lock().values().sum();
+            format!(
+                "the masters were recovered from a state that may be older, so workers keep the files that it does not \
+                 know ({copies} reported); save them with `citius masters rescue`, then run `citius masters finish-recovery`"
+            )
+        })
+    }
+
+    /// Removes outdated files that hide a file of the under-store. The others stay, marked as lost. `checked` holds the files
+    /// that were looked up in this term.
+    pub(crate) async fn forget_outdated_files(&self, checked: &mut hashbrown::HashSet<FileKey>) {
+        let outdated: Vec<_> = self.leader.state(|state| {
+            let files = state.is_recovering().then(|| state.backlog().iter()).into_iter().flatten();
+            let files = files.filter(|(key, _)| !checked.contains(key)).filter_map(|(key, _)| state.file(key));
+            files.filter(|file| state.is_outdated(*file)).map(|file| (file, state.path_of(file))).collect()
+        });
+        let lookups = outdated.into_iter().map(|(file, path)| async move {
+            let mounted = self.leader.stores.get(file.mount)?;
+            if let Found::File(_) = self.resolver.stat_uncached(&mounted, &path).await.ok()? {
+                self.leader.propose(None, Change::ForgetOutdated { file: file.key }).await.ok()?;
+                tracing::warn!(%path, "no worker has this file of the recovered state; showing that of the under-store");
+            }
+            Some(file.key)
+        });
+        let ended: Vec<_> = stream::iter(lookups.collect::<Vec<_>>()).buffer_unordered(LOOKUPS_MAX).collect().await;
+        checked.extend(ended.into_iter().flatten());
+    }
+}

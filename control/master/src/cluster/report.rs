@@ -1,0 +1,251 @@
+//! Information about the cluster and its mounts for clients, HTTP and metrics. It contains no secrets.
+
+use std::time::Instant;
+
+use citius_wire::{
+    BacklogInfo, BreakerState, ClusterId, ClusterInfo, Failure, MountId, MountInfo, MountTraffic, NamespacePath,
+    Status, WorkerInfo,
+};
+
+use super::Cluster;
+use crate::callers::Viewer;
+use crate::leader::registry::LastSeen;
+use crate::leader::{RELEASE, wall_ms};
+use crate::metadata_cache::CacheFigures;
+use crate::state::{Presence, State};
+use crate::stores::table::Mounted;
+use crate::writes::backlog::BacklogScope;
+
+/// Files that one status looks at for a lost one, under the lock of the state. A worker holds a share of any large set.
+const LOST_SEARCH_FILES_MAX: usize = 16_384;
+
+/// The URI of a mount without its secrets.
+pub(crate) fn redacted_uri(uri: &str) -> String {
+    citius_understore::redact(uri)
+}
+
+impl Cluster {
+    /// Information about all mounts.
+    pub(crate) fn mount_infos(&self, viewer: Viewer<'_>) -> Vec<MountInfo> {
+        let traffic = self.leader.registry.traffic();
+        let mut infos: Vec<_> =
+            self.leader.stores.all().iter().map(|mounted| self.describe(mounted, traffic.get(&mounted.id))).collect();
+        for reason in infos.iter_mut().map(|info| &mut info.traffic.breaker_reason).filter(|it| !it.is_empty()) {
+            *reason = viewer.cause(reason);
+        }
+        infos
+    }
+
+    /// Information about one mount.
+    pub(crate) fn mount_info(&self, id: MountId) -> Result<MountInfo, Failure> {
+        let mounted = self
+            .leader
+            .stores
+            .get(id)
+            .ok_or_else(|| Failure::new(Status::NotFound, format!("mount {id} has been removed")))?;
+        Ok(self.describe(&mounted, self.leader.registry.traffic().get(&id)))
+    }
+
+    /// Information about the cluster, with its warnings.
+    pub(crate) fn cluster_info(&self, viewer: Viewer<'_>) -> ClusterInfo {
+        let (cluster, epoch, inodes, workers) = self.leader.state(|state| {
+            let cluster = state.cluster().unwrap_or(ClusterId([0; 16]));
+            (cluster, state.ring().epoch, state.inode_count() as u64, state.workers().cloned().collect::<Vec<_>>())
+        });
+        let now = Instant::now();
+        let workers: Vec<WorkerInfo> = workers
+            .into_iter()
+            .map(|worker| {
+                let (id, incarnation) = (worker.member.worker, worker.member.incarnation);
+                let last_seen = self.leader.registry.last_seen(id, incarnation, now);
+                let LastSeen { ago, mut counters, devices, view_version } =
+                    last_seen.unwrap_or_else(|| LastSeen { ago: now - self.leader.started, ..LastSeen::default() });
+                // Until the first heartbeat, only the registration tells the memory of the worker.
+                if counters.memory_capacity_bytes == 0 {
+                    counters.memory_capacity_bytes = worker.memory_bytes;
+                }
+                WorkerInfo {
+                    worker: id,
+                    incarnation,
+                    data_address: worker.member.data_address,
+                    shards: worker.member.shards,
+                    backing: worker.backing,
+                    live: worker.live,
+                    seen_ms_ago: millis(ago),
+                    counters,
+                    devices,
+                    view_version,
+                }
+            })
+            .collect();
+        let mounts = self.mount_infos(viewer);
+        // Sign-in links are dated by this time, and checked by the wall clock.
+        let now_ms = wall_ms();
+        let backlog = BacklogInfo {
+            now_ms,
+            ..self.writes.backlog_info(&NamespacePath::root(), u64::MAX, BacklogScope::All, viewer)
+        };
+        let interfaces = self.interfaces.lock().totals(self.leader.now_ms());
+        ClusterInfo {
+            interfaces,
+            cluster,
+            release: RELEASE.to_owned(),
+            epoch,
+            view_version: self.leader.state(|state| state.view_version()),
+            rpc_address: self.addresses.rpc.clone(),
+            http_address: self.addresses.http.clone(),
+            uptime_ms: millis(self.leader.started.elapsed()),
+            applied_index: self.leader.raft.metrics().applied_next_index,
+            inodes,
+            warnings: self.warnings(&workers, &mounts, &backlog, viewer),
+            backlog,
+            workers,
+            mounts,
+        }
+    }
+
+    fn warnings(
+        &self,
+        workers: &[WorkerInfo],
+        mounts: &[MountInfo],
+        backlog: &BacklogInfo,
+        viewer: Viewer<'_>,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Err(failure) = self.leader.check_read_lease() {
+            warnings.push(failure.message);
+        }
+        warnings.extend(super::masters::warnings(&super::masters::health(&self.leader.raft)));
+        warnings.extend(self.cut_off_warning.lock().clone());
+        warnings.extend(self.masters.recovery_warning());
+        if !workers.iter().any(|worker| worker.live) {
+            warnings.push("no worker is in the ring: nothing can be read or written; start `citius worker`".to_owned());
+        }
+        warnings.extend(workers.iter().filter(|worker| worker.live).flat_map(device_warnings));
+        warnings.extend(self.leader.state(|state| loss_warning(state, viewer)));
+        warnings.extend(self.writes.copy_warnings(viewer));
+        for mounted in self.leader.stores.all() {
+            if mounted.open().is_none() {
+                let reason = mounted.open_error().unwrap_or_else(|| "it is being opened".to_owned());
+                warnings.push(format!(
+                    "the mount at {0} is degraded, retrying: {reason}; run `citius mount check {0}`",
+                    mounted.path
+                ));
+            }
+        }
+        for MountInfo { mount, path, uri, traffic, .. } in mounts {
+            // While the master reaches the store, it is some workers that do not.
+            let reached = self.leader.stores.get(*mount).filter(|mounted| {
+                mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
+                    && !self.mounts.is_in_home(mounted)
+            });
+            if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
+                warnings.push(faults);
+            } else if traffic.breaker != BreakerState::Closed {
+                warnings.push(format!(
+                    "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: \
+                     {}; check that it runs and can be reached",
+                    traffic.breaker_reason
+                ));
+            }
+        }
+        warnings.extend(self.writes.conflict_warning(viewer).into_iter().chain(self.mounts.event_queue_warnings()));
+        if let Some(failure) = &backlog.failure {
+            warnings
+                .push(format!("retrying {} of the files in the backlog; last error: {failure}; test their mount with `citius mount check --write PATH`", backlog.failing_files));
+        }
+        warnings.extend(self.writer_warnings(workers));
+        warnings.extend(self.masters.clock_warnings());
+        let (intents, unsettled, remains) = self
+            .leader
+            .state(|state| (state.intents().count(), state.unsettled().count(), state.orphaned_uploads().count()));
+        let in_progress = [
+            (intents, "namespace changes wait for their under-stores"),
+            (unsettled, "files are being published"),
+            (remains, "aborted writes still have to be cleaned up in their under-stores"),
+        ];
+        let in_progress = in_progress.into_iter().filter(|(count, _)| *count > 0);
+        warnings.extend(in_progress.map(|(count, text)| format!("{}{count} {text}", ClusterInfo::IN_PROGRESS)));
+        warnings
+    }
+
+    /// Says where writers wait, for the backlog of a mount or for the memory of a worker.
+    fn writer_warnings(&self, workers: &[WorkerInfo]) -> Vec<String> {
+        let mut warnings: Vec<_> = self.leader.state(|state| {
+            let full = state.mounts().filter_map(|mount| self.writes.full_backlog(state, mount));
+            let advice = "raise --backlog-limit, or write with cache-through";
+            full.map(|full| format!("{full}, so new async-through writers wait there; {advice}")).collect()
+        });
+        warnings.extend(workers.iter().filter(|worker| worker.live).filter_map(|worker| {
+            let (count, address) = (self.leader.registry.waiting_writers(worker.worker), &worker.data_address);
+            (count > 0).then(|| {
+                format!(
+                    "writers wait for memory on the worker at {address}, {count} at present; write fewer files at once, or \
+                     give it more --memory"
+                )
+            })
+        }));
+        warnings
+    }
+
+    /// Counters of the metadata cache.
+    pub(crate) fn cache_figures(&self) -> CacheFigures {
+        self.resolver.cache.figures()
+    }
+
+    /// The number of tasks that wait for workers.
+    pub(crate) fn tasks_queued(&self) -> u64 {
+        self.leader.registry.tasks_queued()
+    }
+
+    fn describe(&self, mounted: &Mounted, worker_traffic: Option<&MountTraffic>) -> MountInfo {
+        let mut traffic = match mounted.traffic() {
+            Some(traffic) => MountTraffic { mount: mounted.id, ..traffic.totals() },
+            None => MountTraffic { mount: mounted.id, ..MountTraffic::default() },
+        };
+        traffic.saved_requests += self.resolver.cache.saved_requests(mounted.id);
+        if let Some(worker_traffic) = worker_traffic {
+            traffic.add(worker_traffic);
+        }
+        MountInfo {
+            mount: mounted.id,
+            path: mounted.path.as_str().to_owned(),
+            uri: mounted.uri_shown.clone(),
+            options: mounted.options_shown.clone(),
+            read_only: mounted.read_only,
+            sync_interval_ms: mounted.sync_interval_ms,
+            traffic: Box::new(traffic),
+        }
+    }
+}
+
+fn loss_warning(state: &State, viewer: Viewer<'_>) -> Option<String> {
+    let file = state.any_lost(LOST_SEARCH_FILES_MAX)?;
+    let path = state.path_of(file);
+    let path = if viewer.sees(state, &path) { path.as_str() } else { Viewer::HIDDEN };
+    Some(match state.presence(file) {
+        Presence::Away(worker) => format!(
+            "files that were not persisted cannot be read while worker {worker} is away, such as {path}; if that \
+             worker has ended, give it up with `citius workers rm {worker}`"
+        ),
+        Presence::Present | Presence::Lost => format!(
+            "files that were not persisted are lost with their worker, such as {path}; `citius ls -lR` marks them: \
+             write them again, recompute them or delete them"
+        ),
+    })
+}
+
+fn device_warnings(worker: &WorkerInfo) -> impl Iterator<Item = String> {
+    worker.devices.iter().filter_map(|device| {
+        let (path, tier, reason) = (&device.path, &device.tier, device.failure.as_ref()?);
+        Some(format!(
+            "{path} (tier {tier}) of the worker at {} has failed and is not used: {reason}; repair or replace the device, \
+             then restart the worker",
+            worker.data_address
+        ))
+    })
+}
+
+fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

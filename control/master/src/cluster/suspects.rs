@@ -1,0 +1,62 @@
+//! The under-stores and workers that a leader probes to find out whether it is cut off (member/handover.rs).
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use citius_wire::ProbeTarget;
+
+use super::Cluster;
+use crate::state::Worker;
+
+/// Missed heartbeats after which a worker is a suspect.
+const HEARTBEATS_MISSED_MIN: u32 = 2;
+/// How long a worker that has left the ring counts. It may have left only because this leader could not hear it.
+const GONE_MS_MAX: u64 = 3_600_000;
+
+/// A set of under-stores and workers.
+pub(crate) type Targets = BTreeSet<ProbeTarget>;
+
+impl Cluster {
+    /// All mounts, and the workers that may be running.
+    pub(crate) fn probe_targets(&self) -> Targets {
+        let mounts = self.leader.stores.all().into_iter().map(|mounted| ProbeTarget::Mount(mounted.id));
+        mounts.chain(self.worker_targets(|_| true)).collect()
+    }
+
+    /// The silent workers, and the mounts that were used since the last call, are not open, or have been `failing`.
+    pub(crate) fn suspects(&self, failing: &Targets) -> Targets {
+        let mounts = self.leader.stores.all().into_iter().filter_map(|mounted| {
+            let target = ProbeTarget::Mount(mounted.id);
+            // Requests to a local folder take shortcuts that record no use, and its probe costs next to nothing.
+            let is_closed_or_local = mounted.open().is_none_or(|store| store.local().is_some());
+            (mounted.was_used.swap(false, Relaxed) || is_closed_or_local || failing.contains(&target)).then_some(target)
+        });
+        let now = Instant::now();
+        let silence_min = Duration::from_millis(self.leader.config.heartbeat_ms.into()) * HEARTBEATS_MISSED_MIN;
+        let is_silent = |Worker { member, .. }: &Worker| {
+            let seen = self.leader.registry.last_seen(member.worker, member.incarnation, now);
+            seen.is_none_or(|seen| seen.ago > silence_min)
+        };
+        mounts.chain(self.worker_targets(is_silent)).collect()
+    }
+
+    /// Names a target for a warning.
+    pub(crate) fn describe_target(&self, target: &ProbeTarget) -> String {
+        match target {
+            ProbeTarget::Mount(id) => {
+                let path = self.leader.stores.get(*id).map_or_else(|| format!("mount {id}"), |it| it.path.to_string());
+                format!("the under-store of {path}")
+            }
+            ProbeTarget::Worker(address) => format!("the worker at {address}"),
+        }
+    }
+
+    fn worker_targets(&self, is_wanted: impl Fn(&Worker) -> bool) -> Vec<ProbeTarget> {
+        let now_ms = self.leader.now_ms();
+        let workers: Vec<_> = self.leader.state(|state| {
+            state.workers().filter(|worker| worker.live || now_ms < worker.changed_ms + GONE_MS_MAX).cloned().collect()
+        });
+        workers.into_iter().filter(is_wanted).map(|worker| ProbeTarget::Worker(worker.member.data_address)).collect()
+    }
+}

@@ -1,0 +1,144 @@
+//! Registration, heartbeats and removal of workers.
+
+use std::time::{Duration, Instant};
+
+use citius_wire::{
+    ClusterView, DIRTY_FILES_MAX, Failure, FileKey, Heartbeat, HeartbeatReply, MountSecret, Register, Registered, Ring,
+    Status, Work,
+};
+
+use super::Cluster;
+use crate::leader::registry::TASK_NUMBER_MAX;
+use crate::state::{Change, State, WorkerIncarnation, WriteOutcome};
+use crate::stores::table::store_options;
+
+impl Cluster {
+    /// Registers a worker, or a new incarnation of one.
+    pub(crate) async fn register(&self, register: Register) -> Result<Registered, Failure> {
+        self.leader.check_read_lease()?;
+        let Register { member, backing, memory_bytes } = register;
+        let (worker, incarnation) = (member.worker, member.incarnation);
+        if worker.0 == 0 {
+            let message = "worker id 0 is reserved for masters: use another id";
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        self.check_no_twin(&member).await?;
+        // Entered before it is logged, so that the time for logging does not count as silence.
+        self.leader.registry.register(worker, incarnation, Instant::now());
+        self.leader.propose(None, Change::Register { member, backing, memory_bytes }).await?;
+        self.leader.recovery_needed.notify_one();
+        tracing::info!(%worker, %incarnation, "a worker joined the ring");
+        Ok(Registered {
+            view: self.cluster_view(),
+            heartbeat_ms: self.leader.config.heartbeat_ms,
+            now_ms: self.leader.now_ms(),
+        })
+    }
+
+    /// Records a heartbeat. The reply has the worker's next tasks, and the cluster view if the worker's is outdated.
+    pub(crate) async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatReply, Failure> {
+        self.leader.check_read_lease()?;
+        if heartbeat.task_done > TASK_NUMBER_MAX
+            || heartbeat.dirty.len().max(heartbeat.journaled.len()) > DIRTY_FILES_MAX
+        {
+            let message =
+                format!("invalid heartbeat: over {DIRTY_FILES_MAX} dirty files, or a task number out of range");
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        self.masters.check_not_superseded(&heartbeat)?;
+        let publisher = WorkerIncarnation { worker: heartbeat.worker, incarnation: heartbeat.incarnation };
+        if !self.leader.state(|state| state.is_live(publisher)) {
+            let message = format!("this incarnation of worker {} is not in the ring: register first", heartbeat.worker);
+            return Err(Failure::new(Status::NotFound, message));
+        }
+        if heartbeat.leaving {
+            self.remove_worker(publisher).await?;
+            return Ok(HeartbeatReply {
+                view: None,
+                tasks: Vec::new(),
+                renamed: Vec::new(),
+                has_backlog: false,
+                now_ms: self.leader.now_ms(),
+            });
+        }
+        // The files of another cluster are not this one's to drop. A worker may have been moved with --cluster.
+        let mut work: Vec<Work> = self.leader.state(|state| {
+            let held = heartbeat.dirty.iter().chain(&heartbeat.journaled).filter(|key| state.is_own_key(**key));
+            held.filter_map(|key| work_for_dirty_file(state, *key)).collect()
+        });
+        self.masters.spare_unknown_files(heartbeat.worker, &mut work);
+        let tasks = self.leader.registry.heartbeat(&heartbeat, work.into_iter(), Instant::now());
+        let is_behind = self.leader.state(|state| state.view_version() != heartbeat.view_version);
+        let view = is_behind.then(|| Box::new(self.cluster_view()));
+        let has_backlog = self.leader.state(|state| state.backlog().files() > 0 || !state.is_in_ring(heartbeat.worker));
+        let renamed = self.leader.registry.take_renamed(heartbeat.worker);
+        Ok(HeartbeatReply { view, tasks, renamed, has_backlog, now_ms: self.leader.now_ms() })
+    }
+
+    /// Removes a worker from the ring.
+    async fn remove_worker(&self, publisher: WorkerIncarnation) -> Result<(), Failure> {
+        let WorkerIncarnation { worker, incarnation } = publisher;
+        self.leader.propose(None, Change::WorkerGone { worker, incarnation }).await?;
+        self.leader.recovery_needed.notify_one();
+        tracing::info!(%worker, %incarnation, "a worker left the ring");
+        Ok(())
+    }
+
+    /// Removes workers from the ring that have missed too many heartbeats. After a restart of the master, the timeout counts
+    /// from its start, so that workers have time to reconnect.
+    pub(crate) async fn expire_dead_workers(&self) {
+        let now = Instant::now();
+        let timeout = Duration::from_millis(
+            u64::from(self.leader.config.heartbeat_ms) * u64::from(self.leader.config.heartbeats_missed_max),
+        );
+        let live: Vec<WorkerIncarnation> = self.leader.state(|state| {
+            let live = state.workers().filter(|worker| worker.live).map(|worker| &worker.member);
+            live.map(|member| WorkerIncarnation { worker: member.worker, incarnation: member.incarnation }).collect()
+        });
+        for worker in live {
+            let seen = self.leader.registry.last_seen(worker.worker, worker.incarnation, now);
+            let silence = seen.map_or(now - self.leader.started, |seen| seen.ago);
+            if silence > timeout {
+                tracing::warn!(worker = %worker.worker, ?silence, "a worker sent no heartbeat for too long; removing it from the ring");
+                if let Err(failure) = self.remove_worker(worker).await {
+                    tracing::warn!(%failure, "cannot remove a silent worker from the ring");
+                }
+            }
+        }
+        let known: hashbrown::HashSet<_> =
+            self.leader.state(|state| state.workers().map(|worker| worker.member.worker).collect());
+        self.leader.registry.retain(|worker| known.contains(&worker), now, timeout);
+    }
+
+    /// All that a worker needs to serve clients without the master. It contains secrets and is sent to workers only.
+    fn cluster_view(&self) -> ClusterView {
+        self.leader.state(|state| ClusterView {
+            version: state.view_version(),
+            ring: Ring::clone(state.ring()),
+            mounts: state
+                .mounts()
+                .map(|mount| MountSecret {
+                    mount: mount.id,
+                    uri: self.leader.stores.uri(mount).to_owned(),
+                    options: store_options(&mount.options.0).collect(),
+                    read_only: mount.read_only,
+                    generation: mount.generation,
+                })
+                .collect(),
+            keys: state.keys().to_vec(),
+            rules: state.cache_rules().collect(),
+        })
+    }
+}
+
+/// The task for a worker that has held a dirty file for long; `None` if the file is still being written or in
+/// memory only.
+fn work_for_dirty_file(state: &State, file: FileKey) -> Option<Work> {
+    if state.file(file).is_some() {
+        return None;
+    }
+    Some(match state.write_outcome(file) {
+        Some(WriteOutcome::Persisted(to)) => Work::Rekey { from: file, to },
+        Some(WriteOutcome::Aborted(_) | WriteOutcome::Recomputed(_)) | None => Work::Drop { file },
+    })
+}

@@ -1,0 +1,226 @@
+//! Disaster recovery: makes a home from which one master continues the cluster, out of a backup or out of its own log.
+//!
+//! The caller locks the home. The new log is complete before it takes the place of the old one, so a crash changes nothing.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
+
+use citius_understore::{Condition, FileId, Registry, StorePath, UnderStore};
+use citius_wire::{Failure, NamespacePath, Secret, Status, Token};
+use futures::future::join_all;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use crate::member::transport;
+use crate::raft::offline;
+use crate::raft::offline::Coverage;
+use crate::state::Abandoned;
+use crate::state_machine::StateMachine;
+use crate::stores::table::{HOME_ROOT, open_checked, store_spec};
+use crate::{failure, home};
+
+/// How long a former master has to show that it runs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Bytes of a backup in one call of an under-store.
+const PIECE_BYTES: u64 = 8 << 20;
+
+/// A state from which a master can continue.
+pub struct RecoveredState {
+    machine: StateMachine,
+    /// The part of the old log that it covers.
+    pub coverage: Coverage,
+    /// The work in progress that is not continued.
+    pub abandoned: Abandoned,
+}
+
+impl RecoveredState {
+    /// Reads a backup. Blocks.
+    ///
+    /// # Errors
+    /// `Corrupt` if it is damaged, or no backup.
+    pub fn from_backup(backup: &mut File) -> Result<Self, Failure> {
+        let (machine, coverage) = offline::import(backup, StateMachine::default()).map_err(|it| unusable(&it))?;
+        Self::new(machine, coverage)
+    }
+
+    /// Reads the log of a master that does not run. Blocks.
+    ///
+    /// # Errors
+    /// `NotFound` if the home has no log; `Corrupt` if it cannot be read.
+    pub fn from_home(home: &Path) -> Result<Self, Failure> {
+        let raft_dir = home.join("raft");
+        if !raft_dir.join("log").exists() {
+            let message = format!("{} holds no log: name the home of a master with --home DIR", home.display());
+            return Err(Failure::new(Status::NotFound, message));
+        }
+        home::check_format(&raft_dir).map_err(failed)?;
+        let replayed = offline::replay(&raft_dir, StateMachine::default());
+        let (machine, coverage) = replayed.map_err(|error| Failure::new(Status::Corrupt, error.to_string()))?;
+        Self::new(machine, coverage)
+    }
+
+    fn new(mut machine: StateMachine, coverage: Coverage) -> Result<Self, Failure> {
+        if machine.state.cluster().is_none() {
+            let message = "this master never got the state of its cluster: recover from another one, or from a backup";
+            return Err(Failure::new(Status::NotFound, message));
+        }
+        let abandoned = machine.state.recover(coverage.members.clone(), coverage.time_ms, now_ms());
+        Ok(Self { machine, coverage, abandoned })
+    }
+
+    /// The time of its last change, in milliseconds since 1970.
+    pub fn last_change_ms(&self) -> u64 {
+        self.machine.state.time_of_day_ms(self.coverage.time_ms)
+    }
+
+    /// The number of files that wait to be persisted.
+    pub fn pending_files(&self) -> usize {
+        self.machine.state.backlog().files()
+    }
+
+    /// Whether `/` is a folder in the home of the first master, which is no part of the state.
+    pub fn has_root_in_home(&self) -> bool {
+        self.machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT)
+    }
+
+    /// Refuses while one of the old masters runs: the new one would retire it.
+    ///
+    /// # Errors
+    /// `FileBusy`.
+    pub async fn check_old_masters_are_down(&self) -> Result<(), Failure> {
+        let running = self.coverage.members.iter().map(|(_, address)| async move {
+            // Any master refuses this token, in words that no other server uses.
+            let answer = tokio::time::timeout(
+                ANSWER_TIMEOUT,
+                transport::connect(address, &Token([0; 32]), citius_wire::Target::Master),
+            )
+            .await;
+            matches!(answer, Ok(Err(failure)) if failure.status == Status::Unauthenticated).then_some(address.as_str())
+        });
+        let running: Vec<_> = join_all(running).await.into_iter().flatten().collect();
+        if running.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "a master still runs at {}, and nothing was changed: if the cluster is really lost, stop all its masters first",
+            running.join(", ")
+        );
+        Err(Failure::new(Status::FileBusy, message))
+    }
+
+    /// Makes this the state of `home`. Returns the folder in which the old log of the home is kept, if it had one. Blocks.
+    ///
+    /// # Errors
+    /// `Aborted` if the home cannot be written.
+    pub fn install(&mut self, home: &Path) -> Result<Option<PathBuf>, Failure> {
+        let (current, next) = (home.join("raft"), home.join(format!("raft-until-{}", now_ms())));
+        home::check_format(&next).map_err(failed)?;
+        offline::bootstrap(&next, &mut self.machine, &self.coverage).map_err(failed)?;
+        // Without this file, a call from an old master would be the sign of a lost home.
+        let listen = home::read(&current.join(home::LISTEN_FILE)).map_err(failed)?;
+        home::write(&next.join(home::LISTEN_FILE), &listen.unwrap_or_default()).map_err(failed)?;
+        if let Some(uri) = home::read(&current.join(home::HOME_ROOT_FILE)).map_err(failed)? {
+            home::write(&next.join(home::HOME_ROOT_FILE), &uri).map_err(failed)?;
+        }
+        let had_log = current.exists();
+        let moved = match had_log {
+            true => renameat_with(CWD, &next, CWD, &current, RenameFlags::EXCHANGE).map_err(io::Error::from),
+            false => fs::rename(&next, &current),
+        };
+        moved
+            .and_then(|()| File::open(home)?.sync_all())
+            .map_err(crate::Error::home("replace", &current))
+            .map_err(failed)?;
+        Ok(had_log.then_some(next))
+    }
+}
+
+/// Verifies the checksum of a backup. Blocks.
+///
+/// # Errors
+/// `Corrupt`.
+pub fn verify_backup(backup: &mut File) -> Result<Coverage, Failure> {
+    offline::verify(backup).map_err(|error| unusable(&error))
+}
+
+/// A file in an under-store that is used without a cluster.
+pub struct BackupObject {
+    store: std::sync::Arc<dyn UnderStore>,
+    name: StorePath,
+}
+
+impl BackupObject {
+    /// Opens the folder that holds the file with this URI.
+    ///
+    /// # Errors
+    /// Those of mounting the folder.
+    pub async fn open(under_stores: Registry, uri: &str, options: &[(String, Secret)]) -> Result<Self, Failure> {
+        let parts = uri.rsplit_once('/').filter(|(folder, name)| !folder.ends_with('/') && !name.is_empty());
+        let (folder, name) = parts.ok_or_else(|| {
+            Failure::new(Status::InvalidArgument, "the URI must name a file, such as s3://bucket/citius.backup")
+        })?;
+        let name = StorePath::parse(name).map_err(|error| failure::of_mount(&error))?;
+        Ok(Self { store: open_checked(under_stores, &store_spec(folder, options, false), None).await?, name })
+    }
+
+    /// Replaces the file, in one step, with the content of `backup` from its current position on.
+    ///
+    /// # Errors
+    /// Those of the under-store.
+    pub async fn upload(&self, backup: &mut File) -> Result<(), Failure> {
+        let refused = |error: citius_understore::Error| error.to_failure("writing", self.name.as_str());
+        let mut id = [0; 16];
+        getrandom::fill(&mut id).map_err(failed)?;
+        let length = backup.metadata().map_err(failed)?.len();
+        let mut staged = self.store.stage(&self.name, FileId(id), Some(length)).await.map_err(refused)?;
+        let published = async {
+            for _ in 0..length.div_ceil(PIECE_BYTES) {
+                let mut piece = Vec::new();
+                backup.take(PIECE_BYTES).read_to_end(&mut piece).map_err(failed)?;
+                staged.write(piece.into()).await.map_err(refused)?;
+            }
+            staged.seal().await.map_err(refused)?;
+            staged.publish(&Condition::Any).await.map(drop).map_err(refused)
+        };
+        let published = published.await;
+        if published.is_err() {
+            // The first error says more.
+            drop(staged.abandon().await);
+        }
+        published
+    }
+
+    /// Copies the file into an empty local one.
+    ///
+    /// # Errors
+    /// Those of the under-store.
+    pub async fn download(&self, to: &File) -> Result<(), Failure> {
+        let refused = |error: citius_understore::Error| error.to_failure("reading", self.name.as_str());
+        let stat = self.store.stat(&self.name).await.map_err(refused)?;
+        for start in (0..stat.len).step_by(PIECE_BYTES as usize) {
+            let mut first_error = None;
+            let mut sink = |offset: u64, bytes: &[u8]| {
+                first_error = first_error.take().or(to.write_all_at(bytes, offset).err());
+            };
+            let range = start..stat.len.min(start + PIECE_BYTES);
+            self.store.read(&self.name, &stat.token, range, &mut sink).await.map_err(refused)?;
+            first_error.map_or(Ok(()), |error| Err(failed(format!("cannot keep a copy of the backup: {error}"))))?;
+        }
+        Ok(())
+    }
+}
+
+fn unusable(error: &io::Error) -> Failure {
+    Failure::new(Status::Corrupt, format!("the backup cannot be used: {error}; take or choose another"))
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Status::Aborted, error.to_string())
+}
+
+fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
+}

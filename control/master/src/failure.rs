@@ -1,0 +1,53 @@
+//! Converts errors of the log and of under-stores to failures that cross the wire.
+
+use citius_understore::Error as StoreError;
+use citius_wire::{Failure, NamespacePath, Status};
+
+use crate::raft;
+
+/// The failure for an error of the log. If it is unknown whether a command was committed, the client finds out by a retry with the
+/// same serial.
+pub(crate) fn of_log(error: &raft::Error) -> Failure {
+    let status = match error {
+        raft::Error::NotLeader { .. } => Status::NotLeader,
+        raft::Error::TooLarge { .. } => Status::InvalidArgument,
+        // Not `Unavailable`, which clients retry until their deadline: only a restart of the master helps.
+        raft::Error::Failed { .. } | raft::Error::Unsupported { .. } => Status::LogStopped,
+        raft::Error::Uncertain | raft::Error::Closed | raft::Error::NotReady { .. } => Status::Unavailable,
+        raft::Error::Membership { is_temporary: true, .. } => Status::Busy,
+        raft::Error::Membership { .. } => Status::InvalidArgument,
+        _ => Status::Internal,
+    };
+    Failure::new(status, error.to_string())
+}
+
+/// The failure for an error of an under-store during an action on `path`, such as "deleting".
+pub(crate) fn of_store(action: &str, error: &StoreError, path: &NamespacePath) -> Failure {
+    let status = error.status();
+    let words = match status {
+        Status::NotFound => format!("{path}: no such file or directory"),
+        Status::AlreadyExists => format!("{path} exists already: choose another name, or overwrite"),
+        Status::NotADirectory => format!("{path} is not a directory"),
+        Status::IsADirectory => format!("{path} is a directory"),
+        Status::NotEmpty => format!("{path} is a directory with entries: delete them first, or delete recursively"),
+        _ => error.to_message(action, path),
+    };
+    Failure::new(status, words)
+}
+
+/// The failure for an under-store that cannot be mounted, in the store's own words: they say what to change.
+pub(crate) fn of_mount(error: &StoreError) -> Failure {
+    Failure::new(status_of_mount(error.status()), error.to_string())
+}
+
+/// The status of a failed mount.
+pub(crate) const fn status_of_mount(status: Status) -> Status {
+    match status {
+        // The missing thing is the folder or bucket, not the path in the namespace.
+        Status::NotFound => Status::InvalidArgument,
+        // The store had enough time already. Clients would retry `Unavailable` until their deadline, even if the endpoint
+        // is only misspelt.
+        Status::Unavailable | Status::Busy => Status::TimedOut,
+        other => other,
+    }
+}

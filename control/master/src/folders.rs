@@ -1,0 +1,120 @@
+//! Tells whether a copy between two paths of this machine would write into its own source.
+//!
+//! Paths are compared by device and inode, so symbolic links, hard links and bind mounts hide nothing.
+
+use std::collections::HashSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use citius_understore::{FOLDERS, Registry, UnderStore};
+
+use crate::stores::table::store_spec;
+
+/// How long a source is searched for symbolic links. The copy of a larger tree is not held up for longer.
+pub(crate) const LINK_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Device and inode.
+type FileId = (u64, u64);
+
+/// The folder of this machine that a mount with this URI shows; `None` for other under-stores.
+pub fn mounted_folder(uri: &str) -> Option<PathBuf> {
+    folder_of_store(&*Registry::new(&[FOLDERS]).open(&store_spec(uri, &[], false)).ok()?)
+}
+
+pub(crate) fn folder_of_store(store: &dyn UnderStore) -> Option<PathBuf> {
+    store.uri().strip_prefix("file://").map(PathBuf::from)
+}
+
+/// Whether `to`, which need not exist, is `from` or lies inside it, also by a symbolic link below either. If the source is read
+/// through a mount, `mount` is its folder: a mount follows no link that leaves it or leads back to a parent.
+pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool {
+    let around_target = ids_around(to);
+    // A source that only workers have is not in its folder yet.
+    let Some(source) = id_of(from) else { return real_path(to).starts_with(real_path(from)) };
+    if around_target.contains(&source) {
+        return true;
+    }
+    let is_followed = |link: &Path, dir: &Path, id: &FileId| {
+        mount.and_then(id_of).is_none_or(|mount| ids_around(link).contains(&mount) && !ids_around(dir).contains(id))
+    };
+    let can_reach_target = mount.and_then(id_of).is_none_or(|mount| around_target.contains(&mount));
+    let (started, mut linked) = (Instant::now(), HashSet::from([source]));
+    // Each directory of the source, with its target if that exists.
+    let mut pending = vec![(from.to_owned(), to.is_dir().then(|| to.to_owned()))];
+    while let Some((dir, target)) = pending.pop().filter(|_| started.elapsed() < LINK_SEARCH_TIMEOUT) {
+        if !can_reach_target && target.is_none() {
+            continue;
+        }
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let Some(kind) = entry.file_type().ok().filter(|kind| kind.is_dir() || kind.is_symlink()) else { continue };
+            let (path, target) = (entry.path(), target.as_ref().map(|target| target.join(entry.file_name())));
+            if kind.is_symlink() {
+                let Some(id) = id_of(&path).filter(|id| path.is_dir() && is_followed(&path, &dir, id)) else {
+                    continue;
+                };
+                if around_target.contains(&id) {
+                    return true;
+                }
+                if !linked.insert(id) {
+                    continue;
+                }
+            }
+            if target.as_ref().is_some_and(|target| target.is_symlink() && ids_around(target).contains(&source)) {
+                return true;
+            }
+            pending.push((path, target.filter(|target| target.is_dir())));
+        }
+    }
+    false
+}
+
+fn id_of(path: &Path) -> Option<FileId> {
+    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
+/// The ids of a path, as far as it exists, and of the directories that really contain it.
+fn ids_around(path: &Path) -> Vec<FileId> {
+    real_path(path).ancestors().filter_map(id_of).collect()
+}
+
+/// Resolves the links in a path whose last names may not exist.
+pub fn real_path(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
+    // An empty rest leaves a slash at the end, which a file must not have.
+    path.ancestors().find_map(resolve).unwrap_or(path).components().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn links_on_either_side_are_followed_as_the_copy_would() {
+        for (link, target, to, is_inside_locally, is_inside_in_mount) in [
+            ("mount/link", "from/dir", "mount/link/new/deep", true, true),
+            ("mount/link", "from/dir", "mount/from2", false, false),
+            ("mount/from/dir/link", "../../out", "mount/out/new", true, true),
+            ("mount/from/dir/link", "../../out", "mount/new", false, false),
+            ("mount/out/dir", "../from/dir", "mount/out", true, true),
+            ("mount/from/link", "..", "mount/new", true, false),
+            ("mount/from/link", "../../outside", "outside/new", true, false),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let at = |path: &str| folder.path().join(path);
+            ["mount/from/dir", "mount/out", "outside"].iter().for_each(|dir| fs::create_dir_all(at(dir)).unwrap());
+            symlink(target, at(link)).unwrap();
+            let is_inside = |mount| is_copy_into_source(&at("mount/from"), &at(to), mount);
+            let mount = at("mount");
+            assert_eq!(
+                (is_inside(None), is_inside(Some(&mount))),
+                (is_inside_locally, is_inside_in_mount),
+                "{link} {to}"
+            );
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! A master whose caller provides the disks, the transport of the log and the connections. The simulator runs these.
+//!
+//! It has the service, the background tasks and the connection handling of a [`Master`](crate::Master). It has no threads and
+//! no HTTP, and lacks the tasks that connect to other masters by TCP: joining, handing over and retiring.
+
+use std::io;
+use std::sync::Arc;
+
+use citius_wire::HandshakeLimiter;
+use futures::future::BoxFuture;
+use tokio::sync::{oneshot, watch};
+
+use crate::leader::Addresses;
+use crate::master::{bootstrap, root_spec, rpc_shared, service_config, spawn_until_stopped};
+use crate::member::Member;
+use crate::raft::Raft;
+use crate::rpc::HelloSlot;
+use crate::{Error, MasterConfig, home, rpc};
+
+pub use crate::rpc::Stream;
+pub use crate::state_machine::{Interceptor, StateMachine};
+
+/// See the module. Its background tasks stop when it is dropped.
+pub struct HostedMaster {
+    shared: Arc<rpc::Shared>,
+    hello_slots: HandshakeLimiter<oneshot::Sender<()>>,
+    _stop: watch::Sender<bool>,
+}
+
+impl HostedMaster {
+    /// Starts a master over a running log, on the current tokio runtime. `config` must name a root.
+    ///
+    /// # Errors
+    /// If this master is to create the cluster, and cannot.
+    pub fn start(config: MasterConfig, raft: Raft<StateMachine>) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            let (service_config, listen_file) =
+                (service_config(&config, String::new()), config.home.join(home::LISTEN_FILE));
+            let member = Member::new(raft, service_config, Addresses::default(), listen_file, config.token.clone());
+            let mut term = None;
+            if let Some(service) = member.new_service() {
+                bootstrap(&service, &config, root_spec(&config, "")?).await?;
+                term = Some(member.begin(service).await);
+            }
+            let (stop, stopped) = watch::channel(false);
+            let shared = Arc::new(rpc_shared(&config, &member, config.rpc_connections_max, stopped));
+            spawn_until_stopped(&stop, async move { member.run(term).await });
+            Ok(Self { hello_slots: HandshakeLimiter::new(shared.unauthenticated_max), shared, _stop: stop })
+        })
+    }
+
+    /// Serves a connection of the metadata RPC until it ends.
+    pub fn serve(&self, stream: impl Stream + 'static) -> BoxFuture<'static, io::Result<()>> {
+        let (shared, hello_slot) = (Arc::clone(&self.shared), HelloSlot::take(&self.hello_slots));
+        Box::pin(async move { rpc::serve(stream, &shared, hello_slot).await })
+    }
+
+    /// The number of requests that it has received while it led.
+    pub fn requests(&self) -> u64 {
+        self.shared.counters.totals().requests
+    }
+}

@@ -1,0 +1,123 @@
+//! Lineage in the master: checks new records, and starts recoveries and checkpoints. The decisions are made
+//! by the state; commands run on workers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_wire::{Failure, LineageId, LineageOperation, LineageSpec, NamespacePath, Outcome, Status};
+
+use super::Jobs;
+use crate::callers::Principal;
+use crate::namespace::resolve::PathEntry;
+use crate::state::{AccessChange, Change, LineageChange};
+
+/// How often due runs and checkpoints are looked for.
+const ADVANCE_INTERVAL: Duration = Duration::from_millis(200);
+/// A file that was opened more often is persisted before the leaves of the graph.
+const COLD_OPENS_MAX: u32 = 2;
+
+impl Jobs {
+    /// With an `owner`, a list has only the records of that user.
+    pub(crate) fn read_lineage(&self, owner: Option<&str>, operation: &LineageOperation) -> Result<Outcome, Failure> {
+        let now_ms = self.leader.now_ms();
+        self.leader.state(|state| match operation {
+            LineageOperation::Get(id) => Ok(Outcome::Lineage(vec![state.lineage_info(*id, now_ms)?])),
+            LineageOperation::List(after) => Ok(Outcome::Lineage(state.lineage_page(owner, *after, now_ms))),
+            _ => unreachable!("the batch executes changes elsewhere"),
+        })
+    }
+
+    pub(crate) async fn prepare_lineage(
+        &self,
+        principal: &Principal,
+        operation: &LineageOperation,
+    ) -> Result<Change, Failure> {
+        let change = match operation.clone() {
+            LineageOperation::Create(spec) => {
+                self.check_new_record(&spec.normalized()?).await?;
+                // Superusers too: the home of a worker has the token of the cluster.
+                if principal.user.role != citius_wire::UserRole::Administrator {
+                    return Ok(AccessChange::CreateLineage(principal.user.name.clone(), spec).into());
+                }
+                LineageChange::Create(spec)
+            }
+            LineageOperation::Remove(id) => LineageChange::Remove(id),
+            LineageOperation::Recompute(id) => LineageChange::Recompute(id),
+            LineageOperation::Report(id, run, report) => LineageChange::Report(id, run, report),
+            LineageOperation::Get(_) | LineageOperation::List(_) => unreachable!("the batch executes reads elsewhere"),
+        };
+        Ok(Change::Lineage(Box::new(change)))
+    }
+
+    /// Refuses a record whose first run would fail.
+    async fn check_new_record(&self, spec: &LineageSpec) -> Result<(), Failure> {
+        if let Some(name) = unbound_placeholder(spec) {
+            let message = format!("the command uses {{{name}}}, but there is no such path: add an --input or --output");
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        for input in &spec.inputs {
+            if matches!(
+                self.resolver.resolve(&NamespacePath::parse(input)?, self.leader.now_ms()).await?.entry,
+                PathEntry::Missing
+            ) {
+                return Err(Failure::new(Status::NotFound, format!("the input {input} does not exist")));
+            }
+        }
+        for output in &spec.outputs {
+            let path = NamespacePath::parse(output)?;
+            let resolved = self.resolver.resolve(&path, self.leader.now_ms()).await?;
+            resolved.mounted.check_writable(&path)?;
+            if !matches!(resolved.entry, PathEntry::Missing) {
+                let message = format!("the output {path} already exists: delete it, or choose another name");
+                return Err(Failure::new(Status::AlreadyExists, message));
+            }
+        }
+        let runner = &spec.runner;
+        let status = match self.with_board(|board, state, _| board.has_ability(state, runner)) {
+            Some(true) => return Ok(()),
+            Some(false) => Status::Unsupported,
+            None => Status::Unavailable,
+        };
+        let message =
+            format!("no worker offers the runner {runner}: start one with `--runner {runner}`; see docs/lineage.md");
+        Err(Failure::new(status, message))
+    }
+
+    /// The background task that starts recoveries and checkpoints.
+    pub(crate) async fn run_lineage(self: Arc<Self>) {
+        loop {
+            let _ = tokio::time::timeout(ADVANCE_INTERVAL, self.reader.output_readers.has_wanted.notified()).await;
+            if self.leader.check_read_lease().is_ok()
+                && let Some(change) = self.next_lineage_change()
+                && let Err(failure) = self.leader.propose(None, Change::Lineage(Box::new(change))).await
+            {
+                tracing::warn!(%failure, "cannot start recomputations and checkpoints; retrying");
+            }
+        }
+    }
+
+    fn next_lineage_change(&self) -> Option<LineageChange> {
+        let now_ms = self.leader.now_ms();
+        let wanted = Vec::from_iter(std::mem::take(&mut *self.reader.output_readers.wanted.lock()));
+        let mut opens = self.reader.output_readers.opens.lock();
+        self.leader.state(|state| {
+            opens.retain(|file, _| state.lineage_of(*file).is_some());
+            let hot = opens.iter().filter(|(_, count)| **count > COLD_OPENS_MAX);
+            let hot: BTreeSet<LineageId> = hot.filter_map(|(file, _)| state.lineage_of(*file)).collect();
+            drop(opens);
+            let checkpoints = state.next_checkpoints(now_ms, |id| hot.contains(&id));
+            let is_due = !wanted.is_empty() || !checkpoints.is_empty() || state.is_lineage_due();
+            is_due.then_some(LineageChange::Advance { wanted, checkpoints })
+        })
+    }
+}
+
+/// A placeholder such as `{input3}` in a record with fewer inputs.
+fn unbound_placeholder(spec: &LineageSpec) -> Option<&str> {
+    let texts = spec.command.iter().chain(spec.environment.iter().map(|(_, value)| value));
+    let names = texts.flat_map(|text| text.split('{').skip(1)).filter_map(|rest| Some(rest.split_once('}')?.0));
+    names
+        .filter(|name| matches!(name.trim_end_matches(|digit: char| digit.is_ascii_digit()), "input" | "output"))
+        .find(|name| spec.placeholders().all(|bound| bound != *name))
+}

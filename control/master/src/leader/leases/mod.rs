@@ -1,0 +1,258 @@
+//! Metadata leases: grants them, and recalls them before a change becomes visible. `citius_wire` describes the protocol.
+//!
+//! ```text
+//!  recall ▶ holders acknowledge, or lapse ▶ log ▶ applied ▶ under-store ▶ logged as done
+//!  └──────────── no lease: a ChangeGuard exists ────────┘└─ no lease: the state has the intent ─┘
+//! ```
+//! Leases are only in the memory of their leader, so its successor waits them out. They never cover an unpersisted file, which can
+//! be lost or moved without a change of its path. A mount whose sync interval is 0 has none, and its changes skip all of this.
+
+mod table;
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use citius_wire::{
+    ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, RECALL_POLL_INTERVAL, RecallPoll,
+    SESSION_TIMEOUT, Status,
+};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::Leader;
+use crate::metadata_cache::{MetadataCache, SyncInterval};
+use crate::state::{AccessChange, Change, ConditionChange, Mount, State};
+use table::{LeaseTable, PendingRecall};
+
+/// The longest lease, for mounts with a longer sync interval.
+const LEASE_MS_MAX: u64 = 300_000;
+/// How often ended leases are forgotten.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The leases of one leader, and the requests that wait for them.
+pub(crate) struct Leases {
+    /// Locked before the state and before `held_polls`.
+    table: Mutex<LeaseTable>,
+    /// Dropping a sender wakes the poll of its client.
+    held_polls: Mutex<BTreeMap<ClientId, oneshot::Sender<()>>>,
+    polled: Notify,
+    /// When the sessions of earlier leaders have lapsed.
+    inherited_until: Instant,
+}
+
+/// Keeps leases away from paths that are being changed.
+#[must_use]
+pub(crate) struct ChangeGuard<'a> {
+    leases: &'a Leases,
+    paths: Vec<NamespacePath>,
+}
+
+impl Leases {
+    pub(super) fn new(state: &State) -> Self {
+        let inherited = if state.mounts().any(has_leases) { SESSION_TIMEOUT } else { Duration::ZERO };
+        Self {
+            table: Mutex::new(LeaseTable::new(RandomState::new().hash_one("sessions"))),
+            held_polls: Mutex::default(),
+            polled: Notify::new(),
+            inherited_until: Instant::now() + inherited,
+        }
+    }
+
+    pub(crate) fn has_session(&self, client: ClientId) -> bool {
+        self.table.lock().has_session(client)
+    }
+
+    /// Returns when no client uses cached metadata that a change of these paths touches.
+    async fn recall(&self, paths: Vec<NamespacePath>) -> ChangeGuard<'_> {
+        let guard = ChangeGuard { leases: self, paths };
+        let pending: Vec<_> = guard.paths.iter().flat_map(|path| self.begin_change(path)).collect();
+        for recall in pending {
+            if timeout_at(recall.deadline, self.acknowledgement(&recall)).await.is_err() {
+                tracing::debug!(client = %recall.client, "a client did not answer the recall of its metadata lease");
+            }
+        }
+        if !guard.paths.is_empty() && Instant::now() < self.inherited_until {
+            sleep_until(self.inherited_until).await;
+        }
+        guard
+    }
+
+    fn begin_change(&self, path: &NamespacePath) -> Vec<PendingRecall> {
+        let (mut table, mut held_polls) = (self.table.lock(), self.held_polls.lock());
+        let pending = table.begin_change(path.as_str(), Instant::now());
+        pending.iter().for_each(|recall| drop(held_polls.remove(&recall.client)));
+        pending
+    }
+
+    async fn acknowledgement(&self, recall: &PendingRecall) {
+        loop {
+            let polled = self.polled.notified();
+            if self.table.lock().is_acknowledged(recall) {
+                return;
+            }
+            polled.await;
+        }
+    }
+
+    /// Answers a poll, as soon as there is a recall.
+    pub(crate) async fn poll(&self, client: ClientId, poll: RecallPoll) -> Result<Outcome, Failure> {
+        let ended = || Failure::new(Status::NotFound, "the session of these metadata leases has ended");
+        let (wake, woken) = oneshot::channel();
+        {
+            let mut table = self.table.lock();
+            let recalls = table.poll(client, &poll, Instant::now()).ok_or_else(ended)?;
+            self.polled.notify_waiters();
+            if !poll.can_wait || recalls.count != poll.acknowledged {
+                return Ok(Outcome::Recalls(recalls));
+            }
+            self.held_polls.lock().insert(client, wake);
+        }
+        drop(timeout(RECALL_POLL_INTERVAL, woken).await);
+        let recalls = self.table.lock().poll(client, &RecallPoll { is_renewal: false, ..poll }, Instant::now());
+        recalls.map(Outcome::Recalls).ok_or_else(ended)
+    }
+}
+
+impl Drop for ChangeGuard<'_> {
+    fn drop(&mut self) {
+        self.paths.iter().for_each(|path| self.leases.table.lock().end_change(path.as_str()));
+    }
+}
+
+impl Leader {
+    /// Answers [`citius_wire::Operation::Lease`], without waiting.
+    pub(crate) fn grant_lease(
+        &self,
+        cache: &MetadataCache,
+        client: ClientId,
+        path: &str,
+        is_listing: bool,
+    ) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let directory = path.parent().filter(|_| !is_listing).unwrap_or_else(|| path.clone());
+        let (now_ms, mut table) = (self.now_ms(), self.leases.table.lock());
+        self.state(|state| {
+            let resolution = state.resolve(&path)?;
+            let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+            if interval == SyncInterval::Zero {
+                return Ok(Outcome::Lease(None));
+            }
+            let age_ms = if is_listing { MetadataCache::listing_age_ms } else { MetadataCache::age_ms };
+            let age_ms = age_ms(cache, resolution.mount.id, resolution.store_path, interval, now_ms);
+            let fresh_ms = interval.as_ms().saturating_sub(age_ms);
+            let valid_ms = fresh_ms.min(LEASE_MS_MAX).min(self.config.capability_ms / 2);
+            // The clock of the client may be slower.
+            let (now, term) = (Instant::now(), Duration::from_millis(valid_ms) * 5 / 4);
+            let session = table.grant(client, directory.as_str(), now..now + term, || is_unsettled(state, &directory));
+            Ok(Outcome::Lease(session.map(|session| LeaseGrant { session, valid_ms: valid_ms as u32 })))
+        })
+    }
+
+    /// Recalls the leases that changes touch. Keep the guard until they are applied.
+    pub(super) async fn recall_for_changes(&self, changes: impl Iterator<Item = &Change>) -> ChangeGuard<'_> {
+        let paths = self.state(|state| changes.flat_map(|change| changed_paths(state, change)).collect());
+        self.leases.recall(paths).await
+    }
+
+    /// Recalls the leases around a path that changes, or has changed, without the log.
+    pub(crate) async fn recall_for_path(&self, path: &NamespacePath) -> ChangeGuard<'_> {
+        let path = self.state(|state| may_be_cached(state, path)).then(|| path.clone());
+        self.leases.recall(path.into_iter().collect()).await
+    }
+
+    pub(crate) fn lease_count(&self) -> usize {
+        self.leases.table.lock().lease_count()
+    }
+
+    /// The background task that forgets ended leases.
+    pub(crate) async fn expire_metadata_leases(self: std::sync::Arc<Self>) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            self.leases.table.lock().expire(Instant::now());
+            self.leases.held_polls.lock().retain(|_, wake| !wake.is_closed());
+        }
+    }
+}
+
+fn has_leases(mount: &Mount) -> bool {
+    mount.sync_interval_ms != 0
+}
+
+/// A mount point is also an entry of the mount above it.
+fn may_be_cached(state: &State, path: &NamespacePath) -> bool {
+    state.mount_of(path).is_some_and(|mount| has_leases(mount) || mount.path == *path)
+}
+
+/// Whether an intent or a publication touches a directory.
+pub(crate) fn is_unsettled(state: &State, directory: &NamespacePath) -> bool {
+    let claimed = state.intents().flat_map(|intent| intent.action.paths()).flat_map(NamespacePath::parse);
+    let mut paths = claimed.chain(state.unsettled().map(|file| state.path_of(file)));
+    paths.any(|path| (path.is_under(directory) || directory.is_under(&path)) && may_be_cached(state, &path))
+}
+
+/// The path, if its rights decide on something that clients may have cached. That includes the mounts below it.
+fn with_rights_at(state: &State, path: &str) -> Vec<NamespacePath> {
+    let is_above_leases =
+        |path: &NamespacePath| state.mounts().any(|mount| has_leases(mount) && mount.path.is_under(path));
+    NamespacePath::parse(path).into_iter().filter(|path| may_be_cached(state, path) || is_above_leases(path)).collect()
+}
+
+/// The paths at which a change alters what clients may have cached.
+fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
+    let named = |path: &str| NamespacePath::parse(path).into_iter().collect();
+    let of_file = |key: FileKey| state.file(key).map(|file| state.path_of(file)).into_iter().collect();
+    let mut paths: Vec<NamespacePath> = match change {
+        Change::MountAdd { path, .. } | Change::MountRemove { path } | Change::MountSet { path, .. } => {
+            return named(path);
+        }
+        Change::SetAttributes { path, .. } => return with_rights_at(state, path),
+        Change::Access(change) => match &**change {
+            AccessChange::SetPermissions(path, ..) => return with_rights_at(state, path),
+            AccessChange::SetUser(_) | AccessChange::RemoveUser(_) => return with_rights_at(state, "/"),
+            // The session of a revoked token lapses, because its polls are refused.
+            _ => Vec::new(),
+        },
+        Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {
+            named(path)
+        }
+        Change::IntentBegin { action, .. } => action.paths().flat_map(NamespacePath::parse).collect(),
+        Change::Complete { file, .. } | Change::PublishIntent { file, .. } | Change::ForgetOutdated { file } => {
+            of_file(*file)
+        }
+        // The directories that a pending file has implied get their times from the under-store.
+        Change::PublishDone { file, .. } => state.backlog().attempt(*file).map_or_else(Vec::new, |it| of_file(it.0)),
+        Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
+        // These end a change during which there were no leases, concern only unpersisted files, or change no entry.
+        Change::IntentDone { .. }
+        | Change::PublishFailed { .. }
+        | Change::Create(_)
+        | Change::CreateMany(_)
+        | Change::CreateReserved { .. }
+        | Change::Renew { .. }
+        | Change::Abort { .. }
+        | Change::StageStarted { .. }
+        | Change::OrphanedUploadCleaned { .. }
+        | Change::PersistRequest { .. }
+        | Change::PersistBegin { .. }
+        | Change::PersistFailed { .. }
+        | Change::Condition(_)
+        | Change::Lineage(_)
+        | Change::Register { .. }
+        | Change::WorkerGone { .. }
+        | Change::Workers(_)
+        | Change::Init { .. }
+        | Change::SetPinned { .. }
+        | Change::SetQuota { .. }
+        | Change::SetExtendedAttribute { .. }
+        | Change::SetLocks(_)
+        | Change::Identify(_)
+        | Change::Object(_)
+        | Change::Job(_)
+        | Change::SetTimeOfDay { .. }
+        | Change::FinishRecovery => Vec::new(),
+    };
+    paths.retain(|path| may_be_cached(state, path));
+    paths
+}

@@ -1,0 +1,267 @@
+//! This master as the leader of one term: its log, and the tables that follow the effects of the log.
+//!
+//! | file | content |
+//! |---|---|
+//! | `rights` | the user of a connection, and the permissions that are in force at a path |
+//! | `leases` | lets clients cache metadata, and recalls it before a change |
+//! | `registry` | the workers that send heartbeats, with their task queues |
+
+pub(crate) mod leases;
+pub(crate) mod registry;
+mod rights;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use bytes::Bytes;
+use citius_understore::{Registry, UnderStore};
+use citius_wire::{Failure, MacKey, MountId, Right, Ring, Status, Work};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use crate::failure;
+use crate::fault::{FaultHook, FaultPoint};
+use crate::raft::Raft;
+use crate::state::{Applied, Caller, Change, Command, Effect, Reply, State};
+use crate::state_machine::StateMachine;
+use crate::stores::table::MountTable;
+use leases::Leases;
+use registry::WorkerRegistry;
+
+/// How long a starting master waits for its mounts to open.
+const MOUNT_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Largest size of the commands in one proposal: far below the limit of a log entry.
+const PROPOSAL_BYTES_MAX: usize = 8 << 20;
+/// Expected size of an encoded command, used to allocate the shared buffer.
+const COMMAND_BYTES_EXPECTED: usize = 256;
+
+/// The version of this release.
+pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// The first bytes of the keys of all files that a cluster writes. They show which temporary files in an under-store belong
+/// to it: others may belong to another cluster that uses the same folder.
+pub(crate) type KeyPrefix = [u8; 4];
+
+/// The part of [`crate::MasterConfig`] that the service uses.
+#[derive(Clone)]
+pub(crate) struct ServiceConfig {
+    /// The cluster's token, from which those of users are derived.
+    pub(crate) token: citius_wire::Token,
+    pub(crate) lease_ms: u32,
+    pub(crate) heartbeat_ms: u32,
+    pub(crate) heartbeats_missed_max: u32,
+    pub(crate) capability_ms: u64,
+    pub(crate) backlog_bytes_max: u64,
+    pub(crate) cache_entries_max: usize,
+    /// The URI of the folder that `HOME_ROOT` stands for.
+    pub(crate) home_root: String,
+    pub(crate) under_stores: Registry,
+    pub(crate) fault: Option<FaultHook>,
+}
+
+/// The listen addresses of the master.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Addresses {
+    pub(crate) rpc: String,
+    pub(crate) http: String,
+}
+
+/// The log and the tables that all parts of the service share. A new leader starts with another one.
+pub(crate) struct Leader {
+    pub(crate) raft: Raft<StateMachine>,
+    pub(crate) config: ServiceConfig,
+    pub(crate) term: u64,
+    pub(crate) started: Instant,
+    pub(crate) runtime: Handle,
+    pub(crate) stores: Arc<MountTable>,
+    pub(crate) leases: Leases,
+    pub(crate) registry: WorkerRegistry,
+    /// Notified when an under-store has a publication to settle or an aborted write to clean up.
+    pub(crate) recovery_needed: Notify,
+    /// Notified when a task may be due, or a job may have ended.
+    pub(crate) jobs_changed: Notify,
+}
+
+impl Leader {
+    /// Its mounts are opened by [`Self::open_mounts`].
+    pub(crate) fn new(raft: &Raft<StateMachine>, term: u64, config: ServiceConfig, runtime: Handle) -> Self {
+        Self {
+            raft: raft.for_term(term),
+            term,
+            started: Instant::now(),
+            runtime,
+            stores: Arc::new(MountTable::new(config.under_stores, config.home_root.clone())),
+            leases: raft.with_state(|machine| Leases::new(&machine.state)),
+            registry: WorkerRegistry::default(),
+            recovery_needed: Notify::new(),
+            jobs_changed: Notify::new(),
+            config,
+        }
+    }
+
+    /// The time of the log in milliseconds: for durations, and never to be compared with a wall clock.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.raft.now_ms()
+    }
+
+    /// Reads the state under a short lock.
+    pub(crate) fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.raft.with_state(|machine| read(&machine.state))
+    }
+
+    /// Checks that reads are linearizable now.
+    ///
+    /// # Errors
+    /// `NotLeader`, or `LogStopped`.
+    pub(crate) fn check_read_lease(&self) -> Result<(), Failure> {
+        self.raft.read_lease().map_err(|error| failure::of_log(&error))
+    }
+
+    /// Whether the term is over. Its successor takes up all unfinished work.
+    pub(crate) fn has_ended(&self) -> bool {
+        *self.raft.leadership().borrow() != Some(self.term)
+    }
+
+    /// Logs one change and applies its effects.
+    pub(crate) async fn propose(&self, caller: Option<Caller>, change: Change) -> Result<Reply, Failure> {
+        let applied = self.append(caller, change).await;
+        self.apply_effects(applied)
+    }
+
+    async fn append(&self, caller: Option<Caller>, change: Change) -> Result<Applied, Failure> {
+        let _recalled = self.recall_for_changes(std::iter::once(&change)).await;
+        let command = Command { caller, change }.encode();
+        self.raft.propose(command).await.map_err(|error| failure::of_log(&error))?
+    }
+
+    /// Logs changes in order, in as few entries as their size allows, and applies their effects. If the log fails, all
+    /// changes without a reply fail with the same error.
+    pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Failure>> {
+        let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change)).await;
+        let mut replies = Vec::with_capacity(commands.len());
+        let mut commands = encode_all(commands).peekable();
+        while commands.peek().is_some() {
+            let (mut entry, mut bytes) = (Vec::new(), 0);
+            while let Some(command) =
+                commands.next_if(|next| entry.is_empty() || bytes + next.len() <= PROPOSAL_BYTES_MAX)
+            {
+                bytes += command.len();
+                entry.push(command);
+            }
+            let count = entry.len();
+            match self.raft.propose_batch(entry).await {
+                Ok(applied) => replies.extend(applied.into_iter().map(|applied| self.apply_effects(applied))),
+                Err(error) => {
+                    let failure = failure::of_log(&error);
+                    replies.extend(std::iter::repeat_n(Err(failure), count));
+                }
+            }
+        }
+        replies
+    }
+
+    /// Logs a change that adds or reconfigures a mount, whose `store` is already open and checked.
+    pub(crate) async fn propose_mount(
+        &self,
+        caller: Caller,
+        change: Change,
+        store: Arc<dyn UnderStore>,
+    ) -> Result<Reply, Failure> {
+        let applied = self.append(Some(caller), change).await?;
+        if let Reply::Mount(id) = applied.reply {
+            // Install the store before the effects are applied: they would open a second one.
+            self.update_mounts(Some(&(id, store)));
+        }
+        self.apply_effects(Ok(applied))
+    }
+
+    fn apply_effects(&self, applied: Result<Applied, Failure>) -> Result<Reply, Failure> {
+        let Applied { reply, effects } = applied?;
+        for effect in effects {
+            self.apply_effect(effect);
+        }
+        Ok(reply)
+    }
+
+    fn apply_effect(&self, effect: Effect) {
+        match effect {
+            Effect::Forget { file, ring } => self.registry.assign(&ring, &Work::Drop { file }),
+            Effect::Rekey { from, to, ring } => self.registry.assign(&ring, &Work::Rekey { from, to }),
+            Effect::Free { mount, path } => self.registry.assign(&self.current_ring(), &Work::Free { mount, path }),
+            Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
+            Effect::Jobs => self.jobs_changed.notify_waiters(),
+            Effect::View => self.update_mounts(None),
+            // The writer learns this from the failure of its next request.
+            Effect::Aborted { .. } => {}
+        }
+    }
+
+    pub(crate) fn current_ring(&self) -> Arc<Ring> {
+        self.state(|state| Arc::clone(state.ring()))
+    }
+
+    /// Updates the mount table from the state, and opens new mounts in the background.
+    fn update_mounts(&self, opened: Option<&(MountId, Arc<dyn UnderStore>)>) {
+        let unopened = self.state(|state| self.stores.update(state.mounts(), opened));
+        for mounted in unopened {
+            let mounts = Arc::clone(&self.stores);
+            self.runtime.spawn(async move {
+                mounted.try_open().await;
+                mounts.replace(mounted);
+            });
+        }
+    }
+
+    /// Opens all mounts of the state. Waits up to [`MOUNT_OPEN_TIMEOUT`]; slower mounts go on opening in the background.
+    pub(crate) async fn open_mounts(&self) {
+        drop(self.state(|state| self.stores.update(state.mounts(), None)));
+        let tasks = self.stores.all().into_iter().map(|mounted| {
+            self.runtime.spawn(async move {
+                mounted.try_open().await;
+            })
+        });
+        drop(tokio::time::timeout(MOUNT_OPEN_TIMEOUT, futures::future::join_all(tasks.collect::<Vec<_>>())).await);
+    }
+
+    /// The first bytes of the keys of the files that this cluster writes.
+    pub(crate) fn key_prefix(&self) -> KeyPrefix {
+        self.state(State::key_prefix)
+    }
+
+    /// Whether a test crashes the master at this point.
+    pub(crate) fn crashes_at(&self, point: FaultPoint) -> bool {
+        self.config.fault.as_ref().is_some_and(|hook| hook.should_crash(point))
+    }
+
+    /// Milliseconds since 1970, for showing.
+    pub(crate) fn time_of_day_ms(&self) -> u64 {
+        self.state(|state| state.time_of_day_ms(self.now_ms()))
+    }
+
+    /// Signs a capability with the newest key.
+    pub(crate) fn sign(&self, right: &Right) -> Result<Vec<u8>, Failure> {
+        Ok(right.sign(&self.signing_key()?))
+    }
+
+    pub(crate) fn signing_key(&self) -> Result<MacKey, Failure> {
+        let key = self.state(|state| state.keys().first().cloned());
+        key.ok_or_else(|| Failure::new(Status::Unavailable, "the cluster is being set up: try again"))
+    }
+}
+
+/// Encodes all commands into one shared buffer.
+fn encode_all(commands: &[Command]) -> impl Iterator<Item = Bytes> + use<> {
+    let mut bytes = Vec::with_capacity(commands.len() * COMMAND_BYTES_EXPECTED);
+    let mut ends = Vec::with_capacity(commands.len());
+    for command in commands {
+        bytes = command.append_to(bytes);
+        ends.push(bytes.len());
+    }
+    let (bytes, mut start) = (Bytes::from(bytes), 0);
+    ends.into_iter().map(move |end| bytes.slice(std::mem::replace(&mut start, end)..end))
+}
+
+/// The wall clock of this machine, in milliseconds since 1970.
+pub(crate) fn wall_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}

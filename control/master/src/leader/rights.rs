@@ -1,0 +1,86 @@
+//! The user of a connection, and the permissions that are in force: those in the log, joined with those that files have
+//! in mounted folders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use citius_wire::{Failure, MountId, NamespacePath, Status, User};
+
+use super::Leader;
+use crate::callers::{Peer, Principal};
+use crate::state::{Rights, State};
+use crate::stores::folder_permissions::Walk;
+
+impl Leader {
+    /// Decides on rights under a short lock. [`Self::read_folders`] must have seen the paths.
+    pub(crate) fn rights<T>(&self, decide: impl FnOnce(Rights<'_>) -> T) -> T {
+        self.state(|state| self.rights_in(state, decide))
+    }
+
+    /// The same, for a caller that has the lock.
+    pub(crate) fn rights_in<T>(&self, state: &State, decide: impl FnOnce(Rights<'_>) -> T) -> T {
+        decide(Rights {
+            state,
+            folders: &|id, store_path| self.stores.get(id)?.folder_permissions.as_ref()?.get(store_path),
+        })
+    }
+
+    /// Whether a request for this path must wait for [`Self::read_folders`].
+    #[inline]
+    pub(crate) fn needs_folders(&self, state: &State, path: &str) -> bool {
+        self.stores.has_folder_permissions()
+            && NamespacePath::parse(path)
+                .is_ok_and(|path| state.mounts().any(|it| it.has_folder_permissions() && path.is_under(&it.path)))
+    }
+
+    /// Reads the permissions of these paths and of the directories above them, where their mounts use those of a folder.
+    pub(crate) async fn read_folders(
+        &self,
+        paths: &[impl AsRef<str> + Sync],
+    ) -> Result<BTreeMap<MountId, Walk>, Failure> {
+        let mut walks = BTreeMap::new();
+        if !self.stores.has_folder_permissions() {
+            return Ok(walks);
+        }
+        let mut by_mount = BTreeMap::<MountId, BTreeSet<String>>::new();
+        self.state(|state| {
+            let with_ancestors =
+                |path: &str| std::iter::successors(NamespacePath::parse(path).ok(), NamespacePath::parent);
+            for path in paths.iter().flat_map(|path| with_ancestors(path.as_ref())) {
+                if let Some(mount) = state.mount_of(&path).filter(|it| it.has_folder_permissions()) {
+                    by_mount.entry(mount.id).or_default().extend(path.relative_to(&mount.path).map(str::to_owned));
+                }
+            }
+        });
+        for (id, store_paths) in by_mount {
+            let mounted = self.stores.find(id)?;
+            let Some(folder) = mounted.folder_permissions.clone() else { continue };
+            let walk = Box::pin(folder.read(store_paths)).await.map_err(|error| {
+                Failure::new(
+                    Status::Unavailable,
+                    format!("cannot read permissions in the folder of {}: {error}", mounted.path),
+                )
+            })?;
+            walks.insert(id, walk);
+        }
+        Ok(walks)
+    }
+
+    /// Finds the user of a connection.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if the token has expired or is revoked; `PermissionDenied` if it may not act for the user that it names.
+    pub(crate) fn principal_of(&self, peer: &Arc<Peer>) -> Result<Principal, Failure> {
+        let now_ms = self.now_ms();
+        self.state(|state| peer.principal(state, now_ms))
+    }
+
+    /// Checks the rights of a user on a path, as it came from a client.
+    pub(crate) fn check_rights(&self, user: &User, path: &str, wanted: u8) -> Result<(), Failure> {
+        if user.is_superuser() {
+            return Ok(());
+        }
+        let path = NamespacePath::parse(path)?;
+        self.rights(|rights| rights.check_rights(user, &path, wanted))
+    }
+}

@@ -1,0 +1,81 @@
+//! The control plane of Citius: a master that presents many under-stores as one namespace.
+//!
+//! | module | content |
+//! |---|---|
+//! | `master` | the master process: configuration, start, shutdown |
+//! | `host` | a master without threads, sockets and files, for the simulator |
+//! | `member` | follows the log, creates a service for each term that it leads, connects masters, and hands over when it is cut off |
+//! | `disaster` | makes a home from a backup, or from the log of one surviving master |
+//! | `folders` | whether a copy between two paths of this machine would write into its source |
+//! | `home` | small files beside the log |
+//! | [`state`] | the replicated state: everything that cannot be fetched from an under-store again |
+//! | [`raft`] | the durable, replicated log of commands that change the state |
+//! | `metadata_cache` | the bounded cache of under-store metadata |
+//! | `service` | the metadata service of one term, which holds the parts below |
+//! | `operations` | executes the requests of clients and workers with these parts |
+//! | `cluster` | masters, workers, backups and reports |
+//! | `jobs` | jobs and lineage |
+//! | `writes` | files that are being written, and the backlog of those that wait for their under-store |
+//! | `mounts` | changes of mounts, and which workers can use them |
+//! | `changes` | mkdir, delete, rename; attributes, pins, quotas and TTLs |
+//! | `access` | the rights that operations need; users and tokens |
+//! | `namespace` | resolves paths, and answers stats, opens and listings |
+//! | `leader` | the log of one term, and the tables that follow its effects |
+//! | `stores`, `callers`, `path_locks` | the open under-stores; the senders of requests; locks on paths |
+//! | `state_machine` | decodes commands and applies them to the state |
+//! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
+//! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
+//! | `audit` | the audit log |
+//! | `rpc` | the server of the metadata RPC |
+//! | `http` | the HTTP server: limits, health, metrics |
+//! | `error` | errors that stop a master from starting |
+//!
+//! Dependencies: `master` uses all modules, and `rpc`, `http` and `schedule` use `service` and `operations`. From
+//! `cluster` to `leader`, each module uses only those below it in the table.
+
+mod access;
+mod audit;
+mod callers;
+mod changes;
+mod cluster;
+mod disaster;
+mod error;
+mod failure;
+mod fault;
+mod folders;
+mod home;
+#[doc(hidden)]
+pub mod host;
+mod http;
+mod jobs;
+mod join;
+mod leader;
+mod master;
+mod member;
+mod metadata_cache;
+mod mounts;
+mod namespace;
+mod operations;
+mod path_locks;
+mod rpc;
+mod schedule;
+mod service;
+mod state_machine;
+mod stores;
+mod writes;
+
+pub use audit::AuditLog;
+pub use citius_oidc::Provider;
+/// The replicated log, in a crate of its own.
+pub use citius_raft as raft;
+/// The replicated state, in a crate of its own.
+pub use citius_state as state;
+pub use citius_understore::{FOLDERS, Registry, redact, with_lowercase_scheme};
+pub use disaster::{BackupObject, RecoveredState, verify_backup};
+pub use error::Error;
+#[doc(hidden)]
+pub use fault::{FaultHook, FaultPoint};
+pub use folders::{is_copy_into_source, mounted_folder, real_path};
+pub use http::{HttpApplication, HttpApplicationFactory, ListenAddresses};
+pub use master::{Master, MasterConfig, RootSpec};
+pub use mounts::checkup::check_under_store;

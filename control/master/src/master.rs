@@ -1,0 +1,525 @@
+//! The master process: starts its components in order, and stops them in order.
+//!
+//! ```text
+//!  start: bind listeners ▶ check the format of the home ▶ replay the log ▶ first start only: check the root store, and
+//!         create the cluster ▶ if it leads: begin a term ▶ serve RPC and HTTP ▶ if it is no voter yet: join
+//! ```
+//! The listeners are bound first, so that a port in use is reported before anything is changed.
+
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_understore::{FOLDERS, Registry};
+use citius_wire::{ClusterId, Failure, MacKey, NamespacePath, Secret, Status, Token};
+use futures::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::callers::Viewer;
+use crate::cluster::report::redacted_uri;
+use crate::error::Error;
+use crate::fault::FaultHook;
+use crate::http::{AppState, HttpApplicationFactory, HttpServer, ListenAddresses};
+use crate::leader::{Addresses, ServiceConfig};
+use crate::member::transport::TcpTransport;
+use crate::member::{Member, Term, join};
+use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
+use crate::raft::Raft;
+use crate::rpc::RpcServer;
+use crate::service::Service;
+use crate::state::{Change, MountOptions, MountSpec};
+use crate::state_machine::StateMachine;
+use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
+use crate::{home, raft, rpc};
+
+/// Default writer lease: a write is aborted if its client is silent for this long.
+const LEASE_MS_DEFAULT: u32 = 60_000;
+/// Default interval between the heartbeats of a worker.
+const HEARTBEAT_MS_DEFAULT: u32 = 1_000;
+/// Default number of missed heartbeats after which a worker is removed from the ring.
+const HEARTBEATS_MISSED_MAX_DEFAULT: u32 = 10;
+/// The metadata RPC may use one in this many of the process's file descriptors. The log, the under-stores and, in a process
+/// with a worker, its blocks need the others.
+const RPC_CONNECTIONS_DIVISOR: u64 = 8;
+/// HTTP may use one in this many file descriptors: it only serves a few browsers and metric scrapers.
+const HTTP_CONNECTIONS_DIVISOR: u64 = 16;
+/// Limits of the HTTP connections. More than a few hundred are never useful.
+const HTTP_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=1_024;
+/// Unauthenticated connections may use one in this many file descriptors, separately for RPC and HTTP.
+const UNAUTHENTICATED_DIVISOR: u64 = 32;
+/// Limits of the unauthenticated connections. With fewer, honest clients could be evicted before they authenticate; more
+/// have no benefit.
+const UNAUTHENTICATED_RANGE: std::ops::RangeInclusive<u64> = 16..=256;
+/// Limits of the RPC connections. A cluster needs at least the minimum, whatever the limit of open files; the few RPC
+/// threads cannot serve more than the maximum well.
+const RPC_CONNECTIONS_RANGE: std::ops::RangeInclusive<u64> = 16..=16_384;
+/// Default time after which an idle connection of the metadata RPC is closed.
+const RPC_IDLE_MS_DEFAULT: u64 = 600_000;
+/// Default validity of a capability.
+const CAPABILITY_MS_DEFAULT: u64 = 3_600_000;
+/// Default limit of the backlog.
+const BACKLOG_BYTES_DEFAULT: u64 = 16 << 30;
+
+/// The under-store to mount at `/` when a home is started for the first time.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RootSpec {
+    /// The URI of the under-store.
+    pub uri: String,
+    /// Its options; values may be secrets.
+    pub options: Vec<(String, Secret)>,
+    /// How long its metadata may be cached: -1 for ever, 0 never, otherwise milliseconds; `None` for the default of its
+    /// scheme.
+    pub sync_interval_ms: Option<i64>,
+}
+
+impl std::fmt::Debug for RootSpec {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RootSpec").field("uri", &redacted_uri(&self.uri)).finish_non_exhaustive()
+    }
+}
+
+/// The configuration of a master.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MasterConfig {
+    /// The folder with all state of the master. The caller locks it.
+    pub home: PathBuf,
+    /// The listen address of the metadata RPC; port 0 picks a free port.
+    pub rpc_listen: SocketAddr,
+    /// The listen address of HTTP; port 0 picks a free port.
+    pub http_listen: SocketAddr,
+    /// `HOST:PORT` at which others reach the metadata RPC. By default it is the listen address, with the name of this host
+    /// instead of an address such as `0.0.0.0`.
+    pub advertise: Option<String>,
+    /// Masters of a cluster to join, with commas between them. Without any, an empty home founds a new cluster.
+    pub join: Option<String>,
+    /// Whether an empty home founds a new cluster in spite of `join`, once all other masters there have said that they have no log.
+    pub is_founder: bool,
+    /// The token that clients and workers must present.
+    pub token: Token,
+    /// The certificates of RPC and HTTP, and the connections that must have TLS.
+    pub tls: citius_tls::Acceptor,
+    /// The under-store of `/`; by default a folder in the home. It can only be chosen at the first start.
+    pub root: Option<RootSpec>,
+    /// The kinds of under-stores that can be mounted; only folders by default.
+    pub under_stores: Registry,
+    /// Host names that HTTP clients may use for this machine, besides addresses and `localhost`.
+    pub hosts: Vec<String>,
+    /// Routes besides health and metrics.
+    pub http_application: HttpApplicationFactory,
+    /// Where changes and refusals are recorded; nowhere by default.
+    pub audit: Option<Arc<crate::AuditLog>>,
+    /// The OpenID Connect providers whose ID tokens sign users in.
+    pub providers: Vec<crate::Provider>,
+    /// The writer lease: a write is aborted if its client is silent for this long.
+    pub lease_ms: u32,
+    /// The interval between the heartbeats of a worker.
+    pub heartbeat_ms: u32,
+    /// A worker is removed from the ring after this many missed heartbeats.
+    pub heartbeats_missed_max: u32,
+    /// How long a capability is valid.
+    pub capability_ms: u64,
+    /// New `async-through` writers wait while this many bytes wait to be persisted.
+    pub backlog_bytes_max: u64,
+    /// Largest number of entries in the cache of under-store metadata.
+    pub cache_entries_max: usize,
+    /// The number of RPC threads, at most 4; 0 for half the number of cores.
+    pub rpc_threads: usize,
+    /// Limit of authenticated connections of the metadata RPC.
+    pub rpc_connections_max: usize,
+    /// An idle connection of the metadata RPC is closed after this time.
+    pub rpc_idle_ms: u64,
+    /// Limit of authenticated HTTP connections.
+    pub http_connections_max: usize,
+    /// A snapshot is taken after this many bytes of log; `None` for the default of the log.
+    pub snapshot_log_bytes: Option<u64>,
+    /// Whether `raft/` and `root/` are deleted at shutdown.
+    pub ephemeral: bool,
+    /// Crashes the master at a point that a test chooses.
+    #[doc(hidden)]
+    pub fault: Option<FaultHook>,
+}
+
+impl MasterConfig {
+    /// The default configuration of a master in `home`, on free ports of the loopback address.
+    pub fn new(home: impl Into<PathBuf>, token: Token) -> Self {
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        Self {
+            home: home.into(),
+            rpc_listen: any_port,
+            http_listen: any_port,
+            advertise: None,
+            join: None,
+            is_founder: false,
+            tls: citius_tls::Acceptor::new(&token, []),
+            token,
+            root: None,
+            under_stores: Registry::new(&[FOLDERS]),
+            hosts: Vec::new(),
+            http_application: HttpApplicationFactory::default(),
+            audit: None,
+            providers: Vec::new(),
+            lease_ms: LEASE_MS_DEFAULT,
+            heartbeat_ms: HEARTBEAT_MS_DEFAULT,
+            heartbeats_missed_max: HEARTBEATS_MISSED_MAX_DEFAULT,
+            capability_ms: CAPABILITY_MS_DEFAULT,
+            backlog_bytes_max: BACKLOG_BYTES_DEFAULT,
+            cache_entries_max: CACHE_ENTRIES_DEFAULT,
+            rpc_threads: 0,
+            rpc_connections_max: part_of_open_files(RPC_CONNECTIONS_DIVISOR, RPC_CONNECTIONS_RANGE),
+            rpc_idle_ms: RPC_IDLE_MS_DEFAULT,
+            http_connections_max: part_of_open_files(HTTP_CONNECTIONS_DIVISOR, HTTP_CONNECTIONS_RANGE),
+            snapshot_log_bytes: None,
+            ephemeral: false,
+            fault: None,
+        }
+    }
+
+    /// For a process without a worker, which can spend most of its file descriptors on clients.
+    #[must_use]
+    pub fn without_worker(self) -> Self {
+        let rpc_connections_max = part_of_open_files(1, 0..=u64::from(u32::MAX)) / 3 * 2;
+        Self { rpc_connections_max: rpc_connections_max.min(*RPC_CONNECTIONS_RANGE.end() as usize), ..self }
+    }
+}
+
+/// A running master. Dropping it without [`Master::shutdown`] has the effect of a crash.
+pub struct Master {
+    member: Arc<Member>,
+    addresses: ListenAddresses,
+    stop: watch::Sender<bool>,
+    rpc: RpcServer,
+    http: HttpServer,
+    /// Folders to delete at shutdown.
+    ephemeral: Vec<PathBuf>,
+}
+
+impl std::fmt::Debug for Master {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Master").field("addresses", &self.addresses).finish_non_exhaustive()
+    }
+}
+
+impl Master {
+    /// Starts a master on the current tokio runtime, and returns once it is a voter. The only master then serves; one of
+    /// several may still wait for an election.
+    ///
+    /// # Errors
+    /// Any [`Error`]. Nothing keeps running in that case.
+    //
+    // Boxed here, so that the tasks that it starts are compiled with this crate's optimisation. The compiler generates the code
+    // of an `async fn` in the crate that awaits it, and the log was a third slower with that of the program.
+    pub fn start(config: MasterConfig) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(Self::start_tasks(config))
+    }
+
+    async fn start_tasks(config: MasterConfig) -> Result<Self, Error> {
+        let raft_dir = config.home.join("raft");
+        let listen_file = raft_dir.join(home::LISTEN_FILE);
+        let (rpc_listener, rpc_address) = listen_for_rpc(config.rpc_listen, &listen_file)?;
+        let (http_listener, http_address) = listen("HTTP", config.http_listen)?;
+        let addresses = ListenAddresses { rpc: rpc_address, http: http_address };
+        let advertised = config.advertise.clone().unwrap_or_else(|| default_advertised(rpc_address));
+        let (member, term) = open_member(&config, &rpc_listener, addresses, &advertised).await?;
+
+        let runtime = Handle::current();
+        let (stop, stopped) = watch::channel(false);
+        let running = Arc::clone(&member);
+        spawn_until_stopped(&stop, async move {
+            tokio::join!(running.run(term), running.hand_over_when_cut_off(), running.retire_former_masters());
+        });
+        let unauthenticated_max = part_of_open_files(UNAUTHENTICATED_DIVISOR, UNAUTHENTICATED_RANGE);
+        let shared = rpc_shared(&config, &member, unauthenticated_max, stopped.clone());
+        let rpc = RpcServer::start(rpc_listener, rpc_threads(config.rpc_threads), shared)
+            .map_err(Error::listen("the metadata RPC", rpc_address))?;
+        let http_state = AppState {
+            application: (config.http_application.0)(addresses),
+            member: Arc::clone(&member),
+            token: config.token.clone(),
+            tls: config.tls,
+            audit: config.audit,
+            hosts: config.hosts,
+            connections_max: config.http_connections_max,
+            unauthenticated_max,
+        };
+        let http = HttpServer::start(http_listener, http_state, &runtime, stopped)
+            .map_err(Error::listen("HTTP", http_address))?;
+        let ephemeral = if config.ephemeral { vec![raft_dir, config.home.join("root")] } else { Vec::new() };
+        let master = Self { member, addresses, stop, rpc, http, ephemeral };
+        let (member, seeds) = (Arc::clone(&master.member), config.join);
+        match member.join(seeds.as_deref(), &advertised).await {
+            Ok(true) => {}
+            Ok(false) => spawn_until_stopped(&master.stop, async move {
+                member.confirm_membership(seeds.as_deref(), &advertised).await;
+            }),
+            Err(failure) => {
+                master.shutdown().await;
+                return Err(Error::Join(failure));
+            }
+        }
+        Ok(master)
+    }
+
+    /// The address of the metadata RPC.
+    pub fn rpc_address(&self) -> SocketAddr {
+        self.addresses.rpc
+    }
+
+    /// The address of HTTP.
+    pub fn http_address(&self) -> SocketAddr {
+        self.addresses.http
+    }
+
+    /// Whether the master serves requests: while it leads, and its log works.
+    pub fn ready(&self) -> bool {
+        self.member.service().is_some_and(|service| service.leader.check_read_lease().is_ok())
+    }
+
+    /// The number of files that wait to be persisted.
+    pub fn backlog_files(&self) -> u64 {
+        self.member.raft.with_state(|machine| machine.state.backlog().files() as u64)
+    }
+
+    /// Lets the files of the backlog begin that wait for the commit of their job or upload.
+    pub fn hasten_backlog(&self) {
+        if let Some(service) = self.member.service() {
+            service.writes.hasten(&citius_wire::NamespacePath::root(), u64::MAX);
+        }
+    }
+
+    /// The current warnings of the cluster; none on a follower.
+    pub fn warnings(&self) -> Vec<String> {
+        self.member
+            .service()
+            .map(|service| service.cluster.cluster_info(Viewer::SUPERUSER).warnings)
+            .unwrap_or_default()
+    }
+
+    /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this
+    /// returns, another process can start in the same home.
+    pub async fn shutdown(self) {
+        self.stop.send_replace(true);
+        let rpc = self.rpc;
+        drop(tokio::task::spawn_blocking(move || rpc.join()).await);
+        self.http.join().await;
+        self.member.raft.shutdown().await;
+        for folder in self.ephemeral {
+            if let Err(error) = fs::remove_dir_all(&folder) {
+                tracing::warn!(folder = %folder.display(), %error, "cannot delete an ephemeral folder");
+            }
+        }
+    }
+}
+
+pub(crate) fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
+    let mut stopped = stop.subscribe();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stop| *stop) => {}
+            () = task => {}
+        }
+    });
+}
+
+pub(crate) fn rpc_shared(
+    config: &MasterConfig,
+    member: &Arc<Member>,
+    unauthenticated_max: usize,
+    stop: watch::Receiver<bool>,
+) -> rpc::Shared {
+    rpc::Shared {
+        member: Arc::clone(member),
+        token: config.token.clone(),
+        tls: config.tls.clone(),
+        audit: config.audit.clone(),
+        providers: config.providers.clone(),
+        refusals: rpc::Refusals::default(),
+        counters: Arc::clone(&member.rpc),
+        connections_max: config.rpc_connections_max,
+        unauthenticated_max,
+        idle_timeout: Duration::from_millis(config.rpc_idle_ms),
+        background: Handle::current(),
+        stop,
+    }
+}
+
+pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> ServiceConfig {
+    ServiceConfig {
+        home_root,
+        token: config.token.clone(),
+        lease_ms: config.lease_ms,
+        heartbeat_ms: config.heartbeat_ms,
+        heartbeats_missed_max: config.heartbeats_missed_max,
+        capability_ms: config.capability_ms,
+        backlog_bytes_max: config.backlog_bytes_max,
+        cache_entries_max: config.cache_entries_max,
+        under_stores: config.under_stores,
+        fault: config.fault.clone(),
+    }
+}
+
+/// The limit of open files of this process, divided by `divisor` and clamped to a range.
+fn part_of_open_files(divisor: u64, range: std::ops::RangeInclusive<u64>) -> usize {
+    let open_files_max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+    (open_files_max / divisor).clamp(*range.start(), *range.end()) as usize
+}
+
+fn rpc_threads(configured: usize) -> usize {
+    match configured {
+        0 => std::thread::available_parallelism().map_or(1, |cores| cores.get() / 2).max(1),
+        configured => configured,
+    }
+}
+
+fn listen(what: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
+    let listener = TcpListener::bind(address).map_err(Error::listen(what, address))?;
+    let bound = listener.local_addr().map_err(Error::listen(what, address))?;
+    Ok((listener, bound))
+}
+
+/// Listens where other masters know this one, if the configuration leaves the port open and that one is free.
+fn listen_for_rpc(wanted: SocketAddr, listen_file: &Path) -> Result<(TcpListener, SocketAddr), Error> {
+    let last = home::read(listen_file)?.and_then(|text| text.parse::<SocketAddr>().ok());
+    let last = last.filter(|last| wanted.port() == 0 && last.ip() == wanted.ip());
+    listen("the metadata RPC", last.unwrap_or(wanted)).or_else(|_| listen("the metadata RPC", wanted))
+}
+
+/// The URI that [`HOME_ROOT`] stands for, if this master has joined or is to join: all masters must use the same folder.
+async fn inherited_home_root(
+    config: &MasterConfig,
+    listener: &TcpListener,
+    raft_dir: &Path,
+) -> Result<Option<String>, Error> {
+    let file = raft_dir.join(home::HOME_ROOT_FILE);
+    let recorded = home::read(&file)?;
+    // A home with a log and without the record has founded its cluster.
+    let Some(masters) = config.join.as_ref().filter(|_| recorded.is_none() && !raft_dir.join("log").exists()) else {
+        return Ok(recorded);
+    };
+    let others: Vec<_> = masters.split(',').filter(|address| Some(*address) != config.advertise.as_deref()).collect();
+    if config.is_founder && join::are_all_new(&others, &config.token).await {
+        return Ok(None);
+    }
+    let copy =
+        listener.set_nonblocking(true).and_then(|()| listener.try_clone()).and_then(tokio::net::TcpListener::from_std);
+    let listener = copy.map_err(Error::listen("the metadata RPC", config.rpc_listen))?;
+    let uri = tokio::select! {
+        uri = join::home_root_of(masters, &config.token) => uri.map_err(Error::Join)?.unwrap_or_default(),
+        never = join::answer_as_new(&listener) => never,
+    };
+    if !uri.is_empty() {
+        tracing::warn!(
+            "the root of the namespace is {uri}, in the home of the first master: paths outside other mounts work only \
+             while the leader reaches that folder, and are lost with it"
+        );
+    }
+    home::write(&file, &uri)?;
+    Ok(Some(uri))
+}
+
+/// Opens the log. If this master is alone, it creates the cluster if necessary, and begins to serve.
+async fn open_member(
+    config: &MasterConfig,
+    listener: &TcpListener,
+    addresses: ListenAddresses,
+    advertised: &str,
+) -> Result<(Arc<Member>, Option<Term>), Error> {
+    let raft_dir = config.home.join("raft");
+    home::check_format(&raft_dir)?;
+    if raft_dir.join(home::RETIRED_FILE).exists() {
+        return Err(Error::Retired);
+    }
+    let inherited = inherited_home_root(config, listener, &raft_dir).await?;
+    let is_joining = inherited.is_some();
+    let home_root = inherited.map_or_else(|| home_root(config), Ok)?;
+    let root = root_spec(config, &home_root)?;
+    let defaults = raft::Config::default();
+    let log = raft::Config {
+        address: advertised.to_owned(),
+        transport: Some(Arc::new(TcpTransport::new(config.token.clone()))),
+        is_joining,
+        snapshot_log_bytes: config.snapshot_log_bytes.unwrap_or(defaults.snapshot_log_bytes),
+        ..defaults
+    };
+    let raft = Raft::open(&raft_dir, log, StateMachine::default()).await?;
+    let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
+    let listen_file = raft_dir.join(home::LISTEN_FILE);
+    let member = Member::new(raft, service_config(config, home_root), addresses, listen_file, config.token.clone());
+    let Some(service) = member.new_service() else { return Ok((member, None)) };
+    let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
+        let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
+        Err(Error::Join(Failure::new(Status::InvalidArgument, message)))
+    } else {
+        bootstrap(&service, config, root).await
+    };
+    if let Err(error) = founded {
+        member.raft.shutdown().await;
+        return Err(error);
+    }
+    let term = member.begin(service).await;
+    Ok((member, Some(term)))
+}
+
+fn default_advertised(listen: SocketAddr) -> String {
+    let host = rustix::system::uname();
+    if listen.ip().is_unspecified() {
+        format!("{}:{}", host.nodename().to_string_lossy(), listen.port())
+    } else {
+        listen.to_string()
+    }
+}
+
+/// The URI of the folder `root` in the home, which is created if it is needed.
+fn home_root(config: &MasterConfig) -> Result<String, Error> {
+    let folder = config.home.join("root");
+    if config.root.is_none() {
+        fs::create_dir_all(&folder).map_err(Error::home("create", &folder))?;
+    }
+    let folder = folder.canonicalize().unwrap_or(folder);
+    match folder.to_str() {
+        Some(path) => Ok(format!("file://{path}")),
+        None if config.root.is_some() => Ok(String::new()),
+        None => {
+            let not_utf8 = std::io::Error::new(std::io::ErrorKind::InvalidInput, "its path is not UTF-8");
+            Err(Error::home("use", &folder)(not_utf8))
+        }
+    }
+}
+
+/// The mount for `/`, in case this is the first start.
+pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountSpec, Error> {
+    let in_home = || RootSpec { uri: HOME_ROOT.to_owned(), options: Vec::new(), sync_interval_ms: None };
+    let spec = config.root.clone().unwrap_or_else(in_home);
+    let uri = citius_understore::with_lowercase_scheme(&spec.uri).into_owned();
+    let sync_interval_ms =
+        spec.sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(resolve_home_root(&uri, home_root)));
+    SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
+    check_options(&uri, &spec.options, false).map_err(Error::Refused)?;
+    Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })
+}
+
+/// Creates the cluster at the first start. Later, checks that the configured root is the one it was created with.
+pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: MountSpec) -> Result<(), Error> {
+    let home_root = &service.leader.config.home_root;
+    let logged = service.leader.state(|state| state.mount_of(&NamespacePath::root()).map(|mount| mount.uri.clone()));
+    let has = logged.map(|uri| resolve_home_root(&uri, home_root).to_owned());
+    if let Some(has) = has {
+        return match &config.root {
+            Some(asked) if folder_of(&asked.uri) != folder_of(&has) => {
+                Err(Error::OtherRoot { has: redacted_uri(&has), asked: redacted_uri(&asked.uri) })
+            }
+            _ => Ok(()),
+        };
+    }
+    let store = store_spec(resolve_home_root(&root.uri, home_root), &root.options.0, root.read_only);
+    open_checked(config.under_stores, &store, None).await.map_err(|failure| Error::Root { reason: failure.message })?;
+    let (mut cluster, mut key) = ([0; 16], [0; 32]);
+    getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
+    getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
+    let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };
+    service.leader.propose(None, init).await.map(drop).map_err(Error::Refused)
+}

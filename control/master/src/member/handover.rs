@@ -1,0 +1,132 @@
+//! A leader that is cut off from an under-store or a worker hands over to a master that is not.
+//!
+//! ```text
+//!  leader probes suspects ──fail──▶ followers probe these ──one succeeds──▶ it probes everything, then the leader does ──▶ choose
+//! ```
+//! The successor must reach all that the leader reaches, and more. So each handover makes the set of unreached targets
+//! smaller, and leadership cannot go round in a circle: not if nobody reaches a store, nor if each master reaches another.
+//! Against faults that come and go, the leader gives itself twice the time of a follower, and hands over once a minute at most.
+
+use std::time::{Duration, Instant};
+
+use citius_wire::{Batch, MasterInfo, MastersOperation, MastersOutcome, Operation, Outcome, ProbeTarget, Serial};
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{Member, transport};
+use crate::cluster::masters;
+use crate::cluster::suspects::Targets;
+use crate::service::Service;
+
+/// The pause between two rounds. A mount that was not used meanwhile is not probed.
+const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a follower waits for a target.
+pub(crate) const FOLLOWER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_PROBE_TIMEOUT: Duration = FOLLOWER_PROBE_TIMEOUT.saturating_mul(2);
+/// How long a follower may take for all targets.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(60);
+
+impl Member {
+    /// Watches, in every term, whether another master would be a better leader.
+    pub(crate) async fn hand_over_when_cut_off(&self) {
+        let (mut failing, mut last_handover) = (Targets::new(), None);
+        loop {
+            sleep(ROUND_INTERVAL).await;
+            let Some(service) = self.service() else { continue };
+            let suspects = if self.is_alone() { Targets::new() } else { service.cluster.suspects(&failing) };
+            failing = self.unreached(suspects, LEADER_PROBE_TIMEOUT).await;
+            let warning = self.look_for_successor(&service, &failing, &mut last_handover).await;
+            *service.cluster.cut_off_warning.lock() = warning;
+        }
+    }
+
+    /// Hands over if that helps. Returns a warning if this master stays although another reaches one of the `failing` targets.
+    async fn look_for_successor(
+        &self,
+        service: &Service,
+        failing: &Targets,
+        last_handover: &mut Option<Instant>,
+    ) -> Option<String> {
+        failing.first()?;
+        let followers = masters::health(&self.raft).into_iter().filter(masters::is_in_quorum);
+        let followers = followers.map(|master| master.info).filter(|master| master.id != self.raft.id());
+        let answers = self.ask_all(followers.collect(), failing).await;
+        let better = answers.into_iter().filter(|(_, theirs)| !failing.is_subset(theirs)).map(|(master, _)| master);
+        let better: Vec<_> = better.collect();
+        better.first()?;
+        let all = service.cluster.probe_targets();
+        let answers = self.ask_all(better, &all).await;
+        // After the followers, so that a store which has just come back causes no handover.
+        let own = self.unreached(all, LEADER_PROBE_TIMEOUT).await;
+        let describe = |(master, theirs): &(MasterInfo, Targets)| {
+            let target = own.difference(theirs).find(|target| failing.contains(target))?;
+            let (target, address) = (service.cluster.describe_target(target), &master.address);
+            Some(format!("the leader cannot reach {target}, but the master at {address} can"))
+        };
+        let Some(successor) = choose(failing, &own, &answers) else {
+            let problem = answers.iter().find_map(describe)?;
+            return Some(format!(
+                "{problem}. The leader stays, because that master misses something else; let every master reach all \
+                 under-stores and workers"
+            ));
+        };
+        let problem = describe(successor)?;
+        if last_handover.is_some_and(|at| at.elapsed() < HANDOVER_INTERVAL_MIN) {
+            return Some(format!(
+                "{problem}. It has just handed over, and will again within a minute; check its network"
+            ));
+        }
+        if service.leader.raft.hand_over(successor.0.id).is_ok() {
+            tracing::warn!("{problem}: handing over");
+            *last_handover = Some(Instant::now());
+        }
+        None
+    }
+
+    /// The masters that answer, each with the targets that it does not reach.
+    async fn ask_all(&self, masters: Vec<MasterInfo>, targets: &Targets) -> Vec<(MasterInfo, Targets)> {
+        let probe = MastersOperation::Probe(targets.iter().cloned().collect::<Vec<ProbeTarget>>());
+        let batch = &Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(probe))] };
+        let ask = |master: MasterInfo| async move {
+            let mut channel =
+                transport::connect(&master.address, &self.token, citius_wire::Target::Master).await.ok()?;
+            let mut reply = channel.call(batch).await.ok()?;
+            let Outcome::Masters(outcome) = reply.results.pop()?.ok()? else { return None };
+            let MastersOutcome::Unreached(unreached) = *outcome else { return None };
+            Some((master, Targets::from_iter(unreached)))
+        };
+        let asked: Vec<_> = masters.into_iter().map(|master| timeout(REPLY_TIMEOUT, ask(master))).collect();
+        join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+}
+
+/// The master that misses the least, of those that miss only targets which the leader misses too, and that reach one with
+/// which the leader has been `failing`.
+fn choose<'a, M>(failing: &Targets, own: &Targets, others: &'a [(M, Targets)]) -> Option<&'a (M, Targets)> {
+    let is_better = |theirs: &Targets| theirs.is_subset(own) && own.difference(theirs).any(|it| failing.contains(it));
+    others.iter().filter(|(_, theirs)| is_better(theirs)).min_by_key(|(_, theirs)| theirs.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_wire::MountId;
+
+    fn chosen(failing: &[u32], own: &[u32], others: [&[u32]; 2]) -> Option<usize> {
+        let set = |ids: &[u32]| ids.iter().map(|id| ProbeTarget::Mount(MountId(*id))).collect::<Targets>();
+        let others: Vec<_> = others.into_iter().map(set).enumerate().collect();
+        choose(&set(failing), &set(own), &others).map(|(index, _)| *index)
+    }
+
+    #[test]
+    fn the_successor_reaches_everything_that_the_leader_does_and_more() {
+        assert_eq!(chosen(&[1], &[1], [&[1], &[]]), Some(1));
+        assert_eq!(chosen(&[1], &[1, 2], [&[2], &[]]), Some(1), "the better of two");
+        assert_eq!(chosen(&[1, 2], &[1, 2], [&[2], &[1, 2]]), Some(0), "a store that is down is no obstacle");
+        assert_eq!(chosen(&[1], &[1], [&[1], &[1]]), None, "nobody reaches it");
+        assert_eq!(chosen(&[1], &[1], [&[2], &[3]]), None, "each master misses another store");
+        assert_eq!(chosen(&[1], &[], [&[], &[]]), None, "it has come back");
+        assert_eq!(chosen(&[1], &[1, 2], [&[1], &[1]]), None, "one failed probe is not enough");
+    }
+}

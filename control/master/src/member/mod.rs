@@ -1,0 +1,215 @@
+//! A master as a member of its cluster: it follows the log, and serves while it leads.
+//!
+//! ```text
+//!             elected: new Service, open mounts, start background tasks
+//!  follower ────────────────────────────────────────────────────────────▶ leader
+//!           ◀────────────────────────────────────────────────────────────
+//!             term ended: stop the tasks, close all connections, drop the Service
+//! ```
+//! **A new leader is a restarted master.** Locks, caches and queues belong to the [`Service`] of one term, whose handle of the
+//! log works in no other term. So a failover needs no recovery of its own: it takes the path that every start takes.
+
+pub(crate) mod handover;
+pub(crate) mod join;
+pub(crate) mod probe;
+pub(crate) mod retirement;
+pub(crate) mod transport;
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Once};
+use std::time::{Duration, Instant};
+
+use citius_wire::{LeaderHint, Token, Welcome, WorkerId};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::leader::{Addresses, Leader, RELEASE, ServiceConfig};
+use crate::raft::Raft;
+use crate::rpc::RpcCounters;
+use crate::schedule;
+use crate::service::Service;
+use crate::state_machine::StateMachine;
+
+/// How often the members are compared with those that clients were told of.
+const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The part of a master that outlives its terms.
+pub(crate) struct Member {
+    pub(crate) raft: Raft<StateMachine>,
+    pub(crate) config: ServiceConfig,
+    pub(crate) rpc: Arc<RpcCounters>,
+    pub(crate) started: Instant,
+    token: Token,
+    probe_stores: probe::ProbeStores,
+    addresses: Addresses,
+    /// Holds the listen address once there are several masters: the others must find this one there after a restart, even if
+    /// the port was picked at random.
+    listen_file: PathBuf,
+    /// Set if this master has founded a cluster at the address of a member of another one.
+    is_usurper: AtomicBool,
+    /// Set if the cluster was recovered without this master.
+    is_retired: AtomicBool,
+    foreign_peer_warning: Once,
+    /// The service while this master leads. Connections close at every change, and their clients get a new hint.
+    serving: watch::Sender<Option<Arc<Service>>>,
+}
+
+/// The background tasks of one term. They stop when this is dropped.
+pub(crate) struct Term {
+    service: Arc<Service>,
+    _stop: watch::Sender<bool>,
+}
+
+impl Member {
+    pub(crate) fn new(
+        raft: Raft<StateMachine>,
+        config: ServiceConfig,
+        addresses: Addresses,
+        listen_file: PathBuf,
+        token: Token,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            raft,
+            config,
+            rpc: Arc::default(),
+            started: Instant::now(),
+            token,
+            probe_stores: probe::ProbeStores::default(),
+            addresses,
+            listen_file,
+            is_usurper: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
+            foreign_peer_warning: Once::new(),
+            serving: watch::Sender::new(None),
+        })
+    }
+
+    pub(crate) fn service(&self) -> Option<Arc<Service>> {
+        self.serving.borrow().clone()
+    }
+
+    pub(crate) fn watch_service(&self) -> watch::Receiver<Option<Arc<Service>>> {
+        self.serving.subscribe()
+    }
+
+    /// Whether this master is the only one of its cluster.
+    pub(crate) fn is_alone(&self) -> bool {
+        matches!(&self.raft.members()[..], [only] if only.id == self.raft.id())
+    }
+
+    /// The reason why this master should get no traffic, although its log works.
+    pub(crate) fn unready_reason(&self) -> Option<&'static str> {
+        if self.is_retired.load(Relaxed) {
+            Some("the cluster was recovered without this master")
+        } else if self.raft.leader().is_none() {
+            Some("this master knows no leader")
+        } else if self.raft.is_lagging() {
+            Some("this master lags behind the leader")
+        } else {
+            let is_voter = self.raft.members().iter().any(|member| member.id == self.raft.id() && member.is_voter);
+            (!is_voter).then_some("this master does not vote yet")
+        }
+    }
+
+    /// The welcome that ends a handshake, and its payload.
+    pub(crate) fn welcome(&self, is_leader: bool) -> (Welcome, Vec<u8>) {
+        // A follower's state may be locked for seconds, while it restores a snapshot.
+        let known = is_leader.then(|| self.raft.with_state(|it| (it.state.ring().epoch, it.state.cluster())));
+        let (epoch, cluster) = known.unwrap_or_default();
+        let hint = LeaderHint { is_leader, leader: self.raft.leader(), masters: self.master_addresses(), cluster };
+        (Welcome { worker: WorkerId(0), epoch, shards: 0, release: RELEASE.to_owned() }, hint.encode())
+    }
+
+    fn master_addresses(&self) -> Vec<String> {
+        self.raft.members().into_iter().map(|member| member.address).collect()
+    }
+
+    /// Creates a service for the current term, if this master leads.
+    pub(crate) fn new_service(&self) -> Option<Arc<Service>> {
+        let term = (*self.raft.leadership().borrow())?;
+        let leader = Leader::new(&self.raft, term, self.config.clone(), Handle::current());
+        Some(Service::new(leader, self.addresses.clone()))
+    }
+
+    /// Starts to serve.
+    pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
+        service.leader.open_mounts().await;
+        service.masters.adjust_time_of_day().await;
+        let (stop, stopped) = watch::channel(false);
+        schedule::start(&service, &Handle::current(), &stopped);
+        self.serving.send_replace(Some(Arc::clone(&service)));
+        Term { service, _stop: stop }
+    }
+
+    /// Begins and ends terms as the log elects.
+    pub(crate) async fn run(&self, mut term: Option<Term>) {
+        let (mut leadership, mut members) = (self.raft.leadership(), self.master_addresses());
+        while !self.is_usurper.load(Relaxed) {
+            if self.is_retired.load(Relaxed) || term.as_ref().is_some_and(|term| term.service.masters.is_superseded()) {
+                drop(term);
+                return self.stop_for_good().await;
+            }
+            // If the log of the only master stops, its service stays to tell clients why.
+            let is_last_resort = || self.raft.stopped_by().is_some() && members.len() == 1;
+            if term.take_if(|term| term.service.leader.has_ended() && !is_last_resort()).is_some() {
+                tracing::warn!("this master no longer leads");
+                self.serving.send_replace(None);
+            }
+            if let Some(service) = term.is_none().then(|| self.new_service()).flatten() {
+                tracing::warn!("this master has become the leader");
+                term = Some(self.begin(service).await);
+            }
+            if std::mem::replace(&mut members, self.master_addresses()) != members {
+                self.serving.send_modify(|_| {});
+                if members.len() > 1
+                    && let Err(error) = crate::home::write(&self.listen_file, &self.addresses.rpc)
+                {
+                    tracing::warn!(%error, "cannot record the listen address; name it with --listen at the next start");
+                }
+            }
+            tokio::select! {
+                Ok(()) = leadership.changed() => {}
+                () = tokio::time::sleep(MEMBERS_POLL_INTERVAL) => {}
+            }
+        }
+        self.serving.send_replace(None);
+        tracing::error!(
+            "this home is a new cluster, but other masters with the same token expect a member of theirs here, so nothing \
+             is served: run `citius masters rm` with this address, and start again with an empty home and --join"
+        );
+    }
+
+    /// Leaves a cluster that has been replaced by its recovery. The home keeps its log, but no longer starts.
+    async fn stop_for_good(&self) {
+        self.is_retired.store(true, Relaxed);
+        self.serving.send_replace(None);
+        if let Err(error) = crate::home::write(&self.listen_file.with_file_name(crate::home::RETIRED_FILE), "") {
+            tracing::warn!(%error, "cannot record that this master has retired; do not start it again");
+        }
+        self.raft.shutdown().await;
+        tracing::error!("{}", crate::Error::Retired);
+    }
+
+    /// Whether to accept the connection of another master. If the first master loses its home and founds a cluster again, it
+    /// has its old id and another log. The logs must never mix, and clients must not take it for their leader.
+    pub(crate) fn admit_peer(&self) -> bool {
+        let is_alone = self.is_alone();
+        // If it once had company, this is only a master that was removed.
+        self.is_usurper.fetch_or(is_alone && !self.listen_file.exists(), Relaxed);
+        !is_alone
+    }
+
+    /// Reports a master with another token, as after the loss of a home that held the only copy of it here. Anybody could
+    /// claim to be one, so this master goes on serving, and warns only once.
+    pub(crate) fn warn_of_foreign_peer(&self) {
+        self.foreign_peer_warning.call_once(|| {
+            tracing::warn!(
+                "a master with another token expects a member here. If this home replaces a lost one, it is a second \
+                 cluster: stop it, run `citius masters rm` with this address, and start again with an empty home, --join \
+                 and --token-file"
+            );
+        });
+    }
+}

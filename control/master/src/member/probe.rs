@@ -1,0 +1,66 @@
+//! Finds out which under-stores and workers this master reaches. Leader and followers do it in the same way, so that their
+//! results can be compared.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_understore::UnderStore;
+use citius_wire::{BreakerState, MountId, ProbeTarget};
+use futures::{StreamExt, stream};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::Member;
+use crate::cluster::suspects::Targets;
+use crate::stores::table::{open as open_unchecked, resolve_home_root, store_spec};
+
+/// Targets that are probed at the same time.
+const PROBES_MAX: usize = 64;
+
+/// The stores of earlier probes, by mount and generation. Using them again bounds the calls that hang in a folder.
+#[derive(Default)]
+pub(super) struct ProbeStores(Mutex<HashMap<(MountId, u64), Arc<dyn UnderStore>>>);
+
+impl Member {
+    /// The targets that fail, or do not answer within `time_allowed`.
+    pub(crate) async fn unreached(&self, targets: Targets, time_allowed: Duration) -> Targets {
+        self.probe_stores.0.lock().retain(|(id, generation), _| {
+            self.raft.with_state(|machine| machine.state.mount(*id).is_some_and(|it| it.generation == *generation))
+        });
+        let probes = targets.into_iter().map(|target| async move {
+            let is_reached = match &target {
+                ProbeTarget::Mount(id) => self.probe_mount(*id, time_allowed).await.is_some(),
+                // No hello follows: the address of a dead worker may belong to anybody by now.
+                ProbeTarget::Worker(address) => {
+                    matches!(timeout(time_allowed, TcpStream::connect(address)).await, Ok(Ok(_)))
+                }
+            };
+            (!is_reached).then_some(target)
+        });
+        let results: Vec<_> = stream::iter(probes.collect::<Vec<_>>()).buffer_unordered(PROBES_MAX).collect().await;
+        results.into_iter().flatten().collect()
+    }
+
+    async fn probe_mount(&self, id: MountId, time_allowed: Duration) -> Option<()> {
+        let mount = self.raft.with_state(|machine| machine.state.mount(id).cloned())?;
+        let key = (id, mount.generation);
+        // An open circuit breaker would report an outage that may be over.
+        let kept = self.probe_stores.0.lock().get(&key).cloned();
+        let kept = kept.filter(|store| store.traffic().totals().breaker == BreakerState::Closed);
+        let probe = async {
+            let store = match kept {
+                Some(store) => store,
+                None => {
+                    let uri = resolve_home_root(&mount.uri, &self.config.home_root);
+                    let spec = store_spec(uri, &mount.options.0, mount.read_only);
+                    open_unchecked(self.config.under_stores, &spec, None).await.ok()?
+                }
+            };
+            self.probe_stores.0.lock().insert(key, Arc::clone(&store));
+            store.check().await.ok()
+        };
+        timeout(time_allowed, probe).await.ok()?
+    }
+}

@@ -1,0 +1,170 @@
+//! Adding, changing and removing mounts. A new mount or option is logged only after its under-store has passed a check.
+
+use std::path::Path;
+
+use citius_understore::MountSpec as StoreSpec;
+use citius_wire::{Failure, MountId, NamespacePath, Operation, Secret, Status};
+use tokio::sync::RwLockWriteGuard;
+
+use super::Mounts;
+use crate::namespace::resolve::PathEntry;
+use crate::path_locks::{LockRequest, LockScope};
+use crate::state::{Caller, Change, MountOptions, Overlay, Reply};
+use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, store_spec};
+
+impl Mounts {
+    /// Adds, changes or removes a mount.
+    pub(crate) async fn change_mounts(&self, caller: Caller, operation: Operation) -> Result<Reply, Failure> {
+        let (path, scope) = match &operation {
+            Operation::MountAdd { path, .. } | Operation::MountRemove { path } => (path, LockScope::Tree),
+            // Only the name: operations inside the mount hold locks too, and may be waiting for the new credentials.
+            Operation::MountSet { path, .. } => (path, LockScope::Name),
+            other => unreachable!("{other:?} is not about mounts"),
+        };
+        let path = NamespacePath::parse(path)?;
+        let request = [LockRequest { path: path.clone(), scope }];
+        let _guard = self.resolver.wait_for_locks(&path, self.resolver.locks.lock(&request)).await?;
+        if let Some(answer) = self.leader.state(|state| state.answer(caller).map(|answer| answer.cloned()))? {
+            return answer;
+        }
+        match operation {
+            Operation::MountAdd { uri, options, read_only, sync_interval_ms, .. } => {
+                self.check_unmounted(&path)?;
+                self.check_no_file(&path).await?;
+                self.settings.check_mount_keeps_settings(&path)?;
+                let spec = mount_spec(&uri, options.clone(), read_only, sync_interval_ms)?;
+                let store =
+                    open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
+                self.check_outside_home(&uri).await?;
+                let _no_new_jobs = self.check_no_job(&path, "mount").await?;
+                let path = path.as_str().to_owned();
+                self.leader.propose_mount(caller, Change::MountAdd { path, spec }, store).await
+            }
+            Operation::MountSet { options, unset, .. } => {
+                let (spec, options) = self.spec_with(&path, options, &unset)?;
+                let previous_traffic =
+                    self.mount_at(&path).and_then(|id| self.leader.stores.get(id)?.traffic().cloned());
+                let store = open_checked(self.leader.config.under_stores, &spec, previous_traffic).await?;
+                let path = path.as_str().to_owned();
+                let reply = self.leader.propose_mount(caller, Change::MountSet { path, options }, store).await?;
+                if let Reply::Mount(id) = reply {
+                    // The new options may point to another endpoint or account, so cached metadata may be wrong.
+                    self.resolver.cache.changed_under(id, "");
+                }
+                Ok(reply)
+            }
+            _ => {
+                let id = self.mount_at(&path);
+                let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
+                let path = path.as_str().to_owned();
+                let reply = self.leader.propose(Some(caller), Change::MountRemove { path }).await?;
+                if let Some(id) = id {
+                    self.resolver.cache.forget(id);
+                }
+                Ok(reply)
+            }
+        }
+    }
+
+    /// Refuses a change of mounts that would redirect a job. No job is submitted while the result is held.
+    ///
+    /// The state cannot check this: it must still apply such changes in logs from before this check.
+    async fn check_no_job(&self, path: &NamespacePath, verb: &str) -> Result<RwLockWriteGuard<'_, ()>, Failure> {
+        let guard = self.changing.write().await;
+        let Some(id) = self.leader.state(|state| state.job_across(path).map(|job| job.id)) else { return Ok(guard) };
+        let message = format!(
+            "cannot {verb} {path}: job {id} works there; wait for it with `citius job watch {id}`, or run `citius job cancel {id}`"
+        );
+        Err(Failure::new(Status::FileBusy, message))
+    }
+
+    /// Checks that a new mount does not hide a file, and is not below one. An under-store that does not answer is no reason
+    /// against a mount.
+    async fn check_no_file(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let mut next = Some(path.clone());
+        while let Some(at) = next {
+            match self.resolver.resolve_uncached(&at).await.map(|resolved| resolved.entry) {
+                Ok(PathEntry::MemoryFile(_) | PathEntry::StoredFile(_)) => {
+                    let message = format!("{at} is a file: mount at a path that does not exist, or at a directory");
+                    return Err(Failure::new(Status::NotADirectory, message));
+                }
+                Ok(PathEntry::Directory { .. }) => return Ok(()),
+                Ok(PathEntry::Missing) | Err(_) => next = at.parent(),
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the home and folders in it: they hold keys and logs, and no data.
+    async fn check_outside_home(&self, uri: &str) -> Result<(), Failure> {
+        let Some(home) = Path::new(folder_of(&self.leader.config.home_root)).parent() else { return Ok(()) };
+        let resolved = (tokio::fs::canonicalize(home).await, tokio::fs::canonicalize(folder_of(uri)).await);
+        match resolved {
+            (Ok(home), Ok(folder)) if folder.starts_with(&home) => {
+                let message = format!(
+                    "{} belongs to the home of this Citius, which holds its keys: choose another folder",
+                    folder.display()
+                );
+                Err(Failure::new(Status::InvalidArgument, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The specification of a mount after setting `options` and removing `unset`.
+    fn spec_with(
+        &self,
+        path: &NamespacePath,
+        options: Vec<(String, Secret)>,
+        unset: &[String],
+    ) -> Result<(StoreSpec, MountOptions), Failure> {
+        let mount = self.mount_at(path).and_then(|id| self.leader.state(|state| state.mount(id).cloned()));
+        let mount = mount.ok_or_else(|| {
+            let message = format!("nothing is mounted at {path}: `citius mount ls` shows what is mounted where");
+            Failure::new(Status::NotFound, message)
+        })?;
+        let is_same = |one: &str, other: &str| one.eq_ignore_ascii_case(other);
+        let uri = self.leader.stores.uri(&mount).to_owned();
+        let mut merged = mount.options.0;
+        for name in unset {
+            let Some(at) = merged.iter().position(|(known, _)| is_same(known, name)) else {
+                let known: Vec<&str> = merged.iter().map(|(known, _)| known.as_str()).collect();
+                let message = format!("the mount at {path} has no option {name}; it has {}", known.join(", "));
+                return Err(Failure::new(Status::InvalidArgument, message.trim_end_matches("; it has ")));
+            };
+            merged.remove(at);
+        }
+        for (name, value) in options {
+            match merged.iter_mut().find(|(known, _)| is_same(known, &name)) {
+                Some((_, current)) => *current = value,
+                None => merged.push((name, value)),
+            }
+        }
+        check_options(&uri, &merged, mount.read_only)?;
+        Ok((store_spec(&uri, &merged, mount.read_only), MountOptions(merged)))
+    }
+
+    /// Refuses to mount over a mount, before the under-store is contacted. The state checks this again.
+    fn check_unmounted(&self, path: &NamespacePath) -> Result<(), Failure> {
+        match self.mount_at(path) {
+            None => Ok(()),
+            Some(_) if path.parent().is_none() => Err(Failure::new(
+                Status::AlreadyExists,
+                "/ is a mount already, and cannot be replaced: choose another path, such as /data",
+            )),
+            Some(_) => {
+                let message = format!(
+                    "{path} is a mount already: remove it first with `citius mount rm {path}`, or choose another path"
+                );
+                Err(Failure::new(Status::AlreadyExists, message))
+            }
+        }
+    }
+
+    pub(super) fn mount_at(&self, path: &NamespacePath) -> Option<MountId> {
+        self.leader.state(|state| match state.resolve(path).ok()?.overlay {
+            Overlay::Mount(mount) => Some(mount.id),
+            _ => None,
+        })
+    }
+}

@@ -1,0 +1,72 @@
+//! The files that programs may have closed on a mount, and whose content is still on its way.
+//!
+//! The kernel does not let a program wait for the end of its last mapping, so the program may have ended before its
+//! file is published. The mount announces such a file, and other clients cannot open it meanwhile. Announcements are
+//! not logged: they last for seconds, and the mount repeats them.
+
+use std::collections::BTreeMap;
+
+use citius_wire::{CLOSE_NOTICE, ClientId, Failure, NamespacePath, Outcome, Status};
+use parking_lot::RwLock;
+
+use super::Reader;
+
+/// Paths with an announcement. A further one is refused.
+const CLOSING_FILES_MAX: usize = 16 << 10;
+
+/// By path: the clients that have announced its close, and until when.
+#[derive(Default)]
+pub(crate) struct ClosingFiles(RwLock<BTreeMap<String, BTreeMap<ClientId, u64>>>);
+
+impl ClosingFiles {
+    /// The clients whose announcements for a path still hold.
+    pub(crate) fn closers(&self, path: &NamespacePath, now_ms: u64) -> Vec<ClientId> {
+        let files = self.0.read();
+        let announcements = files.get(path.as_str()).into_iter().flatten();
+        announcements.filter(|(_, until_ms)| now_ms < **until_ms).map(|(client, _)| *client).collect()
+    }
+
+    fn set(&self, path: &NamespacePath, client: ClientId, until_ms: u64, now_ms: u64) -> Result<(), Failure> {
+        let mut files = self.0.write();
+        if files.len() >= CLOSING_FILES_MAX && !files.contains_key(path.as_str()) {
+            files.retain(|_, announcements| announcements.values().any(|until_ms| now_ms < *until_ms));
+            if files.len() >= CLOSING_FILES_MAX {
+                return Err(Failure::new(Status::NoSpace, format!("{CLOSING_FILES_MAX} files are being closed")));
+            }
+        }
+        let announcements = files.entry(path.to_string()).or_default();
+        announcements.insert(client, until_ms);
+        announcements.retain(|_, until_ms| now_ms < *until_ms);
+        if announcements.is_empty() {
+            files.remove(path.as_str());
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Answers [`citius_wire::Operation::AnnounceClose`].
+    pub(crate) async fn announce_close(
+        &self,
+        client: ClientId,
+        path: &NamespacePath,
+        is_closing: bool,
+    ) -> Result<Outcome, Failure> {
+        // No lease is granted while the guard lives, so no client can cache an open that precedes the announcement.
+        let _recalled = if is_closing { Some(self.leader.recall_for_path(path).await) } else { None };
+        let now_ms = self.leader.now_ms();
+        let until_ms = if is_closing { now_ms + CLOSE_NOTICE.as_millis() as u64 } else { now_ms };
+        self.closing.set(path, client, until_ms, now_ms).map(|()| Outcome::Done)
+    }
+
+    /// Refuses an open that must wait for the close of another client. Clients that close or write the file themselves
+    /// pass, because that close may be waiting for them.
+    pub(super) fn check_not_closing(&self, client: ClientId, path: &NamespacePath) -> Result<(), Failure> {
+        let closers = self.closing.closers(path, self.leader.now_ms());
+        let writer = || self.leader.state(|state| Some(state.write_of(state.resolve(path).ok()?.writer?)?.client));
+        if closers.is_empty() || closers.contains(&client) || writer() == Some(client) {
+            return Ok(());
+        }
+        Err(Failure::new(Status::Busy, format!("another host is writing {path} through a mapping, or closing it")))
+    }
+}

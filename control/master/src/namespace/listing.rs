@@ -1,0 +1,213 @@
+//! Directory listings: the pages of the under-store, merged in name order with the names in the state.
+//!
+//! ```text
+//!  state:  chunks of at most 1,000 names after the last one, each under its own short read lock ─┐
+//!                                                                                               ├▶ merge ▶ pages
+//!  store:  pages of at most 1,000 names, one held at a time ────────────────────────────────────┘
+//! ```
+//! If both sides have a name, the state wins; a name that the state hides is left out. Neither side is ever in memory as a
+//! whole. Each page is sent before the next one is requested, so a slow reader slows down the listing. The state is read
+//! before the under-store, for the reason given in `resolve`.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::future::Future;
+use std::sync::Arc;
+
+use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, NamespacePath, Status};
+
+use super::reading::list_entry;
+use super::resolve::{MemoryFile, PathEntry, not_a_directory, not_found};
+use super::store_listing::StoreListing;
+use super::{Reader, Resolver};
+use crate::callers::Parts;
+use crate::leader::leases::is_unsettled;
+use crate::leader::wall_ms;
+use crate::metadata_cache::{Found, SyncInterval, Trust};
+use crate::state::{Intent, Overlay, State};
+use crate::stores::table::Mounted;
+
+/// Receives all pages of a listing except the last.
+pub(crate) trait PageSink: Send {
+    /// Sends a page. Waits while the reader is slow.
+    fn page(&mut self, page: ListPage) -> impl Future<Output = Result<(), Failure>> + Send;
+}
+
+/// A name in a directory, as the state knows it.
+struct StateEntry {
+    name: String,
+    entry: PathEntry,
+}
+
+/// The state's side of the merge.
+struct StateCursor {
+    chunk: VecDeque<StateEntry>,
+    /// The last name of the last chunk.
+    after: String,
+    is_finished: bool,
+}
+
+/// The under-store's side of the merge.
+struct StoreCursor {
+    /// `None` if the under-store has no such directory, or has no more pages.
+    listing: Option<StoreListing>,
+    entries: VecDeque<(String, Found)>,
+    unnameable: u64,
+}
+
+impl StoreCursor {
+    async fn refill(&mut self, resolver: &Resolver) -> Result<(), Failure> {
+        if let Some(listing) = &mut self.listing {
+            self.entries = listing.next(resolver).await?.entries.into();
+            self.unnameable = self.unnameable.max(listing.unnameable);
+            self.listing.take_if(|_| self.entries.is_empty());
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Lists a directory. Sends all pages except the last to `sink`, and returns the last.
+    pub(crate) async fn list(&self, list: List, parts: Parts, sink: &mut impl PageSink) -> Result<ListPage, Failure> {
+        self.leader.check_read_lease()?;
+        let path = NamespacePath::parse(&list.path)?;
+        self.resolver.wait_for_locks(&path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
+        self.wait_for_renamed_files(&path).await?;
+        let (mount, is_known_directory) = self.leader.state(|state| {
+            let resolution = state.resolve(&path)?;
+            match resolution.overlay {
+                Overlay::Hidden => Err(not_found(&path)),
+                Overlay::File(_) => Err(not_a_directory(&path)),
+                Overlay::None => Ok((resolution.mount.id, false)),
+                Overlay::Implied | Overlay::Mount(_) => Ok((resolution.mount.id, true)),
+            }
+        })?;
+        let mounted = self.leader.stores.find(mount)?;
+        let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
+        self.refill_from_state(&path, &mut state_cursor);
+        let mut store_cursor = self.open_store_cursor(&mounted, &path, &list, is_known_directory).await?;
+
+        let wall_clock_ms = wall_ms();
+        let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
+        let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
+        while remaining > 0 {
+            if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
+                let (rest, unnameable) =
+                    (List { after: state_cursor.after.clone(), ..list.clone() }, store_cursor.unnameable);
+                self.refill_from_state(&path, &mut state_cursor);
+                // A file that was persisted since the store's page was read is in neither of them.
+                store_cursor = self.open_store_cursor(&mounted, &path, &rest, true).await?;
+                store_cursor.unnameable = store_cursor.unnameable.max(unnameable);
+            }
+            if store_cursor.entries.is_empty() {
+                store_cursor.refill(&self.resolver).await?;
+            }
+            let Some(info) = self.next_entry(&mounted, &path, &mut state_cursor, &mut store_cursor)? else { break };
+            // There is no entry for a name that the state hides.
+            let Some(info) = info.filter(|info| !parts.hides(info, wall_clock_ms)) else { continue };
+            if page.entries.len() == LIST_PAGE_ENTRIES_MAX {
+                page.unnameable = store_cursor.unnameable;
+                self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;
+                sink.page(std::mem::replace(&mut page, ListPage { entries: Vec::new(), unnameable: 0 })).await?;
+            }
+            page.entries.push(info);
+            remaining -= 1;
+        }
+        page.unnameable = store_cursor.unnameable;
+        self.add_listed_attributes(&mounted, &path, &mut page.entries).await?;
+        Ok(page)
+    }
+
+    /// Waits for the renames of files into or out of a directory that the under-store may have begun. Another reader may have seen
+    /// one of their names changed already, so this one must not see the other unchanged. Directories may take hours, and are listed
+    /// as far as they have got.
+    async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
+        for (path, ended) in self.resolver.locks.renames_in(directory) {
+            let moves_it = |it: &Intent| {
+                (it.moves_overlay_file || it.versions.source.is_some()) && it.action.paths().any(|own| own == &*path)
+            };
+            if self.leader.state(|state| state.intents().any(moves_it)) {
+                self.resolver.wait_for_locks(directory, ended).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts to list the under-store, and reads the first page.
+    async fn open_store_cursor(
+        &self,
+        mounted: &Arc<Mounted>,
+        path: &NamespacePath,
+        list: &List,
+        may_be_missing: bool,
+    ) -> Result<StoreCursor, Failure> {
+        // During a change, the store may have shown another reader what the cache does not have yet.
+        let may_be_cached = list.may_be_cached
+            && mounted.interval != SyncInterval::Zero
+            && !self.leader.state(|state| is_unsettled(state, path));
+        let age_max = if may_be_cached { mounted.interval } else { SyncInterval::Zero };
+        let listing = Some(StoreListing::new(mounted, path, &list.after, age_max, Trust::Replaces));
+        let mut cursor = StoreCursor { listing, entries: VecDeque::new(), unnameable: 0 };
+        match cursor.refill(&self.resolver).await {
+            Err(failure) if failure.status == Status::NotFound && may_be_missing => cursor.listing = None,
+            other => other?,
+        }
+        Ok(cursor)
+    }
+
+    /// Reads the next chunk of names from the state.
+    fn refill_from_state(&self, path: &NamespacePath, state_cursor: &mut StateCursor) {
+        state_cursor.chunk = self.leader.state(|state| {
+            let children = state.children(path, &state_cursor.after).take(LIST_PAGE_ENTRIES_MAX);
+            children.map(|(name, overlay)| state_entry(state, name, overlay)).collect()
+        });
+        state_cursor.is_finished = state_cursor.chunk.len() < LIST_PAGE_ENTRIES_MAX;
+        if let Some(last) = state_cursor.chunk.back() {
+            state_cursor.after.clone_from(&last.name);
+        }
+    }
+
+    /// The next entry in name order; the state wins if both sides have the name. `None` at the end, `Some(None)` for a name
+    /// that the state hides.
+    fn next_entry(
+        &self,
+        mounted: &Mounted,
+        path: &NamespacePath,
+        state_cursor: &mut StateCursor,
+        store_cursor: &mut StoreCursor,
+    ) -> Result<Option<Option<FileInfo>>, Failure> {
+        let order = match (state_cursor.chunk.front(), store_cursor.entries.front()) {
+            (None, None) => return Ok(None),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(in_state), Some((name, _))) => in_state.name.cmp(name),
+        };
+        if order != Ordering::Less {
+            let (name, found) = store_cursor.entries.pop_front().expect("the store has the next name");
+            if order == Ordering::Greater {
+                return Ok(Some(list_entry(mounted.id, name, &found.into())));
+            }
+        }
+        let in_state = state_cursor.chunk.pop_front().expect("the state has the next name");
+        let mount = match in_state.entry {
+            // A mount point belongs to the mount that begins there.
+            PathEntry::Directory { is_mount: true, .. } => {
+                let at = path.join(&in_state.name)?;
+                self.leader.state(|state| state.mount_of(&at).map_or(mounted.id, |mount| mount.id))
+            }
+            _ => mounted.id,
+        };
+        Ok(Some(list_entry(mount, in_state.name, &in_state.entry)))
+    }
+}
+
+fn state_entry(state: &State, name: &str, overlay: Overlay<'_>) -> StateEntry {
+    let directory = |is_mount| PathEntry::Directory { modified_ms: 0, is_mount };
+    let entry = match overlay {
+        Overlay::None | Overlay::Hidden => PathEntry::Missing,
+        Overlay::File(file) => PathEntry::MemoryFile(MemoryFile::from_state(state, file)),
+        Overlay::Implied => directory(false),
+        Overlay::Mount(_) => directory(true),
+    };
+    StateEntry { name: name.to_owned(), entry }
+}

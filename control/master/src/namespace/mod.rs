@@ -1,0 +1,103 @@
+//! The namespace: finds what a path names, and answers reads.
+//!
+//! docs/guarantees.md defines how a path is resolved: names in the state take precedence over the under-store, and for
+//! persisted files the under-store is the source of truth.
+//!
+//! | file | content |
+//! |---|---|
+//! | `resolve` | path resolution: state first, then the under-store through the metadata cache |
+//! | `store_listing` | the pages of an under-store, through the metadata cache |
+//! | `walks` | lists many directories with one request, ahead of a program that walks a tree |
+//! | `revalidation` | lists busy directories in the background, in place of many stats |
+//! | `staging` | saves requests in the staging directories of jobs |
+//! | `overlap` | refuses to copy or move data into itself, by whichever paths |
+//! | `batch_cache` | parent directories and file keys that the operations of a group share |
+//! | `waits`, `pending_intents` | why an operation takes long; intents that wait for their under-store |
+//! | `reading` | `stat`, `open` and `ring` |
+//! | `pipelined_stats` | a shortcut for stats that arrive together |
+//! | `listing` | directory listings: pages of the under-store merged with names in the state |
+//! | `attributes` | adds owner, mode and times to these replies |
+//! | `renamed` | keeps the cached blocks and the open readers of renamed files |
+//! | `closes` | holds back the opens of a file whose close a mount has announced |
+//! | `outputs` | notices the readers of files that lineage can recompute |
+
+mod attributes;
+pub(crate) mod batch_cache;
+mod closes;
+pub(crate) mod listing;
+mod outputs;
+pub(crate) mod overlap;
+pub(crate) mod pending_intents;
+mod pipelined_stats;
+pub(crate) mod reading;
+pub(crate) mod renamed;
+pub(crate) mod resolve;
+mod revalidation;
+mod staging;
+mod store_listing;
+mod waits;
+mod walks;
+
+use std::sync::{Arc, Weak};
+
+use crate::leader::Leader;
+use crate::metadata_cache::MetadataCache;
+use crate::path_locks::PathLocks;
+use closes::ClosingFiles;
+use outputs::OutputReaders;
+use pending_intents::PendingIntents;
+use renamed::RenamedFiles;
+use revalidation::Revalidations;
+use waits::{LockWaits, RunningIntents};
+use walks::SharedWalks;
+
+/// Finds what a path names. It has the metadata cache and the locks on paths.
+pub(crate) struct Resolver {
+    leader: Arc<Leader>,
+    /// Itself, for the tasks that requests start.
+    weak: Weak<Self>,
+    pub(crate) cache: MetadataCache,
+    revalidations: Revalidations,
+    walks: SharedWalks,
+    pub(crate) locks: PathLocks,
+    lock_waits: LockWaits,
+    pub(crate) running_intents: RunningIntents,
+    pub(crate) pending_intents: PendingIntents,
+}
+
+impl Resolver {
+    pub(crate) fn new(leader: &Arc<Leader>) -> Arc<Self> {
+        Arc::new_cyclic(|weak| Self {
+            leader: Arc::clone(leader),
+            weak: Weak::clone(weak),
+            cache: MetadataCache::new(leader.config.cache_entries_max),
+            revalidations: Revalidations::new(leader.config.cache_entries_max),
+            walks: SharedWalks::default(),
+            locks: PathLocks::default(),
+            lock_waits: LockWaits::default(),
+            running_intents: RunningIntents::default(),
+            pending_intents: PendingIntents::default(),
+        })
+    }
+}
+
+/// Answers stats, opens and listings.
+pub(crate) struct Reader {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+    renamed: RenamedFiles,
+    closing: ClosingFiles,
+    pub(crate) output_readers: OutputReaders,
+}
+
+impl Reader {
+    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>) -> Arc<Self> {
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            resolver: Arc::clone(resolver),
+            renamed: RenamedFiles::default(),
+            closing: ClosingFiles::default(),
+            output_readers: OutputReaders::default(),
+        })
+    }
+}

@@ -1,0 +1,287 @@
+//! Refuses to copy or move a tree into itself, or a file onto itself, when several paths of the namespace lead to the same data.
+//!
+//! Folders are compared by their inodes. Other under-stores have no id, and many addresses, schemes and options lead to the same
+//! one. So if the paths in two of them overlap, the master looks whether both show the same version of some file.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use citius_understore::{Stat, StorePath, UnderStore};
+use citius_wire::{ExitCode, Failure, JobKind, JobSpec, MountId, NamespacePath, Outcome, Status};
+use futures::StreamExt;
+use hashbrown::HashMap;
+use tokio::sync::Semaphore;
+
+use super::Resolver;
+use super::resolve::{PathEntry, relative_to_mount};
+use crate::callers::hiding_name;
+use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
+use crate::state::{Change, PriorVersions};
+use crate::stores::table::{CHECK_TIMEOUT, Mounted};
+
+/// Directories that are listed in the search for a file to compare.
+const LISTINGS_MAX: usize = 16;
+/// Bounds the threads that compare folders, whose file system may stop answering.
+static FOLDER_THREADS: Semaphore = Semaphore::const_new(8);
+
+/// The results of [`is_same_store`] for the mounts of one job.
+type KnownStores = HashMap<(MountId, MountId), Option<bool>>;
+
+/// A path of the namespace, with its under-store.
+struct Side<'a> {
+    path: &'a NamespacePath,
+    mounted: Arc<Mounted>,
+    store: Arc<dyn UnderStore>,
+}
+
+impl Resolver {
+    /// Checks that no target of a job is its source or lies inside it, with the mounts below both.
+    pub(crate) async fn check_no_overlap(&self, spec: &JobSpec) -> Result<(), Failure> {
+        let mounts: Vec<_> = self.leader.state(|state| state.mounts().map(|mount| mount.path.clone()).collect());
+        let below = |top: &NamespacePath| -> Vec<_> {
+            mounts.iter().filter(|at| *at != top && at.is_under(top)).cloned().collect()
+        };
+        let mut known = KnownStores::new();
+        for (from, to) in spec.paths.iter().zip(&spec.targets) {
+            let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
+            if to.is_under(&from) {
+                return Err(into_itself(spec.kind, &from, &to));
+            }
+            if spec.overwrite {
+                self.check_target_spares_source(spec.kind, &from, &to).await?;
+            }
+            let (mut sources, mut targets) = (below(&from), vec![to.clone()]);
+            sources.push(from.clone());
+            for mount in below(&to) {
+                // Nothing is written to a mount unless the source has a directory of its name.
+                let origin = NamespacePath::parse(&format!("{from}/{}", mount.relative_to(&to).unwrap_or_default()))?;
+                if self.is_directory(&origin).await? {
+                    targets.push(mount);
+                }
+            }
+            for source in &sources {
+                for target in &targets {
+                    let advice = match self.is_inside(target, source, &mut known).await? {
+                        Some(false) => continue,
+                        Some(true) => "choose another destination",
+                        None => "if their mounts are on different servers, write any file into the empty one first",
+                    };
+                    let relation = match self.is_directory(source).await? {
+                        true => format!("{from} into itself: {target} leads into {source}"),
+                        false => format!("{from} to itself: {target} is the same file"),
+                    };
+                    let text = format!("cannot {} {relation}, through a mount or a link; {advice}", spec.kind.name());
+                    return Err(Failure::new(Status::InvalidArgument, text));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to merge a tree into a directory above it, if a part of it would land in the tree itself: `m/m` into `m` takes
+    /// `m/m/m` to `m/m`.
+    async fn check_target_spares_source(
+        &self,
+        kind: JobKind,
+        from: &NamespacePath,
+        to: &NamespacePath,
+    ) -> Result<(), Failure> {
+        let Some(way_down) = from.relative_to(to) else { return Ok(()) };
+        let inner = NamespacePath::parse(&format!("{from}/{way_down}"))?;
+        if !self.is_directory(&inner).await? {
+            return Ok(());
+        }
+        let text =
+            format!("cannot {} {from} into itself: {inner} would replace it; choose another destination", kind.name());
+        Err(Failure::new(Status::InvalidArgument, text))
+    }
+
+    /// Refuses to rename a link over the file that it leads to, which would leave only the link. In a folder, a version contains
+    /// the inode.
+    pub(crate) fn check_rename_of_link(
+        &self,
+        from: &NamespacePath,
+        to: &NamespacePath,
+        rename: &Change,
+    ) -> Result<(), Failure> {
+        if let Change::IntentBegin { mount, versions: PriorVersions { source, target }, .. } = rename
+            && source.is_some()
+            && source == target
+            && from != to
+            && self.leader.state(|state| state.mount_of(to).is_some_and(|other| other.id == *mount))
+            && self.leader.stores.find(*mount)?.folder().is_some()
+        {
+            let text =
+                format!("cannot move {from} to itself: {to} is the same file, through a link; remove the link instead");
+            return Err(Failure::new(Status::InvalidArgument, text));
+        }
+        Ok(())
+    }
+
+    /// Tells a POSIX mount that a path is a link, so that `rm -r` does not follow it.
+    pub(crate) async fn link_target(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        let side = self.side(path)?;
+        let no_links = || Failure::new(Status::Unsupported, format!("{path} is not in a folder"));
+        let folder = folder_of_store(&*side.store).ok_or_else(no_links)?;
+        let link = side.below(&folder);
+        let target = compare_folders(move || way_to_target(&link, &folder)).await;
+        let silent = || Failure::new(Status::TimedOut, format!("the folder of {path} does not answer"));
+        target.map(Outcome::LinkTarget).ok_or_else(silent)
+    }
+
+    /// Whether `path` is `top` or lies inside it in their under-stores; `None` if it seems so, but nothing shows it.
+    async fn is_inside(
+        &self,
+        path: &NamespacePath,
+        top: &NamespacePath,
+        known: &mut KnownStores,
+    ) -> Result<Option<bool>, Failure> {
+        let (inner, outer) = (self.side(path)?, self.side(top)?);
+        match (folder_of_store(&*inner.store), folder_of_store(&*outer.store)) {
+            (Some(inner_folder), Some(outer_folder)) => {
+                // The stores wait for a file system that does not answer, and name it in their error.
+                self.is_directory(path).await?;
+                self.is_directory(top).await?;
+                let (from, to) = (outer.below(&outer_folder), inner.below(&inner_folder));
+                let compared = compare_folders(move || is_copy_into_source(&from, &to, Some(&outer_folder))).await;
+                compared.map(Some).ok_or_else(|| {
+                    let text =
+                        format!("the folders of {top} and {path} do not answer: check them with `citius mount check`");
+                    Failure::new(Status::TimedOut, text)
+                })
+            }
+            (None, None) if inner.key().starts_with(outer.key()) => {
+                let mounts = (inner.mounted.id, outer.mounted.id);
+                if self.is_one_kind([inner.scheme(), outer.scheme()]) && !known.contains_key(&mounts) {
+                    known.insert(mounts, is_same_store(&inner, &outer).await);
+                }
+                Ok(known.get(&mounts).copied().unwrap_or(Some(false)))
+            }
+            _ => Ok(Some(false)),
+        }
+    }
+
+    fn is_one_kind(&self, schemes: [&str; 2]) -> bool {
+        let mut backends = self.leader.config.under_stores.backends();
+        schemes[0] == schemes[1] || backends.any(|it| schemes.iter().all(|scheme| it.schemes().contains(scheme)))
+    }
+
+    /// Fails only in an outage. The job reports other errors, each for its own path.
+    async fn is_directory(&self, path: &NamespacePath) -> Result<bool, Failure> {
+        match self.resolve_uncached(path).await {
+            Err(failure) if failure.status.exit_code() == ExitCode::Unavailable => Err(failure),
+            resolved => Ok(resolved.is_ok_and(|resolved| matches!(resolved.entry, PathEntry::Directory { .. }))),
+        }
+    }
+
+    fn side<'a>(&self, path: &'a NamespacePath) -> Result<Side<'a>, Failure> {
+        let mounted =
+            self.leader.stores.find(self.leader.state(|state| state.resolve(path).map(|found| found.mount.id))?)?;
+        Ok(Side { path, store: Arc::clone(mounted.store()?), mounted })
+    }
+}
+
+impl Side<'_> {
+    /// The path, if its mount shows `root`.
+    fn below(&self, root: &Path) -> PathBuf {
+        root.components().chain(Path::new(relative_to_mount(&self.mounted, self.path)).components()).collect()
+    }
+
+    /// The path in the whole bucket or server. Both names of a hidden directory lead to the same one.
+    fn key(&self) -> PathBuf {
+        let names = relative_to_mount(&self.mounted, self.path).split('/');
+        self.root().join(names.map(|name| hiding_name(name).unwrap_or(name)).collect::<PathBuf>())
+    }
+
+    fn scheme(&self) -> &str {
+        self.mounted.uri_shown.split(':').next().unwrap_or_default()
+    }
+
+    /// The bucket or server in the URI of the mount.
+    fn authority(&self) -> &str {
+        self.mounted.uri_shown.split('/').nth(2).unwrap_or_default()
+    }
+
+    /// The path in the URI of the mount.
+    fn root(&self) -> &Path {
+        Path::new(self.mounted.uri_shown.splitn(4, '/').nth(3).unwrap_or_default())
+    }
+
+    /// The path in this mount of a path in the whole bucket or server.
+    fn store_path(&self, path: &Path) -> Option<StorePath> {
+        StorePath::parse(path.strip_prefix(self.root()).ok()?.to_str()?).ok()
+    }
+
+    /// Some file below a directory of the bucket or server.
+    async fn find_file(&self, top: &Path) -> Option<PathBuf> {
+        let mut pending = vec![top.to_owned()];
+        for _ in 0..LISTINGS_MAX {
+            let dir = pending.pop()?;
+            let Some(Ok(page)) = self.store.list(&self.store_path(&dir)?, "").next().await else { continue };
+            if let Some(file) = page.entries.iter().find(|entry| entry.stat.is_file()) {
+                return Some(dir.join(&file.name));
+            }
+            pending.extend(page.entries.iter().map(|entry| dir.join(&entry.name)));
+        }
+        None
+    }
+
+    /// `Some(None)` if nothing is at a path of the bucket or server; `None` if the store does not tell.
+    async fn stat(&self, path: &Path) -> Option<Option<Stat>> {
+        match self.store.stat(&self.store_path(path)?).await {
+            Ok(stat) => Some(Some(stat)),
+            Err(error) => (error.status() == Status::NotFound).then_some(None),
+        }
+    }
+}
+
+/// Whether two mounts of one kind, with one root inside the other, show the same bucket or server. `None` if their URIs say so, but
+/// they have no file to compare.
+async fn is_same_store(one: &Side<'_>, other: &Side<'_>) -> Option<bool> {
+    let has_same_name = one.authority() == other.authority();
+    if has_same_name && one.mounted.spec().options == other.mounted.spec().options {
+        return Some(true);
+    }
+    // A server has many names. A bucket has one, which its account or endpoint may follow; its replicas have the same versions.
+    let [bucket, other_bucket] = [one, other].map(|side| side.authority().split(['.', '@']).next());
+    if !one.store.capabilities().real_directories && bucket != other_bucket {
+        return Some(false);
+    }
+    let shared = if one.root().starts_with(other.root()) { one.root() } else { other.root() };
+    for side in [other, one] {
+        if let Some(file) = side.find_file(shared).await
+            && let Some((seen, seen_by_other)) = one.stat(&file).await.zip(other.stat(&file).await)
+        {
+            return Some(seen == seen_by_other);
+        }
+    }
+    (!has_same_name).then_some(false)
+}
+
+/// A relative path from the directory of a link to its target, if both are in `folder`.
+fn way_to_target(link: &Path, folder: &Path) -> Option<String> {
+    let directory = link.parent().filter(|_| link.is_symlink())?;
+    let [from, to, folder] = [directory.canonicalize().ok()?, link.canonicalize().ok()?, folder.canonicalize().ok()?];
+    let (up, shared) = from.ancestors().enumerate().find(|(_, it)| to.starts_with(it) && it.starts_with(&folder))?;
+    let way: PathBuf =
+        Path::new(&"../".repeat(up)).components().chain(to.strip_prefix(shared).ok()?.components()).collect();
+    way.to_str().map(|way| if way.is_empty() { "." } else { way }.to_owned())
+}
+
+/// Runs a comparison on a thread that may block. `None` if it takes too long.
+async fn compare_folders<T: Send + 'static>(compare: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let compared = async {
+        let permit = FOLDER_THREADS.acquire().await.ok()?;
+        let compare = move || {
+            let _permit = permit;
+            compare()
+        };
+        tokio::task::spawn_blocking(compare).await.ok()
+    };
+    tokio::time::timeout(LINK_SEARCH_TIMEOUT + CHECK_TIMEOUT, compared).await.ok()?
+}
+
+pub(crate) fn into_itself(kind: JobKind, from: &NamespacePath, to: &NamespacePath) -> Failure {
+    let text = format!("cannot {} {from} into itself as {to}: choose another destination", kind.name());
+    Failure::new(Status::InvalidArgument, text)
+}

@@ -1,0 +1,103 @@
+//! Stats that arrive together, each in a frame of its own. They share one check of the lease and one read lock.
+//! While it is held the state cannot change, so files below one directory also share their walk from the root, and the check of their rights.
+
+use citius_wire::{Encoder, FrameBuffer, MountId, NamespacePath, SingleStat, User, UserRole};
+
+use super::Reader;
+use super::reading::found_info;
+use super::resolve::not_found;
+use crate::callers::may_be_guarded;
+use crate::metadata_cache::SyncInterval;
+use crate::state::{Overlay, Resolution};
+
+/// Stats that are answered under one read lock, for which the log waits.
+const STATS_PER_LOCK_MAX: u64 = 512;
+
+/// A directory of which the state knows nothing, so only the under-store decides what is below it.
+struct StoreDirectory {
+    /// Its path and a slash.
+    prefix: String,
+    mount: MountId,
+    interval: SyncInterval,
+    /// Where the part of a path begins that is relative to the mount.
+    store_path_start: usize,
+}
+
+impl StoreDirectory {
+    /// The highest such directory above a path.
+    fn above(path: &str, resolution: &Resolution<'_>) -> Option<Self> {
+        let Resolution { mount, store_path, overlay: Overlay::None, known_bytes, .. } = *resolution else {
+            return None;
+        };
+        let slash = (known_bytes + 1..path.len()).find(|at| path.as_bytes()[*at] == b'/')?;
+        Some(Self {
+            prefix: path[..=slash].to_owned(),
+            mount: mount.id,
+            interval: SyncInterval::from_ms(mount.sync_interval_ms).ok()?,
+            store_path_start: path.len() - store_path.len(),
+        })
+    }
+}
+
+impl Reader {
+    /// Answers the single stats at the front of `requests` into `replies`, as long as their metadata is in memory.
+    /// Returns their number.
+    pub(crate) fn answer_stats(
+        &self,
+        user: &User,
+        requests: &mut FrameBuffer,
+        replies: &mut Vec<u8>,
+        encoder: &mut Encoder,
+        now_ms: u64,
+    ) -> u64 {
+        if requests.buffered() == 0 || user.role < UserRole::Reader || self.leader.check_read_lease().is_err() {
+            return 0;
+        }
+        let (mut path, mut last_directory) = (NamespacePath::root(), None::<StoreDirectory>);
+        let mut reachable = String::new();
+        self.leader.state(|state| {
+            let mut answer = |stat: SingleStat<'_>| {
+                let text = stat.path();
+                if !path.try_assign(text)
+                    || !self.resolver.locks.is_readable(text)
+                    || self.leader.needs_folders(state, text)
+                    || may_be_guarded(text)
+                {
+                    return None;
+                }
+                if !user.is_superuser()
+                    && let directory = &text[..=text.rfind('/')?]
+                    && directory != reachable
+                {
+                    self.leader.rights_in(state, |rights| rights.check_rights(user, &path, 0)).ok()?;
+                    directory.clone_into(&mut reachable);
+                }
+                if let Some(StoreDirectory { ref prefix, mount, interval, store_path_start }) = last_directory
+                    && text.starts_with(prefix)
+                {
+                    return self.resolver.cache.read_fresh(
+                        mount,
+                        &text[store_path_start..],
+                        interval,
+                        now_ms,
+                        |found| match found_info(mount, found) {
+                            Some(mut info) => {
+                                self.add_attributes(state, &text[store_path_start..], &mut info);
+                                stat.reply(encoder, replies, info);
+                            }
+                            None => stat.reply_with(encoder, replies, Err(not_found(&path))),
+                        },
+                    );
+                }
+                let resolution = state.resolve(&path).ok()?;
+                match self.cached_info(state, &path, &resolution, now_ms) {
+                    Ok((_, info)) => stat.reply(encoder, replies, info?),
+                    Err(failure) => stat.reply_with(encoder, replies, Err(failure)),
+                }
+                last_directory = StoreDirectory::above(text, &resolution);
+                Some(())
+            };
+            (0..STATS_PER_LOCK_MAX).map_while(|_| requests.take_stat(&mut answer)).count() as u64
+        })
+    }
+}

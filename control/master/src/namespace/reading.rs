@@ -1,0 +1,333 @@
+//! `stat`, `open` and `ring`. They are answered without waiting if the state, the metadata cache or a local file system
+//! has the answer.
+//!
+//! Such a `stat` costs one short read lock, one lookup in a shard of the cache, and one string for the path in the reply.
+
+use citius_wire::units::BLOCK_BYTES_DEFAULT;
+use citius_wire::{
+    Access, ClientId, EntryKind, Epoch, Failure, FileInfo, FileKey, MountId, NamespacePath, Opened, Operation, Origin,
+    Outcome, Persistence, READ, Right, Ring, Status, UserRole, WriteType,
+};
+
+use super::Reader;
+use super::renamed::Blocks;
+use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_answer};
+use crate::callers::{Principal, may_be_guarded};
+use crate::metadata_cache::{Found, FoundFile, SyncInterval};
+use crate::state::{Presence, Resolution, State};
+
+/// The user in every capability. Workers do not know users: the master has checked the rights.
+pub(crate) const CAPABILITY_USER: &str = "owner";
+/// Largest batch that is answered on the RPC thread: each operation may be a system call, and other connections wait
+/// meanwhile.
+pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
+
+type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
+type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
+
+impl Reader {
+    /// Answers a batch into `results` if no operation has to wait, and none is refused. Returns whether it did.
+    pub(crate) fn try_answer(
+        &self,
+        principal: &Principal,
+        may_open: bool,
+        batch: &ArchivedBatch,
+        now_ms: u64,
+        results: &mut Vec<Result<Outcome, Failure>>,
+    ) -> bool {
+        let (user, client) = (&*principal.user, principal.client);
+        if batch.operations.len() > INLINE_OPERATIONS_MAX
+            || user.role < UserRole::Reader
+            || self.leader.check_read_lease().is_err()
+        {
+            return false;
+        }
+        let needs_folders = |path: &str| {
+            self.leader.stores.has_folder_permissions()
+                && self.leader.state(|state| self.leader.needs_folders(state, path))
+        };
+        let is_allowed = |path: &str, wanted| {
+            !needs_folders(path) && !may_be_guarded(path) && self.leader.check_rights(user, path, wanted).is_ok()
+        };
+        // Before and after, because a rename may put another file there meanwhile.
+        let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
+            (may_open && is_allowed(path, READ)).then(|| open(self, path, now_ms))?.filter(|_| is_allowed(path, READ))
+        };
+        for operation in batch.operations.iter() {
+            let result = match operation {
+                ArchivedOperation::Stat { path } if is_allowed(path, 0) => self.try_stat(path.as_str(), now_ms),
+                ArchivedOperation::Open { path, stale } if stale.is_none() => open(path, Self::try_open),
+                ArchivedOperation::OpenIfCached(path) => {
+                    open(path, |this, path, now_ms| Some(this.open_if_cached(path, now_ms)))
+                }
+                ArchivedOperation::Ring { epoch } => Some(self.ring(Epoch(epoch.0.into()))),
+                ArchivedOperation::Lease { path, is_listing } if is_allowed(path, 0) => {
+                    Some(self.leader.grant_lease(&self.resolver.cache, client, path, *is_listing))
+                }
+                _ => None,
+            };
+            match result {
+                Some(result) => results.push(result),
+                None => return false,
+            }
+        }
+        true
+    }
+
+    /// Answers a `stat`. It may wait for an under-store.
+    pub(crate) async fn stat(&self, client: ClientId, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        let resolved = self.resolver.resolve_for(Some(client), &path, now_ms).await?;
+        if matches!(resolved.entry, PathEntry::StoredFile(_) | PathEntry::Missing) {
+            self.resolver.note_reader(&resolved.mounted, &path, now_ms);
+        }
+        Ok(Outcome::Info(self.resolved_info(&resolved, &path)?))
+    }
+
+    /// Answers an `open`. `stale` is a version that the client has found to be gone.
+    pub(crate) async fn open(
+        &self,
+        client: ClientId,
+        path: &str,
+        stale: Option<FileKey>,
+        now_ms: u64,
+    ) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        self.check_not_closing(client, &path)?;
+        let mut resolved = self.resolver.resolve_for(Some(client), &path, now_ms).await?;
+        if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == stale) {
+            resolved.entry = self.resolver.stat_uncached(&resolved.mounted, &path).await?.into();
+        }
+        Ok(Outcome::Opened(Box::new(self.grant_read(&resolved, &path, now_ms)?)))
+    }
+
+    fn try_stat(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+        let answer = || {
+            let path = NamespacePath::parse(path)?;
+            if !self.resolver.locks.is_readable(path.as_str()) {
+                return Ok(None);
+            }
+            let cached = self.leader.state(|state| {
+                let resolution = state.resolve(&path)?;
+                (!resolution.is_changing).then(|| self.cached_info(state, &path, &resolution, now_ms)).transpose()
+            })?;
+            let info = match cached {
+                None => return Ok(None),
+                Some((_, Some(info))) => info,
+                Some((mount, None)) => {
+                    match self.resolver.try_resolve(&path, (mount, StateAnswer::AskStore), now_ms)? {
+                        Some(resolved) => self.resolved_info(&resolved, &path)?,
+                        None => return Ok(None),
+                    }
+                }
+            };
+            Ok(Some(Outcome::Info(FileInfo { path: path.into_string(), ..info })))
+        };
+        answer().transpose()
+    }
+
+    /// The mount of a path, and its metadata without the path itself, from the state or the metadata cache. No metadata if
+    /// the under-store must be asked.
+    pub(super) fn cached_info(
+        &self,
+        state: &State,
+        path: &NamespacePath,
+        resolution: &Resolution<'_>,
+        now_ms: u64,
+    ) -> Result<(MountId, Option<FileInfo>), Failure> {
+        let mount = resolution.mount.id;
+        let info = match state_answer(state, resolution) {
+            StateAnswer::Entry(entry) => entry_info(mount, &entry),
+            StateAnswer::AskStore if resolution.is_changing => return Ok((mount, None)),
+            StateAnswer::AskStore => {
+                let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
+                let read = |found: &Found| found_info(mount, found);
+                match self.resolver.cache.read_fresh(mount, resolution.store_path, interval, now_ms, read) {
+                    Some(info) => info,
+                    None => return Ok((mount, None)),
+                }
+            }
+        };
+        let mut info = info.ok_or_else(|| not_found(path))?;
+        self.add_attributes(state, resolution.store_path, &mut info);
+        Ok((mount, Some(info)))
+    }
+
+    /// The reply to `stat`.
+    fn resolved_info(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<FileInfo, Failure> {
+        let info = list_entry(resolved.mounted.id, path.as_str().to_owned(), &resolved.entry);
+        let mut info = info.ok_or_else(|| not_found(path))?;
+        self.leader.state(|state| self.add_attributes(state, resolved.store_path(path), &mut info));
+        Ok(info)
+    }
+
+    fn try_open(&self, path: &str, now_ms: u64) -> Option<Result<Outcome, Failure>> {
+        let answer = || {
+            let path = NamespacePath::parse(path)?;
+            if !self.closing.closers(&path, now_ms).is_empty() {
+                return Ok(None);
+            }
+            let Some(answer) = self.resolver.try_query_state(&path)? else { return Ok(None) };
+            let Some(resolved) = self.resolver.try_resolve(&path, answer, now_ms)? else { return Ok(None) };
+            self.grant_read(&resolved, &path, now_ms).map(|opened| Some(Outcome::Opened(Box::new(opened))))
+        };
+        answer().transpose()
+    }
+
+    pub(crate) fn open_if_cached(&self, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
+        self.try_open(path, now_ms).unwrap_or(Ok(Outcome::Done))
+    }
+
+    pub(crate) fn ring(&self, epoch: Epoch) -> Result<Outcome, Failure> {
+        let ring = self.leader.state(|state| match epoch {
+            Epoch(0) => Some(Ring::clone(state.ring())),
+            epoch => state.ring_of(epoch).map(|ring| Ring::clone(ring)),
+        });
+        ring.map(|ring| Outcome::Ring(Box::new(ring))).ok_or_else(|| {
+            let message = format!(
+                "the ring of epoch {epoch} was deleted because no file uses it: open the file again, or restart its write"
+            );
+            Failure::new(Status::NotFound, message)
+        })
+    }
+
+    /// Issues a capability to read a resolved file.
+    pub(super) fn grant_read(
+        &self,
+        resolved: &ResolvedPath,
+        path: &NamespacePath,
+        now_ms: u64,
+    ) -> Result<Opened, Failure> {
+        let info = self.resolved_info(resolved, path)?;
+        let mount = resolved.mounted.id;
+        let store_path = resolved.store_path(path);
+        if let PathEntry::MemoryFile(file) = &resolved.entry {
+            self.open_output(file, path)?;
+        }
+        let (origin, Blocks { key, place }, epoch) = match &resolved.entry {
+            PathEntry::StoredFile(file) => {
+                self.resolver.note_reader(&resolved.mounted, path, now_ms);
+                let origin = Origin::UnderStore { token: file.token.as_bytes().to_vec() };
+                (origin, self.blocks_of(mount, store_path, file.version), self.leader.state(|state| state.ring().epoch))
+            }
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Away(worker), .. }) => {
+                let message = format!(
+                    "{path} is only in the memory of worker {worker}, which is away: wait for that worker, or give \
+                     it up with `citius workers rm {worker}` if it has ended"
+                );
+                return Err(Failure::new(Status::Unavailable, message));
+            }
+            PathEntry::MemoryFile(MemoryFile { presence: Presence::Lost, .. }) => {
+                let message = format!(
+                    "{path} is lost: it was not persisted, and a part of it is in no worker's memory or journal. If a worker \
+                     had another --journal before, start it with that; otherwise write the file again, or delete it"
+                );
+                return Err(Failure::new(Status::DataLost, message));
+            }
+            PathEntry::MemoryFile(file) => (
+                unpersisted_origin(file.write_type, file.epoch),
+                Blocks { key: file.key, place: file.place },
+                file.epoch,
+            ),
+            PathEntry::Missing | PathEntry::Directory { .. } => {
+                let message = format!("{path} is a directory, not a file: list it with `citius ls {path}`");
+                return Err(Failure::new(Status::IsADirectory, message));
+            }
+        };
+        let expires_ms = now_ms + self.leader.config.capability_ms;
+        let right = Right {
+            file: key,
+            place,
+            mount,
+            path: store_path.to_owned(),
+            origin,
+            length: info.length,
+            block_bytes: info.block_bytes,
+            access: Access::Read,
+            user: CAPABILITY_USER.to_owned(),
+            expires_ms,
+        };
+        let stored_ms = if let PathEntry::StoredFile(file) = &resolved.entry { file.modified_ms } else { 0 };
+        Ok(Opened {
+            properties: self.leader.state(|state| state.properties(path, Some(info.version), stored_ms).to_vec()),
+            info,
+            place,
+            epoch,
+            capability: self.leader.sign(&right)?,
+            expires_ms,
+            read_type: resolved.mounted.read_type,
+            may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
+        })
+    }
+}
+
+/// An entry of a listing, without its attributes; `None` if nothing exists at the path.
+pub(crate) fn list_entry(mount: MountId, path: String, entry: &PathEntry) -> Option<FileInfo> {
+    entry_info(mount, entry).map(|info| FileInfo { path, ..info })
+}
+
+// The functions below leave path and attributes empty, so they do not allocate.
+
+fn entry_info(mount: MountId, entry: &PathEntry) -> Option<FileInfo> {
+    match *entry {
+        PathEntry::Missing => None,
+        PathEntry::Directory { modified_ms, is_mount } => {
+            Some(FileInfo { is_mount, ..directory_info(mount, modified_ms) })
+        }
+        PathEntry::MemoryFile(MemoryFile { key, length, modified_ms, block_bytes, write_type, presence, .. }) => {
+            Some(FileInfo {
+                kind: EntryKind::File,
+                length,
+                version: key,
+                persistence: match write_type {
+                    _ if presence == Presence::Lost => Persistence::Lost,
+                    WriteType::AsyncThrough => Persistence::Pending,
+                    _ => Persistence::MemoryOnly,
+                },
+                block_bytes,
+                ..directory_info(mount, modified_ms)
+            })
+        }
+        PathEntry::StoredFile(ref file) => Some(stored_file_info(mount, file)),
+    }
+}
+
+#[inline]
+pub(crate) fn found_info(mount: MountId, found: &Found) -> Option<FileInfo> {
+    match found {
+        Found::Nothing => None,
+        Found::Directory { modified_ms } => Some(directory_info(mount, *modified_ms)),
+        Found::File(file) => Some(stored_file_info(mount, file)),
+    }
+}
+
+fn stored_file_info(mount: MountId, file: &FoundFile) -> FileInfo {
+    FileInfo {
+        kind: EntryKind::File,
+        length: file.length,
+        version: file.version,
+        block_bytes: BLOCK_BYTES_DEFAULT,
+        ..directory_info(mount, file.modified_ms)
+    }
+}
+
+fn directory_info(mount: MountId, modified_ms: u64) -> FileInfo {
+    FileInfo {
+        path: String::new(),
+        kind: EntryKind::Directory,
+        length: 0,
+        modified_ms,
+        version: FileKey([0; 16]),
+        persistence: Persistence::Persisted,
+        block_bytes: 0,
+        mount,
+        is_mount: false,
+        attributes: None,
+        has_acl: false,
+    }
+}
+
+/// The source of the blocks of a complete file that is in no under-store.
+pub(crate) fn unpersisted_origin(write_type: WriteType, epoch: Epoch) -> Origin {
+    if write_type == WriteType::AsyncThrough { Origin::Backlog { epoch } } else { Origin::Memory { epoch } }
+}

@@ -1,0 +1,218 @@
+//! Keeps the cached blocks and the open readers of files that are renamed.
+//!
+//! The key and the place of blocks follow from a path. Instead of moving them, the master gives readers of the new path capabilities
+//! with the old key and place. That is only in its memory: without it the file is fetched again, and nothing worse.
+//!
+//! Blocks are shared only if the store has proved a copy. Where a version is just a time and a length, the next file at the old path
+//! could have the same key and other content. Pinned files do not share either, because workers find their blocks by their paths.
+
+use std::num::NonZeroUsize;
+
+use citius_understore::MovedFile;
+use citius_wire::{
+    Failure, FileKey, MountId, NamespacePath, OpenVersion, Opened, Place, RenamedFile, Status, Work, is_at_or_below,
+};
+use lru::LruCache;
+use parking_lot::{Mutex, RwLock};
+
+use super::Reader;
+use super::resolve::not_found;
+use crate::metadata_cache::{Found, FoundFile};
+use crate::state::{Intent, WriteOutcome, WrittenFile};
+use crate::stores::table::Mounted;
+
+/// Renamed files that keep their blocks, in about 25 MB.
+const BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(256 << 10).expect("it is not 0");
+/// Renames that open readers can follow.
+const SUCCESSORS_MAX: NonZeroUsize = NonZeroUsize::new(128 << 10).expect("it is not 0");
+/// Renames of one file that a reader follows at once.
+const STEPS_MAX: usize = 256;
+/// Files with the same content that are followed after they have left one path.
+const BRANCHES_MAX: usize = 8;
+
+/// A version and its path.
+type Location = (FileKey, NamespacePath);
+
+pub(super) struct RenamedFiles {
+    /// The versions whose blocks are not where their path says.
+    blocks: RwLock<LruCache<FileKey, Blocks>>,
+    /// Where each renamed version went, the latest last. Empty if its readers must not follow.
+    successors: Mutex<LruCache<FileKey, Vec<Location>>>,
+}
+
+/// The moment as of which the metadata of a rename's copies is certain.
+#[derive(Clone, Copy)]
+pub(crate) struct RenameStart {
+    pub(crate) at_ms: u64,
+    /// The change events of the mount until then.
+    pub(crate) events: u64,
+}
+
+/// Where workers cache a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Blocks {
+    pub(super) key: FileKey,
+    pub(super) place: Place,
+}
+
+impl Blocks {
+    fn by_path(mount: MountId, store_path: &str, version: FileKey) -> Self {
+        Self { key: version, place: Place::of_path(mount, store_path) }
+    }
+}
+
+impl Default for RenamedFiles {
+    fn default() -> Self {
+        Self {
+            blocks: RwLock::new(LruCache::sparse(BLOCKS_MAX)),
+            successors: Mutex::new(LruCache::sparse(SUCCESSORS_MAX)),
+        }
+    }
+}
+
+impl RenamedFiles {
+    fn add_successor(&self, mounted: &Mounted, old: FileKey, (new, store_path): (FileKey, &str)) {
+        let (mut successors, Ok(path)) = (self.successors.lock(), mounted.namespace_path(store_path)) else { return };
+        // A file that returns to a path may get its old version back.
+        successors.pop(&new);
+        let Some(branches) = successors.get_mut(&old) else { return drop(successors.put(old, vec![(new, path)])) };
+        // Another file with this key has left the path before. Only in an object store does that prove the same content.
+        if mounted.open().is_some_and(|store| store.key_prefix().is_some()) {
+            branches.retain(|(key, _)| *key != new);
+            branches.push((new, path));
+            branches.drain(..branches.len().saturating_sub(BRANCHES_MAX));
+        } else {
+            branches.retain(|(key, _)| *key == new);
+        }
+    }
+
+    /// Where a version may be now, the latest first; `None` if it is not known to have moved.
+    fn last_successors(&self, version: FileKey) -> Option<Vec<Location>> {
+        let successors = self.successors.lock();
+        let (mut open, mut last) = (Vec::from_iter(successors.peek(&version)?), Vec::new());
+        for _ in 0..STEPS_MAX {
+            let Some(location) = open.pop() else { break };
+            match successors.peek(&location.0) {
+                Some(branches) => open.extend(branches),
+                None => last.push(location.clone()),
+            }
+        }
+        Some(last)
+    }
+}
+
+impl Reader {
+    /// The blocks of a version in an under-store.
+    pub(super) fn blocks_of(&self, mount: MountId, store_path: &str, version: FileKey) -> Blocks {
+        let (blocks, by_path) = (&self.renamed.blocks, Blocks::by_path(mount, store_path, version));
+        let Some(kept) = blocks.read().peek(&version).copied() else { return by_path };
+        if !self.is_pinned(mount, store_path) {
+            return kept;
+        }
+        // The pin loads the file anew, and no name would lead to the old blocks.
+        if blocks.write().pop(&version).is_some() && kept.key != version {
+            self.leader.registry.assign(&self.leader.current_ring(), &Work::Drop { file: kept.key });
+        }
+        by_path
+    }
+
+    fn is_pinned(&self, mount: MountId, store_path: &str) -> bool {
+        self.leader.state(|state| state.is_pinned(mount, store_path))
+    }
+
+    fn announce_rename(&self, file: FileKey, mount: MountId, store_path: &str) {
+        if !self.is_pinned(mount, store_path) {
+            self.leader.registry.announce(RenamedFile { file, mount, path: store_path.to_owned() });
+        }
+    }
+
+    /// Records the files that a rename has copied. Call this after the metadata cache has dropped their paths.
+    pub(crate) fn note_copied_files(
+        &self,
+        mounted: &Mounted,
+        intent: &Intent,
+        files: &[MovedFile],
+        began: RenameStart,
+    ) {
+        let (mount, renamed) = (mounted.id, &self.renamed);
+        for MovedFile { suffix, source, copy } in files {
+            let [from, to] = [&intent.store_path, &intent.store_path_to].map(|top| format!("{top}{suffix}"));
+            let old = FileKey::of_version(mount, &from, source.as_bytes());
+            let (new, blocks) =
+                (FileKey::of_version(mount, &to, copy.token.as_bytes()), self.blocks_of(mount, &from, old));
+            renamed.blocks.write().demote(&old);
+            renamed.blocks.write().put(new, blocks);
+            renamed.add_successor(mounted, old, (new, &to));
+            // An empty object may only mark a directory, and an event may have been about the copy.
+            let events = mounted.events.lock();
+            if copy.len > 0 && events.count == began.events {
+                self.resolver.cache.changed(mount, &to, Some(Found::of_stat(mount, &to, copy, None)), began.at_ms);
+            }
+            drop(events);
+            self.announce_rename(blocks.key, mount, &to);
+        }
+    }
+
+    /// Records the known files at the source of a rename. Their readers go on if they have kept their tokens.
+    pub(crate) fn note_renamed_files(&self, mounted: &Mounted, intent: &Intent, known: &[(String, FoundFile)]) {
+        for (from, file) in known.iter().filter(|(path, _)| is_at_or_below(path, &intent.store_path)) {
+            let to = format!("{}{}", intent.store_path_to, &from[intent.store_path.len()..]);
+            let new = FileKey::of_version(mounted.id, &to, file.token.as_bytes());
+            self.renamed.add_successor(mounted, file.version, (new, &to));
+        }
+    }
+
+    /// Records the version of a written file. Its blocks get that key, but keep the place of the path that it was created at.
+    pub(crate) fn note_published_file(&self, file: WrittenFile, store_path: &str, version: FileKey) {
+        let (renamed, blocks) = (&self.renamed, Blocks { key: version, place: file.place });
+        if file.write_type.is_persisted_at_close() || blocks == Blocks::by_path(file.mount, store_path, version) {
+            renamed.blocks.write().pop(&version);
+        } else if let Some(mounted) = self.leader.stores.get(file.mount) {
+            renamed.blocks.write().put(version, blocks);
+            renamed.add_successor(&mounted, file.key, (version, store_path));
+            // A worker may or may not have changed their key by then.
+            [file.key, version].into_iter().for_each(|key| self.announce_rename(key, file.mount, store_path));
+        }
+    }
+
+    /// Answers [`citius_wire::Operation::OpenMoved`].
+    pub(crate) async fn open_moved(&self, open: &OpenVersion) -> Result<Opened, Failure> {
+        let (renamed, opened_at) = (&self.renamed, NamespacePath::parse(&open.path)?);
+        let locate = || {
+            self.leader
+                .state(|state| Some(vec![(open.version, state.path_of(state.file(open.version)?))]))
+                .or_else(|| renamed.last_successors(open.version))
+                .or_else(|| renamed.last_successors(self.latest_key(open.version)?))
+                .unwrap_or_else(|| vec![(open.version, opened_at.clone())])
+        };
+        for _ in 0..STEPS_MAX {
+            let (locations, now_ms) = (locate(), self.leader.now_ms());
+            for (version, path) in &locations {
+                let resolved = self.resolver.resolve(path, now_ms).await?;
+                // A rename may have begun meanwhile.
+                self.resolver.wait_for_locks(path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
+                let Ok(opened) = self.grant_read(&resolved, path, now_ms) else { continue };
+                let has_moved = *path != opened_at
+                    || *version != open.version
+                    || opened.place != open.place
+                    || renamed.blocks.read().contains(version);
+                if has_moved && opened.info.version == *version && locations == locate() {
+                    return Ok(opened);
+                }
+            }
+            if locations == locate() {
+                return Err(not_found(&opened_at));
+            }
+        }
+        Err(Failure::new(Status::Busy, format!("{opened_at} is renamed again and again")))
+    }
+
+    /// The key that a written file got when it was last recomputed or persisted.
+    pub(crate) fn latest_key(&self, file: FileKey) -> Option<FileKey> {
+        let next = |key: &FileKey| match self.leader.state(|state| state.write_outcome(*key))? {
+            WriteOutcome::Persisted(next) | WriteOutcome::Recomputed(next) => Some(next),
+            WriteOutcome::Aborted(_) => None,
+        };
+        std::iter::successors(next(&file), next).last()
+    }
+}

@@ -1,0 +1,505 @@
+//! Path resolution: the state first, then the mount's under-store through the metadata cache.
+//!
+//! ```text
+//!  path ──▶ state: memory-only file? hidden? mount? ──unknown──▶ cache, if fresh ──▶ under-store
+//!           (one read lock)                                       (local: on this thread; remote: one shared request)
+//! ```
+//! The state must be read before the under-store, never after. A write that is published in between is then found in the
+//! under-store; in the other order it could be missed in both.
+//!
+//! The cache is not used for a path that is being published or changed. The under-store may already show the new file to
+//! another reader, and a later reader must not get the old one.
+
+use std::sync::Arc;
+
+use citius_understore::{Kind, LocalDirectory, LocalStat, StorePath, UnderStore};
+use citius_wire::{ClientId, Epoch, Failure, FileKey, MountId, NamespacePath, Place, Status, WriteType};
+
+use super::Resolver;
+use super::batch_cache::{BatchCache, Directory};
+use crate::failure;
+use crate::metadata_cache::{Found, FoundFile, MetadataCache, SyncInterval};
+use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
+use crate::stores::table::Mounted;
+
+/// A resolved path: its mount, and what is there.
+pub(crate) struct ResolvedPath {
+    pub(crate) mounted: Arc<Mounted>,
+    pub(crate) entry: PathEntry,
+}
+
+/// The entry at a path.
+pub(crate) enum PathEntry {
+    /// Nothing exists there.
+    Missing,
+    /// A directory.
+    Directory { modified_ms: u64, is_mount: bool },
+    /// A complete file that only workers have.
+    MemoryFile(MemoryFile),
+    /// A file in the under-store.
+    StoredFile(FoundFile),
+}
+
+/// A complete file that only workers have, as the state records it.
+#[derive(Clone, Copy)]
+pub(crate) struct MemoryFile {
+    pub(crate) key: FileKey,
+    pub(crate) place: Place,
+    pub(crate) epoch: Epoch,
+    pub(crate) length: u64,
+    pub(crate) modified_ms: u64,
+    pub(crate) block_bytes: u32,
+    pub(crate) write_type: WriteType,
+    pub(crate) presence: Presence,
+}
+
+/// The answer of the state for a path.
+pub(crate) enum StateAnswer {
+    /// The state decides what is there, whatever the under-store holds.
+    Entry(PathEntry),
+    /// The state does not know the path: ask the under-store.
+    AskStore,
+}
+
+impl MemoryFile {
+    pub(crate) fn from_state(state: &State, file: WrittenFile) -> Self {
+        Self {
+            key: file.key,
+            place: file.place,
+            epoch: file.epoch,
+            length: file.length,
+            modified_ms: file.modified_ms,
+            block_bytes: file.block_bytes,
+            write_type: file.write_type,
+            presence: state.presence(file),
+        }
+    }
+}
+
+impl From<Found> for PathEntry {
+    fn from(found: Found) -> Self {
+        match found {
+            Found::Nothing => Self::Missing,
+            Found::Directory { modified_ms } => Self::Directory { modified_ms, is_mount: false },
+            Found::File(file) => Self::StoredFile(file),
+        }
+    }
+}
+
+impl ResolvedPath {
+    /// The path relative to the mount, as its under-store names it.
+    pub(crate) fn store_path<'a>(&self, path: &'a NamespacePath) -> &'a str {
+        relative_to_mount(&self.mounted, path)
+    }
+}
+
+/// A path relative to its mount, as the under-store names it.
+pub(crate) fn relative_to_mount<'a>(mounted: &Mounted, path: &'a NamespacePath) -> &'a str {
+    path.relative_to(&mounted.path).expect("the state resolved the path to this mount")
+}
+
+/// A path relative to its mount, parsed for the under-store.
+pub(crate) fn parse_store_path(mounted: &Mounted, path: &NamespacePath) -> Result<StorePath, Failure> {
+    StorePath::parse(relative_to_mount(mounted, path)).map_err(|error| failure::of_store("looking at", &error, path))
+}
+
+/// Resolves a path in the state.
+fn query_state(state: &State, path: &NamespacePath) -> Result<(MountId, StateAnswer), Failure> {
+    let resolution = state.resolve(path)?;
+    Ok((resolution.mount.id, state_answer(state, &resolution)))
+}
+
+/// Looks up a resolved path in the state.
+#[inline]
+pub(crate) fn state_answer(state: &State, resolution: &Resolution<'_>) -> StateAnswer {
+    match resolution.overlay {
+        Overlay::None => StateAnswer::AskStore,
+        Overlay::Hidden => StateAnswer::Entry(PathEntry::Missing),
+        Overlay::File(file) => StateAnswer::Entry(PathEntry::MemoryFile(MemoryFile::from_state(state, file))),
+        Overlay::Implied => StateAnswer::Entry(PathEntry::Directory { modified_ms: 0, is_mount: false }),
+        Overlay::Mount(_) => StateAnswer::Entry(PathEntry::Directory { modified_ms: 0, is_mount: true }),
+    }
+}
+
+/// Whether a listing within `age_max` has shown that nothing is at a path, which saves a stat. A name that the store may refuse is
+/// left to that stat.
+pub(super) fn listed_as_missing(
+    cache: &MetadataCache,
+    mounted: &Mounted,
+    path: &NamespacePath,
+    age_max: SyncInterval,
+    now_ms: u64,
+) -> bool {
+    if age_max != SyncInterval::Zero
+        && let Some(at_ms) = cache.missing_since(mounted.id, relative_to_mount(mounted, path))
+        && age_max.is_fresh(at_ms, now_ms)
+        && let Some(store) = mounted.open()
+        && is_valid_name(&**store, relative_to_mount(mounted, path))
+    {
+        store.traffic().count_saved(1);
+        return true;
+    }
+    false
+}
+
+/// Whether a store can have a file or a directory at a path.
+pub(super) fn is_valid_name(store: &dyn UnderStore, store_path: &str) -> bool {
+    let capabilities = store.capabilities();
+    StorePath::parse(store_path).is_ok_and(|path| capabilities.check_name(&path).is_ok())
+        && store_path.len() < capabilities.path_bytes_max
+}
+
+/// The kind of entry that is probably at a path, unless the cache knows better. An object store answers with one request if that is right.
+#[derive(Clone, Copy)]
+pub(crate) enum Likely {
+    File,
+    DirectoryOrNothing,
+}
+
+/// Stats a path in the under-store. A missing path is an answer, not an error.
+pub(crate) async fn stat_store(
+    store: Arc<dyn UnderStore>,
+    mount: MountId,
+    store_path: StorePath,
+    path: NamespacePath,
+    previous: Option<Found>,
+    likely: Likely,
+) -> Result<Found, Failure> {
+    if let Some(local) = store.local()
+        && let Some(found) =
+            convert_local_stat(local.stat_local(&store_path), mount, store_path.as_str(), &path, || previous.clone())?
+    {
+        return Ok(found);
+    }
+    let answer = match (&previous, likely) {
+        (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File) => store.stat(&store_path).await,
+        _ => store.stat_by_listing(&store_path).await,
+    };
+    convert_stat(answer, mount, store_path.as_str(), &path, previous.as_ref())
+}
+
+/// Converts the stat of a local store; `None` if the store could not answer without waiting. `previous` is called only if
+/// the path exists.
+fn convert_local_stat(
+    stat: citius_understore::Result<LocalStat>,
+    mount: MountId,
+    store_path: &str,
+    path: &NamespacePath,
+    previous: impl FnOnce() -> Option<Found>,
+) -> Result<Option<Found>, Failure> {
+    match stat {
+        Ok(LocalStat::Found(stat)) => Ok(Some(Found::of_stat(mount, store_path, &stat, previous().as_ref()))),
+        Ok(LocalStat::Missing) => Ok(Some(Found::Nothing)),
+        Ok(LocalStat::OtherFileSystem) => Ok(None),
+        Err(error) => Err(failure::of_store("looking at", &error, path)),
+    }
+}
+
+fn convert_stat(
+    answer: citius_understore::Result<citius_understore::Stat>,
+    mount: MountId,
+    store_path: &str,
+    path: &NamespacePath,
+    previous: Option<&Found>,
+) -> Result<Found, Failure> {
+    match answer {
+        Ok(stat) => {
+            debug_assert!(stat.kind == Kind::File || stat.len == 0);
+            Ok(Found::of_stat(mount, store_path, &stat, previous))
+        }
+        // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
+        Err(citius_understore::Error::NotFound { .. } | citius_understore::Error::NotADirectory { .. }) => {
+            Ok(Found::Nothing)
+        }
+        Err(error) => Err(failure::of_store("looking at", &error, path)),
+    }
+}
+
+impl Resolver {
+    /// Resolves a path in the state without waiting; `None` while a rename holds the path, or it is changing.
+    pub(super) fn try_query_state(&self, path: &NamespacePath) -> Result<Option<(MountId, StateAnswer)>, Failure> {
+        if !self.locks.is_readable(path.as_str()) {
+            return Ok(None);
+        }
+        self.leader.state(|state| {
+            let resolution = state.resolve(path)?;
+            Ok((!resolution.is_changing).then(|| (resolution.mount.id, state_answer(state, &resolution))))
+        })
+    }
+
+    /// Resolves a path without waiting, given the answer of the state; `None` if that needs a request to a remote store.
+    pub(super) fn try_resolve(
+        &self,
+        path: &NamespacePath,
+        (id, answer): (MountId, StateAnswer),
+        now_ms: u64,
+    ) -> Result<Option<ResolvedPath>, Failure> {
+        let mounted = self.leader.stores.find(id)?;
+        if let StateAnswer::Entry(entry) = answer {
+            return Ok(Some(ResolvedPath { mounted, entry }));
+        }
+        let store_path = relative_to_mount(&mounted, path);
+        if let Some(found) = self.cache.fresh(id, store_path, mounted.interval, now_ms) {
+            return Ok(Some(ResolvedPath { mounted, entry: found.into() }));
+        }
+        let Some(local) = mounted.open().and_then(|store| store.local()) else { return Ok(None) };
+        let parsed = parse_store_path(&mounted, path)?;
+        let asked = self.cache.fetch_stamp(id, store_path, now_ms);
+        let previous = || self.cache.last(id, store_path);
+        let Some(found) = convert_local_stat(local.stat_local(&parsed), id, store_path, path, previous)? else {
+            return Ok(None);
+        };
+        self.cache.keep(asked, id, store_path, found.clone());
+        Ok(Some(ResolvedPath { mounted, entry: found.into() }))
+    }
+
+    /// Resolves a path. Cached metadata is at most as old as the mount's sync interval.
+    pub(crate) async fn resolve(&self, path: &NamespacePath, now_ms: u64) -> Result<ResolvedPath, Failure> {
+        self.resolve_for(None, path, now_ms).await
+    }
+
+    /// The same for a reader. If that caches metadata itself, it also learns of missing names from listings. Commands and jobs do
+    /// not: they are often given a path that another program has just made.
+    pub(crate) async fn resolve_for(
+        &self,
+        reader: Option<ClientId>,
+        path: &NamespacePath,
+        now_ms: u64,
+    ) -> Result<ResolvedPath, Failure> {
+        self.wait_for_locks(path, self.locks.wait_until_readable(path.as_str())).await?;
+        let (id, answer, is_changing) = self
+            .leader
+            .state(|state| state.resolve(path).map(|it| (it.mount.id, state_answer(state, &it), it.is_changing)))?;
+        let mounted = self.leader.stores.find(id)?;
+        if let StateAnswer::Entry(entry) = answer {
+            return Ok(ResolvedPath { mounted, entry });
+        }
+        let store_path = relative_to_mount(&mounted, path);
+        let previous = self.cache.last(id, store_path);
+        let parsed = parse_store_path(&mounted, path)?;
+        let interval = if is_changing { SyncInterval::Zero } else { mounted.interval };
+        // Cached metadata is served until it expires, also while the store is unavailable.
+        if let Some(found) = self.cache.fresh(id, store_path, interval, now_ms) {
+            return Ok(ResolvedPath { mounted, entry: found.into() });
+        }
+        if reader.is_some_and(|client| self.leader.leases.has_session(client))
+            && listed_as_missing(&self.cache, &mounted, path, interval, now_ms)
+        {
+            return Ok(ResolvedPath { mounted, entry: PathEntry::Missing });
+        }
+        let is_file_likely = previous.is_none() && self.cache.has_found_file_beside(id, store_path);
+        let likely = if is_file_likely { Likely::File } else { Likely::DirectoryOrNothing };
+        let answer = stat_store(Arc::clone(mounted.store()?), id, parsed, path.clone(), previous, likely);
+        let found = self.cache.get(id, store_path, interval, now_ms, answer).await?;
+        Ok(ResolvedPath { mounted, entry: found.into() })
+    }
+
+    /// Resolves a path without the metadata cache. Changes need this; the caller holds the lock on the path.
+    pub(crate) async fn resolve_uncached(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+        self.resolve_likely(path, Likely::File).await
+    }
+
+    /// The same, with a guess.
+    pub(crate) async fn resolve_likely(&self, path: &NamespacePath, likely: Likely) -> Result<ResolvedPath, Failure> {
+        let (id, answer) = self.leader.state(|state| query_state(state, path))?;
+        let mounted = self.leader.stores.find(id)?;
+        let entry = match answer {
+            StateAnswer::Entry(entry) => entry,
+            StateAnswer::AskStore => self.stat_for_change(&mounted, path, likely).await?.into(),
+        };
+        Ok(ResolvedPath { mounted, entry })
+    }
+
+    /// Like [`Self::resolve_uncached`], but a missing path is an error, unless a new file is being written there.
+    pub(crate) async fn resolve_existing_or_written(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+        let has_writer =
+            self.leader.state(|state| state.resolve(path).map(|resolution| resolution.writer.is_some()))?;
+        match self.resolve_uncached(path).await? {
+            ResolvedPath { entry: PathEntry::Missing, .. } if !has_writer => Err(not_found(path)),
+            resolved => Ok(resolved),
+        }
+    }
+
+    /// Like [`Self::resolve_uncached`], for a name that is about to be created. In a local store the name is looked up
+    /// in its parent directory, which is opened once for the whole group and is returned too.
+    pub(crate) async fn resolve_in_directory(
+        &self,
+        path: &NamespacePath,
+        batch_cache: &BatchCache,
+    ) -> Result<(ResolvedPath, Option<Arc<Directory>>), Failure> {
+        let (id, answer) = self.leader.state(|state| query_state(state, path))?;
+        let mounted = self.leader.stores.find(id)?;
+        if let StateAnswer::Entry(entry) = answer {
+            return Ok((ResolvedPath { mounted, entry }, None));
+        }
+        let directory = match mounted.open().and_then(|store| store.local()) {
+            Some(_) => self.parent_directory(path, batch_cache).await,
+            None => None,
+        };
+        let found = match directory.as_deref().and_then(|directory| directory.opened.as_ref()) {
+            Some((mount, opened)) if *mount == id => self.stat_in_directory(&mounted, path, opened)?,
+            // Mounts may have changed since the directory was opened.
+            _ => None,
+        };
+        let found = match found {
+            Some(Found::Nothing) => Found::Nothing,
+            Some(found) => {
+                // As in `stat_uncached`.
+                drop(Box::pin(self.leader.recall_for_path(path)).await);
+                found
+            }
+            None => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?,
+        };
+        Ok((ResolvedPath { mounted, entry: found.into() }, directory))
+    }
+
+    /// Stats a path in an open directory of a local store; `None` if the store could not answer without waiting.
+    fn stat_in_directory(
+        &self,
+        mounted: &Mounted,
+        path: &NamespacePath,
+        opened: &LocalDirectory,
+    ) -> Result<Option<Found>, Failure> {
+        let store_path = relative_to_mount(mounted, path);
+        let previous = || self.cache.last(mounted.id, store_path);
+        let stat = opened.stat_local(path.name().unwrap_or_default());
+        let found = convert_local_stat(stat, mounted.id, store_path, path, previous)?;
+        self.drop_cached_unless(mounted, store_path, found.as_ref());
+        Ok(found)
+    }
+
+    /// Drops cached metadata that differs from the answer of an open directory. Others may have moved that directory
+    /// since it was opened, so its answer cannot replace the cached one.
+    pub(crate) fn drop_cached_unless(&self, mounted: &Mounted, store_path: &str, found: Option<&Found>) {
+        if mounted.interval != SyncInterval::Zero
+            && self.cache.last(mounted.id, store_path).is_some_and(|cached| Some(&cached) != found)
+        {
+            self.cache.changed(mounted.id, store_path, None, self.leader.now_ms());
+        }
+    }
+
+    /// The parent directory of a path, from the group's cache; `None` for `/`.
+    async fn parent_directory(&self, path: &NamespacePath, batch_cache: &BatchCache) -> Option<Arc<Directory>> {
+        if let Some(directory) = batch_cache.known_directory(path.parent_str()?) {
+            return Some(directory);
+        }
+        let parent = path.parent()?;
+        // Boxed, because the future of every operation would otherwise have room for it.
+        Some(Box::pin(batch_cache.directory(&parent, self.load_directory(&parent))).await)
+    }
+
+    pub(crate) async fn load_directory(&self, path: &NamespacePath) -> Directory {
+        let load = async {
+            let (id, answer) = self.leader.state(|state| query_state(state, path))?;
+            let mounted = self.leader.stores.find(id)?;
+            let opened = match (&answer, mounted.open().and_then(|store| store.local())) {
+                (StateAnswer::AskStore | StateAnswer::Entry(PathEntry::Directory { .. }), Some(local)) => {
+                    local.open_local_dir(&parse_store_path(&mounted, path)?).ok()
+                }
+                _ => None,
+            };
+            let entry = match (answer, &opened) {
+                (StateAnswer::Entry(entry), _) => entry,
+                (StateAnswer::AskStore, Some(_)) => PathEntry::Directory { modified_ms: 0, is_mount: false },
+                // The directory could not be opened: a stat finds out why.
+                (StateAnswer::AskStore, None) => {
+                    self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into()
+                }
+            };
+            match entry {
+                PathEntry::Directory { .. } => Ok(opened.map(|opened| (id, opened))),
+                PathEntry::Missing => {
+                    let message = format!("{path}: no such directory; create it with `citius mkdir -p {path}`");
+                    Err(Failure::new(Status::NotFound, message))
+                }
+                PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => Err(not_a_directory(path)),
+            }
+        };
+        match load.await {
+            Ok(opened) => Directory { existence: Ok(()), opened },
+            Err(failure) => Directory { existence: Err(failure), opened: None },
+        }
+    }
+
+    /// Stats a path in the under-store, and keeps the answer in the metadata cache.
+    pub(crate) async fn stat_uncached(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Found, Failure> {
+        self.stat_likely(mounted, path, Likely::File).await
+    }
+
+    /// Asks the store, except in the staging directory of a job.
+    async fn stat_for_change(
+        &self,
+        mounted: &Arc<Mounted>,
+        path: &NamespacePath,
+        likely: Likely,
+    ) -> Result<Found, Failure> {
+        if self.is_staged_directory(mounted, path) {
+            return Ok(Found::Directory { modified_ms: 0 });
+        }
+        if matches!(likely, Likely::DirectoryOrNothing) && Box::pin(self.is_free_in_staging(mounted, path)).await {
+            return Ok(Found::Nothing);
+        }
+        self.stat_likely(mounted, path, likely).await
+    }
+
+    async fn stat_likely(
+        &self,
+        mounted: &Arc<Mounted>,
+        path: &NamespacePath,
+        likely: Likely,
+    ) -> Result<Found, Failure> {
+        let store = mounted.store()?;
+        let store_path = relative_to_mount(mounted, path);
+        let asked = self.cache.fetch_stamp(mounted.id, store_path, self.leader.now_ms());
+        let previous = self.cache.last(mounted.id, store_path);
+        let parsed = parse_store_path(mounted, path)?;
+        let found = stat_store(Arc::clone(store), mounted.id, parsed, path.clone(), previous.clone(), likely).await?;
+        self.cache.keep(asked, mounted.id, store_path, found.clone());
+        // A client that is refused because of another program's file will look for that file next, perhaps in a listing.
+        if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
+            drop(Box::pin(self.leader.recall_for_path(path)).await);
+        }
+        Ok(found)
+    }
+
+    /// Caches a directory of an object store that the caller has just seen, and keeps from being removed.
+    pub(crate) fn record_directory(&self, mount: MountId, store_path: &str) {
+        let stamp = self.cache.fetch_stamp(mount, store_path, self.leader.now_ms());
+        self.cache.keep(stamp, mount, store_path, Found::Directory { modified_ms: 0 });
+    }
+
+    /// Updates the metadata cache after a change of a path, which may also have changed its ancestors.
+    pub(crate) fn record_change(&self, mount: MountId, store_path: &str, found: Option<Found>) {
+        let now_ms = self.leader.now_ms();
+        self.cache.changed(mount, store_path, found, now_ms);
+        // In an object store, a new entry also makes the directories above it.
+        let mut rest = store_path;
+        while let Some((parent, _)) = rest.rsplit_once('/') {
+            self.cache.changed_in(mount, parent);
+            rest = parent;
+        }
+    }
+
+    /// Checks that the parent directory of a path exists. `known` is the directory if the caller has looked it up already.
+    pub(crate) async fn check_parent(
+        &self,
+        path: &NamespacePath,
+        known: Option<Arc<Directory>>,
+        batch_cache: &BatchCache,
+    ) -> Result<(), Failure> {
+        let directory = match known {
+            Some(directory) => Some(directory),
+            None => self.parent_directory(path, batch_cache).await,
+        };
+        directory.map_or(Ok(()), |directory| directory.existence.clone())
+    }
+}
+
+/// The failure for a path where nothing exists.
+pub(crate) fn not_found(path: &NamespacePath) -> Failure {
+    Failure::new(Status::NotFound, format!("{path}: no such file or directory"))
+}
+
+pub(crate) fn not_a_directory(path: &NamespacePath) -> Failure {
+    Failure::new(Status::NotADirectory, format!("{path} is a file, not a directory"))
+}

@@ -1,0 +1,186 @@
+//! Lists busy directories of remote stores in the background, in place of a request for each of their files.
+//!
+//! Budget: while many files of a directory are read, and for two minutes after, one request for 1,000 of them in each sync interval.
+//! While it gets many new files, one every two seconds.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, NamespacePath};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Resolver;
+use super::resolve::{PathEntry, ResolvedPath, listed_as_missing, relative_to_mount};
+use super::store_listing::StoreListing;
+use crate::metadata_cache::{Bursts, Readers, RevalidationId, SyncInterval, Trust};
+use crate::state::Overlay;
+use crate::stores::table::Mounted;
+
+/// Pages in flight, which leaves the store to the requests that programs wait for.
+const PAGES_IN_FLIGHT_MAX: usize = 8;
+/// With a shorter sync interval, a listing would be outdated before it has paid off.
+const SYNC_INTERVAL_MS_MIN: u64 = 1_000;
+/// How often a task looks whether it has earned another page.
+const EARNING_INTERVAL_MS: u64 = 100;
+/// How often it looks whether it is still needed.
+const IDLE_INTERVAL_MS: u64 = 10_000;
+
+pub(super) struct Revalidations {
+    readers: Mutex<Readers>,
+    bursts: Mutex<Bursts>,
+    pages: Semaphore,
+    /// The entries that may be listed again and again. More would only push each other out of the cache.
+    entries: Arc<Semaphore>,
+}
+
+impl Revalidations {
+    pub(super) fn new(cache_entries_max: usize) -> Self {
+        Self {
+            readers: Mutex::default(),
+            bursts: Mutex::default(),
+            pages: Semaphore::new(PAGES_IN_FLIGHT_MAX),
+            entries: Arc::new(Semaphore::new((cache_entries_max / 2).min(Semaphore::MAX_PERMITS))),
+        }
+    }
+}
+
+/// One pass through a directory.
+struct Round {
+    /// `None` after the last page.
+    listing: Option<StoreListing>,
+    entries: usize,
+    period_ms: u64,
+    next_ms: u64,
+    /// The share of [`Revalidations::entries`], from the second round on.
+    share: Option<OwnedSemaphorePermit>,
+}
+
+pub(super) fn is_worth_listing(mounted: &Mounted) -> bool {
+    mounted.interval.as_ms() >= SYNC_INTERVAL_MS_MIN && mounted.is_remote()
+}
+
+pub(super) fn is_listed_object_store(mounted: &Mounted) -> bool {
+    is_worth_listing(mounted) && mounted.open().is_some_and(|store| !store.capabilities().real_directories)
+}
+
+/// Lists the page of its directory in which a path would be, for the cache.
+pub(super) async fn page_around(
+    resolver: &Resolver,
+    mounted: &Arc<Mounted>,
+    path: &NamespacePath,
+) -> Result<(), Failure> {
+    let Some(directory) = path.parent() else { return Ok(()) };
+    let after = resolver.cache.name_before(mounted.id, relative_to_mount(mounted, path));
+    let mut listing = StoreListing::new(mounted, &directory, &after, SyncInterval::Zero, Trust::Confirms);
+    // The end of a listing follows a short page without a request.
+    if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(resolver).await?.entries.len()) {
+        listing.next(resolver).await?;
+    }
+    Ok(())
+}
+
+impl Resolver {
+    /// Counts an open, or a stat that has missed the cache.
+    pub(crate) fn note_reader(&self, mounted: &Mounted, path: &NamespacePath, now_ms: u64) {
+        if is_worth_listing(mounted)
+            && let (Some(directory), Some(name)) = (path.parent_str(), path.name())
+            && let Some(task) = self.revalidations.readers.lock().on_use(directory, name, now_ms)
+            && let Some(directory) = path.parent()
+        {
+            self.leader.runtime.spawn(revalidate(Weak::clone(&self.weak), directory, task));
+        }
+    }
+
+    fn begin_round(&self, directory: &NamespacePath) -> Option<Round> {
+        let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.mount_of(directory)?.id))?)?;
+        let interval_ms = is_worth_listing(&mounted).then_some(mounted.interval.as_ms())?;
+        let listing =
+            StoreListing::new(&mounted, directory, "", SyncInterval::Millis(interval_ms / 2), Trust::Confirms);
+        let period_ms = interval_ms / 5 * 4;
+        Some(Round { listing: Some(listing), entries: 0, period_ms, next_ms: u64::MAX, share: None })
+    }
+
+    /// Takes the next step of a task, and returns the pause after it. `None` ends the task, and readers go on with their own stats.
+    async fn revalidation_step(
+        &self,
+        directory: &NamespacePath,
+        task: RevalidationId,
+        round: &mut Round,
+    ) -> Option<u64> {
+        let (Revalidations { readers, pages, entries, .. }, now_ms) = (&self.revalidations, self.leader.now_ms());
+        let pages_max =
+            readers.lock().pages_earned(directory.as_str(), task, now_ms).filter(|_| !self.leader.has_ended())?;
+        if now_ms >= round.next_ms {
+            round.share.take();
+            let share = Arc::clone(entries).try_acquire_many_owned(round.entries as u32).ok()?;
+            *round = Round { share: Some(share), ..self.begin_round(directory)? };
+        }
+        let Some(listing) = &mut round.listing else { return Some(IDLE_INTERVAL_MS.min(round.next_ms - now_ms)) };
+        if round.entries >= pages_max * LIST_PAGE_ENTRIES_MAX {
+            return Some(EARNING_INTERVAL_MS);
+        }
+        let _turn = pages.acquire().await;
+        let page = listing.next(self).await.ok()?;
+        if self.leader.now_ms() >= now_ms.saturating_add(round.period_ms) {
+            // The next round would be due at once, and so on for ever.
+            return None;
+        }
+        round.entries += page.entries.len();
+        round.next_ms = round.next_ms.min(page.at_ms.saturating_add(round.period_ms));
+        round.listing.take_if(|_| page.entries.is_empty());
+        Some(0)
+    }
+
+    /// Resolves the path of a new file without a request, if it is one of a burst and a recent listing lacks it. That also proves its
+    /// directory. If another program has taken the name since, the condition of the publication keeps that program's file.
+    pub(crate) fn resolve_in_burst(&self, path: &NamespacePath) -> Option<ResolvedPath> {
+        let now_ms = self.leader.now_ms();
+        if !self.revalidations.bursts.lock().is_running(path.parent_str()?, now_ms) {
+            return None;
+        }
+        let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.mount_of(path)?.id))?)?;
+        let age_max = SyncInterval::Millis(mounted.interval.as_ms().min(Bursts::LISTING_AGE_MS_MAX));
+        (self.is_only_in_store(path) && listed_as_missing(&self.cache, &mounted, path, age_max, now_ms))
+            .then_some(ResolvedPath { mounted, entry: PathEntry::Missing })
+    }
+
+    /// Whether the state has nothing at a path, and no change of it is under way.
+    pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
+        self.leader.state(|state| state.resolve(path).is_ok_and(|it| it.overlay == Overlay::None && !it.is_changing))
+    }
+
+    /// Counts a new file, and lists the names around it if it is one of a burst.
+    pub(crate) fn note_new_file(&self, mounted: &Arc<Mounted>, path: &NamespacePath) {
+        let Some(directory) = path.parent_str().filter(|_| is_listed_object_store(mounted)) else { return };
+        let listed_ms = self.cache.missing_since(mounted.id, relative_to_mount(mounted, path));
+        if self.revalidations.bursts.lock().on_create(directory, listed_ms, self.leader.now_ms())
+            && let Some(resolver) = self.weak.upgrade()
+        {
+            let (mounted, path) = (Arc::clone(mounted), path.clone());
+            self.leader.runtime.spawn(async move {
+                let Ok(_turn) = resolver.revalidations.pages.try_acquire() else { return };
+                drop(page_around(&resolver, &mounted, &path).await);
+            });
+        }
+    }
+
+    /// Makes the next attempt at a file ask its store, which has refused it.
+    pub(crate) fn note_refused_file(&self, mounted: &Mounted, path: &NamespacePath) {
+        self.revalidations.bursts.lock().end(path.parent_str().unwrap_or_default());
+        self.cache.changed(mounted.id, relative_to_mount(mounted, path), None, self.leader.now_ms());
+    }
+}
+
+/// Keeps the metadata of a directory fresh while it is in use.
+async fn revalidate(resolver: Weak<Resolver>, directory: NamespacePath, task: RevalidationId) {
+    let mut round = resolver.upgrade().and_then(|resolver| resolver.begin_round(&directory));
+    while let Some(resolver) = resolver.upgrade() {
+        let step = async { resolver.revalidation_step(&directory, task, round.as_mut()?).await };
+        let Some(pause_ms) = step.await else {
+            return resolver.revalidations.readers.lock().on_end(directory.as_str(), task);
+        };
+        drop(resolver);
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+    }
+}

@@ -1,0 +1,51 @@
+//! The staging directories of jobs in an object store, where Hadoop and Spark make, rename and delete a directory for each task.
+//!
+//! Their names belong to the job, so changes there take the word of the metadata cache that a name is free or a directory. The
+//! conditions of writes and copies still keep the objects of other programs. Budget: one listing for 1,000 tasks in each sync interval.
+
+use std::sync::Arc;
+
+use citius_wire::{NamespacePath, Status};
+
+use super::Resolver;
+use super::resolve::{is_valid_name, listed_as_missing, relative_to_mount};
+use super::revalidation::{is_listed_object_store, page_around};
+use crate::metadata_cache::Found;
+use crate::state::is_in_staging_directory;
+use crate::stores::table::Mounted;
+
+impl Resolver {
+    /// Whether the cache knows a path in a staging directory to be a directory.
+    pub(crate) fn is_staged_directory(&self, mounted: &Mounted, path: &NamespacePath) -> bool {
+        let store_path = relative_to_mount(mounted, path);
+        let cached = || self.cache.fresh(mounted.id, store_path, mounted.interval, self.leader.now_ms());
+        is_staged(mounted, path) && matches!(cached(), Some(Found::Directory { .. }))
+    }
+
+    /// Whether a path in a staging directory is free. Lists its directory in place of a stat, which serves the next tasks too.
+    pub(super) async fn is_free_in_staging(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> bool {
+        let (cache, store_path) = (&self.cache, relative_to_mount(mounted, path));
+        let is_listed_missing = || listed_as_missing(cache, mounted, path, mounted.interval, self.leader.now_ms());
+        let Some(parent) = path.parent().filter(|_| is_staged(mounted, path) && self.is_only_in_store(path)) else {
+            return false;
+        };
+        if is_listed_missing() {
+            return true;
+        }
+        if cache.may_exist(mounted.id, store_path) {
+            return false;
+        }
+        let is_valid = mounted.open().is_some_and(|store| is_valid_name(&**store, store_path));
+        if is_valid && Box::pin(self.is_free_in_staging(mounted, &parent)).await {
+            return true;
+        }
+        match page_around(self, mounted, path).await {
+            Ok(()) => is_listed_missing(),
+            Err(failure) => is_valid && failure.status == Status::NotFound,
+        }
+    }
+}
+
+fn is_staged(mounted: &Mounted, path: &NamespacePath) -> bool {
+    is_in_staging_directory(relative_to_mount(mounted, path)) && is_listed_object_store(mounted)
+}

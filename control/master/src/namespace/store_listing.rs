@@ -1,0 +1,110 @@
+//! The entries of a directory in an under-store, page by page: from the metadata cache as far as it has them, and then from the
+//! store and into the cache.
+
+use std::sync::Arc;
+
+use citius_understore::{Page, Pages};
+use citius_wire::{Failure, NamespacePath, Status};
+use futures::StreamExt;
+
+use super::Resolver;
+use super::resolve::{parse_store_path, relative_to_mount};
+use crate::failure;
+use crate::metadata_cache::{ListedPage, ListingStamp, SyncInterval, Trust, found_entries};
+use crate::stores::table::Mounted;
+
+pub(super) struct StoreListing {
+    mounted: Arc<Mounted>,
+    path: NamespacePath,
+    after: String,
+    /// How old a cached page may be.
+    age_max: SyncInterval,
+    trust: Trust,
+    /// `None` until the cache has missed.
+    request: Option<Request>,
+    /// Names so far that Citius cannot represent.
+    pub(super) unnameable: u64,
+}
+
+struct Request {
+    pages: Pages,
+    at_ms: u64,
+    /// `None` in a mount that caches nothing.
+    stamp: Option<ListingStamp>,
+}
+
+impl StoreListing {
+    pub(super) fn new(
+        mounted: &Arc<Mounted>,
+        path: &NamespacePath,
+        after: &str,
+        age_max: SyncInterval,
+        trust: Trust,
+    ) -> Self {
+        let (mounted, path, after) = (Arc::clone(mounted), path.clone(), after.to_owned());
+        Self { mounted, path, after, age_max, trust, request: None, unnameable: 0 }
+    }
+
+    /// The next page. It has no entries only at the end.
+    pub(super) async fn next(&mut self, resolver: &Resolver) -> Result<ListedPage, Failure> {
+        let page = match self.cached_page(resolver).await {
+            Some(page) => page,
+            None => self.fetch_page(resolver).await?,
+        };
+        if let Some((last, _)) = page.entries.last() {
+            self.after.clone_from(last);
+        }
+        Ok(page)
+    }
+
+    async fn cached_page(&mut self, resolver: &Resolver) -> Option<ListedPage> {
+        if self.request.is_some() || self.age_max == SyncInterval::Zero {
+            return None;
+        }
+        let directory = (self.mounted.id, relative_to_mount(&self.mounted, &self.path));
+        let look_up = || resolver.cache.page(directory, &self.after, self.age_max, resolver.leader.now_ms());
+        let page = match self.trust {
+            Trust::Replaces if self.after.is_empty() => {
+                resolver.first_cached_page(&self.mounted, &self.path, look_up).await?
+            }
+            _ => look_up()?,
+        };
+        if self.trust == Trust::Replaces && (self.after.is_empty() || !page.entries.is_empty()) {
+            self.mounted.traffic()?.count_saved(1);
+        }
+        Some(page)
+    }
+
+    async fn fetch_page(&mut self, resolver: &Resolver) -> Result<ListedPage, Failure> {
+        let (cache, Mounted { id, interval, .. }) = (&resolver.cache, &*self.mounted);
+        let directory = relative_to_mount(&self.mounted, &self.path);
+        if self.request.is_none() {
+            let at_ms = resolver.leader.now_ms();
+            let stamp =
+                (*interval != SyncInterval::Zero).then(|| cache.begin_listing(*id, directory, *interval, at_ms));
+            let pages = self.mounted.store()?.list(&parse_store_path(&self.mounted, &self.path)?, &self.after);
+            self.request = Some(Request { pages, at_ms, stamp });
+        }
+        let (Request { pages, at_ms, stamp }, mut listed) =
+            (self.request.as_mut().expect("it was just set"), Vec::new());
+        while listed.is_empty()
+            && let Some(page) = pages.next().await
+        {
+            let page = page.map_err(|error| failure::of_store("listing", &error, &self.path));
+            if let (Some(stamp), Err(Failure { status: Status::NotFound | Status::NotADirectory, .. })) =
+                (&*stamp, &page)
+            {
+                cache.keep_page(stamp, None, &[], (self.trust, *interval));
+            }
+            let Page { entries, refused } = page?;
+            (listed, self.unnameable) = (entries, self.unnameable + refused.len() as u64);
+        }
+        let page = ListedPage { entries: found_entries(*id, directory, listed), at_ms: *at_ms };
+        let after = (self.unnameable == 0).then_some(&*self.after);
+        if stamp.as_ref().is_some_and(|stamp| cache.keep_page(stamp, after, &page.entries, (self.trust, *interval))) {
+            // Its client may hand the names to others, which must not open older versions.
+            drop(resolver.leader.recall_for_path(&self.path).await);
+        }
+        Ok(page)
+    }
+}

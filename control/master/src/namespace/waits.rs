@@ -1,0 +1,97 @@
+//! Operations that take long, so that their clients can ask why: they wait for path locks, or their under-store is at work.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use citius_understore::Fence;
+use citius_wire::{Failure, NamespacePath, Outcome, Status};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::Resolver;
+use crate::state::{Caller, Intent, IntentId};
+
+/// How long an operation waits for the locks on its paths.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Shorter waits are ordinary, and are not recorded.
+const LONG_WAIT_MIN: Duration = Duration::from_millis(500);
+/// How long a step of an intent counts as progress. Clients ask about once a second.
+const PROGRESS_AGE_MAX: Duration = Duration::from_secs(3);
+
+/// The intents that are being carried out, with their callers and fences.
+#[derive(Default)]
+pub(crate) struct RunningIntents(Mutex<BTreeMap<IntentId, (Option<Caller>, Fence)>>);
+
+/// Keeps an intent among the running ones until it is dropped.
+pub(crate) struct Running<'a>(&'a RunningIntents, IntentId);
+
+impl RunningIntents {
+    pub(crate) fn insert(&self, intent: &Intent, fence: &Fence) -> Running<'_> {
+        self.0.lock().insert(intent.id, (intent.caller, fence.clone()));
+        Running(self, intent.id)
+    }
+
+    fn is_progressing(&self, caller: Caller) -> bool {
+        self.0.lock().values().any(|(of, fence)| *of == Some(caller) && fence.has_progressed_within(PROGRESS_AGE_MAX))
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
+    }
+}
+
+/// The number of operations that have waited long, by their first path. Bounded by the number of deferred requests.
+#[derive(Default)]
+pub(crate) struct LockWaits(Mutex<BTreeMap<String, usize>>);
+
+/// Counts an operation until it is dropped.
+struct Waiting<'a>(&'a LockWaits, &'a str);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut waits = self.0.0.lock();
+        if let Some((path, count @ 2..)) = waits.remove_entry(self.1) {
+            waits.insert(path, count - 1);
+        }
+    }
+}
+
+impl Resolver {
+    /// Waits for locks, of which the first is on `path`, for at most [`LOCK_TIMEOUT`].
+    pub(crate) async fn wait_for_locks<T>(
+        &self,
+        path: &NamespacePath,
+        locks: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let mut locks = std::pin::pin!(locks);
+        if let Ok(locked) = timeout(LONG_WAIT_MIN, &mut locks).await {
+            return Ok(locked);
+        }
+        *self.lock_waits.0.lock().entry(path.to_string()).or_default() += 1;
+        let _waiting = Waiting(&self.lock_waits, path.as_str());
+        timeout(LOCK_TIMEOUT - LONG_WAIT_MIN, locks).await.map_err(|_| {
+            let pending = self.pending_intents.reason_for(path);
+            let reason = pending.map_or("try again when they have finished".to_owned(), |failure| failure.message);
+            let seconds = LOCK_TIMEOUT.as_secs();
+            let message = format!("{path} was being changed by other operations for {seconds} s: {reason}");
+            Failure::new(Status::Unavailable, message)
+        })
+    }
+
+    /// Answers [`citius_wire::Operation::WaitReason`].
+    pub(crate) fn wait_reason(&self, caller: Caller, path: &NamespacePath) -> Result<Outcome, Failure> {
+        if self.running_intents.is_progressing(caller) {
+            return Ok(Outcome::Progressing);
+        }
+        if !self.lock_waits.0.lock().contains_key(path.as_str()) {
+            return Ok(Outcome::Done);
+        }
+        let reason = match self.pending_intents.cause_for(path) {
+            Some(cause) => format!("{path} is locked by an operation that waits for its under-store: {cause}"),
+            None => format!("{path} is locked by other operations, such as the rename or delete of a directory"),
+        };
+        Err(Failure::new(Status::Busy, reason))
+    }
+}

@@ -1,0 +1,105 @@
+//! Lists many directories of an object store with one request, once a program has begun to walk a tree.
+//!
+//! Nothing runs in the background: a listing that misses the cache fetches the next page. Budget: one request for 1,000 objects,
+//! and a few in vain if the directories are large or the program skips most of them.
+
+use std::sync::Arc;
+
+use citius_understore::TreePages;
+use citius_wire::NamespacePath;
+use futures::StreamExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use super::Resolver;
+use super::resolve::{parse_store_path, relative_to_mount};
+use super::revalidation::is_worth_listing;
+use crate::metadata_cache::{ListedPage, ListingStamp, WalkStep, Walks, found_entries};
+use crate::stores::table::Mounted;
+
+/// All pages count as old as the first, so a long walk begins anew after this time, or after half of the sync interval.
+const WALK_MS_MAX: u64 = 15_000;
+
+pub(super) type SharedWalks = Mutex<Walks<Arc<tokio::sync::Mutex<TreeListing>>>>;
+
+#[derive(Default)]
+pub(super) enum TreeListing {
+    #[default]
+    New,
+    Running(Arc<Mounted>, ListingStamp, TreePages),
+    Ended,
+}
+
+impl Resolver {
+    /// The first page of a directory, which `cached_page` looks up: at once, or after the next pages of a walk.
+    pub(super) async fn first_cached_page(
+        &self,
+        mounted: &Arc<Mounted>,
+        directory: &NamespacePath,
+        cached_page: impl Fn() -> Option<ListedPage>,
+    ) -> Option<ListedPage> {
+        let (walks, now_ms, mut page) = (&self.walks, self.leader.now_ms(), cached_page());
+        if page.is_none() && is_worth_listing(mounted) && *directory != mounted.path {
+            let period_ms = now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2);
+            let size = || {
+                let parent = directory.parent()?;
+                self.cache.tree_size((mounted.id, relative_to_mount(mounted, &parent)), mounted.interval, now_ms)
+            };
+            let WalkStep { top, first, listing, pages_max } =
+                walks.lock().on_miss(directory.as_str(), period_ms, size)?;
+            // The walk may have begun in a mount above this one.
+            let first = NamespacePath::parse(&first).ok().filter(|first| first.is_under(&mounted.path))?;
+            let mut listing = listing.lock().await;
+            page = cached_page();
+            for _ in 0..pages_max {
+                if page.is_some() || !walks.lock().take_page(top) {
+                    break;
+                }
+                self.list_next_page(&mut listing, mounted, &first).await?;
+                page = cached_page();
+            }
+        }
+        page.inspect(|_| walks.lock().on_hit(directory.as_str()))
+    }
+
+    /// A failure or a cancellation ends the listing, and each directory is then listed on its own.
+    async fn list_next_page(
+        &self,
+        listing: &mut TreeListing,
+        mounted: &Arc<Mounted>,
+        first: &NamespacePath,
+    ) -> Option<()> {
+        let cache = &self.cache;
+        let (mounted, stamp, mut pages) = match std::mem::replace(listing, TreeListing::Ended) {
+            TreeListing::New => {
+                let first = parse_store_path(mounted, first).ok()?;
+                let pages = mounted.open()?.list_trees_from(&first)?;
+                (
+                    Arc::clone(mounted),
+                    cache.begin_tree(mounted.id, first.parent()?.as_str(), self.leader.now_ms()),
+                    pages,
+                )
+            }
+            TreeListing::Running(mounted, stamp, pages) => (mounted, stamp, pages),
+            TreeListing::Ended => return None,
+        };
+        let Some(Ok(directories)) = pages.next().await else {
+            cache.end_tree(&stamp);
+            return None;
+        };
+        let mut replaced = Vec::new();
+        for (path, entries) in directories {
+            if cache.keep_directory(
+                &stamp,
+                path.as_str(),
+                &found_entries(mounted.id, path.as_str(), entries),
+                mounted.interval,
+            ) {
+                replaced.extend(mounted.namespace_path(path.as_str()));
+            }
+        }
+        drop(join_all(replaced.iter().map(|path| self.leader.recall_for_path(path))).await);
+        *listing = TreeListing::Running(mounted, stamp, pages);
+        Some(())
+    }
+}

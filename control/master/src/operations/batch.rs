@@ -1,0 +1,451 @@
+//! Batches of operations. A batch is split into groups of consecutive operations that do not depend on each other: the
+//! operations of a group run concurrently, and the groups run in order.
+//!
+//! ```text
+//!  [stat stat | create create | stat | delete rename | complete …]
+//!   └ reads ┘   └ one log entry ┘      └ two log entries: the intents, then their results
+//! ```
+//! A new group begins where the class of the operations changes, where an operation touches a name that the group already
+//! touches, or where it needs a directory that the group creates.
+
+use citius_wire::{
+    Batch, BatchReply, ClientId, Failure, NamespacePath, Operation, Outcome, ReservedCreate, Serial, Status,
+};
+use futures::future::BoxFuture;
+use hashbrown::{HashMap, HashSet};
+
+use super::description::{Class, Description};
+use crate::callers::Principal;
+use crate::fault::FaultPoint;
+use crate::join::join_bounded;
+use crate::namespace::batch_cache::BatchCache;
+use crate::namespace::resolve::{PathEntry, not_found};
+use crate::path_locks::{LockRequest, LockScope, ancestors};
+use crate::service::Service;
+use crate::state::{Caller, Change, Command, IntentId, Reply};
+use crate::writes::Writes;
+use crate::writes::writing::CreateOptions;
+
+/// Largest number of operations in a group.
+const GROUP_OPERATIONS_MAX: usize = 1024;
+/// Operations of a group that wait for under-stores at the same time.
+const CONCURRENT_MAX: usize = 32;
+
+/// An operation of a batch.
+struct Item<'a> {
+    principal: &'a Principal,
+    caller: Caller,
+    operation: Operation,
+    description: Description,
+    /// The holder for which a create reserves its name. Apart from that, it is an ordinary create.
+    holder: Option<ClientId>,
+}
+
+impl<'a> Item<'a> {
+    fn new(principal: &'a Principal, serial: Serial, operation: Operation, writes: &Writes) -> Self {
+        let (operation, holder) = match operation {
+            Operation::CreateReserved(create) => {
+                let ReservedCreate { path, write_type, holder } = *create;
+                (Operation::Create { path, overwrite: false, parents: false, write_type, block_bytes: 0 }, Some(holder))
+            }
+            other => (other, None),
+        };
+        let caller = Caller { client: principal.client, serial };
+        let description = Description::of(&operation, |file| writes.is_attempt(file));
+        Self { principal, caller, operation, description, holder }
+    }
+}
+
+type Outcomes = Vec<Result<Outcome, Failure>>;
+
+/// An operation after its checks.
+enum Prepared {
+    Change(Change),
+    /// There is nothing to log, and this is its result.
+    Answered(Result<Outcome, Failure>),
+}
+
+impl Service {
+    /// Executes a batch. Each operation has its own result.
+    pub(crate) async fn batch(&self, principal: &Principal, mut batch: Batch) -> Result<BatchReply, Failure> {
+        let client = principal.client;
+        batch.operations.iter_mut().for_each(|operation| principal.translate(operation));
+        // `Cluster` is answered also without a lease, from the last known state: its warnings say what is wrong.
+        if !batch.operations.iter().all(|operation| matches!(operation, Operation::Cluster | Operation::Masters(_))) {
+            self.leader.check_read_lease()?;
+        }
+        self.mounts.wait_for_first_comparisons(&batch.operations).await;
+        let first = batch.first.0;
+        let count = batch.operations.len();
+        let serials = first.checked_add(count as u64).map(|end| first..end);
+        let overflow = || Failure::new(Status::InvalidArgument, "the serial numbers of the batch overflow");
+        let serials = serials.ok_or_else(overflow)?;
+        let created =
+            self.create_many(&principal.user, Caller { client, serial: batch.first }, &batch.operations).await;
+        let mut results = created.unwrap_or_else(|| Vec::with_capacity(count));
+        let mut items = serials
+            .zip(batch.operations)
+            .skip(results.len())
+            .map(|(serial, operation)| Item::new(principal, Serial(serial), operation, &self.writes))
+            .peekable();
+        while let Some(item) = items.next() {
+            let class = item.description.class;
+            let mut paths = GroupPaths::default();
+            // An operation with an invalid path forms its own group, and fails there.
+            let is_single = class == Class::Mount || !paths.try_add(&item);
+            let mut group = vec![item];
+            while !is_single && group.len() < GROUP_OPERATIONS_MAX {
+                match items.next_if(|next| next.description.class == class && paths.try_add(next)) {
+                    Some(item) => group.push(item),
+                    None => break,
+                }
+            }
+            results.extend(self.execute_group(class, group).await);
+        }
+        self.writes.abort_late_creates(client, &results).await;
+        Ok(BatchReply { results })
+    }
+
+    async fn execute_group(&self, class: Class, group: Vec<Item<'_>>) -> Outcomes {
+        match class {
+            Class::Read => {
+                join_bounded(group.len(), CONCURRENT_MAX, |i| {
+                    self.read_as(group[i].principal, group[i].caller, &group[i].operation)
+                })
+                .await
+            }
+            Class::Backlog => {
+                let mut results = Vec::new();
+                for Item { principal, operation, .. } in &group {
+                    results.push(
+                        async {
+                            self.access.authorize(principal, operation).await?;
+                            self.change_backlog(operation).await
+                        }
+                        .await,
+                    );
+                }
+                results
+            }
+            Class::Publication => {
+                join_bounded(group.len(), group.len(), |i| self.change_backlog(&group[i].operation)).await
+            }
+            Class::Job => {
+                let mut results = Vec::new();
+                for item in group {
+                    let allowed = self.access.authorize(item.principal, &item.operation).await;
+                    let Operation::Job(operation) = item.operation else { unreachable!("it has this class") };
+                    results.push(match allowed {
+                        Ok(()) => {
+                            Box::pin(self.jobs.execute_job_operation(item.principal, item.caller, *operation)).await
+                        }
+                        Err(refusal) => Err(refusal),
+                    });
+                }
+                results
+            }
+            Class::Mount => {
+                let mut results = Vec::new();
+                for item in group {
+                    let reply = self.mounts.change_mounts(item.caller, item.operation).await;
+                    results.push(reply.and_then(|reply| self.outcome(reply)));
+                }
+                results
+            }
+            Class::Name => self.execute_name_changes(group).await,
+            Class::File => self.execute_changes(&group).await,
+        }
+    }
+
+    /// As [`Self::execute_changes`], and ends the TTLs of paths that have vanished before or through the changes.
+    async fn execute_name_changes(&self, group: Vec<Item<'_>>) -> Outcomes {
+        for path in self.settings.ttls_around(group.iter().filter_map(|item| item.description.created_path())) {
+            if let Err(failure) = Box::pin(self.settings.end_ttl_if_missing(&path)).await {
+                return vec![Err(failure); group.len()];
+            }
+        }
+        let emptied = self.settings.ttls_around(group.iter().filter_map(|item| item.description.removed_path()));
+        let results = self.execute_changes(&group).await;
+        for path in emptied.iter().filter(|_| results.iter().any(Result::is_ok)) {
+            if self.leader.state(|state| state.has_settled_ttl(path))
+                && Box::pin(self.settings.end_ttl_if_missing(path)).await.is_err()
+            {
+                // The next change there, or the background, looks again.
+                break;
+            }
+        }
+        results
+    }
+
+    /// Locks the paths, prepares and logs the changes, carries out their intents, and returns the results.
+    async fn execute_changes(&self, group: &[Item<'_>]) -> Outcomes {
+        let lock_requests: Vec<&LockRequest> =
+            group.iter().filter_map(|item| item.description.locks.as_ref().ok()).flatten().collect();
+        let guard = match (self.resolver.locks.lock_if_free(&lock_requests), group) {
+            (Some(guard), _) => guard,
+            (None, [_]) => {
+                match self
+                    .resolver
+                    .wait_for_locks(&lock_requests[0].path, self.resolver.locks.lock(&lock_requests))
+                    .await
+                {
+                    Ok(guard) => guard,
+                    Err(failure) => return vec![Err(failure)],
+                }
+            }
+            (None, _) => return self.execute_halves(group).await,
+        };
+        // The locks are held, so an earlier attempt at the same operation has ended by now.
+        let batch_cache = BatchCache::new(group.len(), self.leader.key_prefix());
+        let prepared =
+            join_bounded(group.len(), CONCURRENT_MAX, |i| self.prepare_or_replay(&group[i], &batch_cache)).await;
+        let mut commands = Vec::with_capacity(group.len());
+        let mut answers = Vec::with_capacity(group.len());
+        for (prepared, item) in prepared.into_iter().zip(group) {
+            answers.push(match prepared {
+                Prepared::Answered(result) => Some(result),
+                Prepared::Change(change) => {
+                    commands.push(Command { caller: Some(item.caller), change });
+                    None
+                }
+            });
+        }
+        self.leader.crashes_at(FaultPoint::ChangesPrepared);
+        let mut replies = self.leader.propose_all(&commands).await.into_iter().zip(&commands);
+
+        let mut results = Vec::with_capacity(group.len());
+        let mut intents: Vec<(usize, IntentId)> = Vec::new();
+        for (i, answer) in answers.into_iter().enumerate() {
+            results.push(match answer {
+                Some(result) => result,
+                None => match replies.next().expect("each command has a reply") {
+                    (Ok(Reply::Intent(id)), _) => {
+                        intents.push((i, id));
+                        Ok(Outcome::Done)
+                    }
+                    // For a retried create, the log returns its first reply, whose file key differs from the new one.
+                    (Ok(Reply::Created { file, epoch }), Command { change: Change::Create(create), .. })
+                        if file == create.file =>
+                    {
+                        let lock_requests =
+                            group[i].description.locks.as_ref().expect("a create was logged only if its path is valid");
+                        self.writes.outcome_of_create(&lock_requests[0].path, create, epoch)
+                    }
+                    (Ok(reply), Command { change: Change::Complete { file, .. }, .. }) => {
+                        self.writes.completed.record(*file);
+                        self.outcome(reply)
+                    }
+                    (Ok(reply), _) => self.outcome(reply),
+                    (Err(failure), _) => Err(failure),
+                },
+            });
+        }
+        let executed = self.intents.execute_intents(intents.iter().map(|(_, id)| *id).collect(), guard).await;
+        for ((i, _), result) in intents.into_iter().zip(executed) {
+            results[i] = result.map(|()| Outcome::Done);
+        }
+        results
+    }
+
+    /// Splits a group that needs a path that is locked, so that only the operations that need it wait.
+    fn execute_halves<'a>(&'a self, group: &'a [Item<'_>]) -> BoxFuture<'a, Outcomes> {
+        let (first, second) = group.split_at(group.len() / 2);
+        Box::pin(async move {
+            let (mut results, rest) = futures::join!(self.execute_changes(first), self.execute_changes(second));
+            results.extend(rest);
+            results
+        })
+    }
+
+    /// Prepares an operation for the log. A retried operation gets the recorded reply of its first attempt.
+    async fn prepare_or_replay(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Prepared {
+        let recorded = self.leader.state(|state| match state.answer(item.caller) {
+            Ok(Some(Ok(reply))) => Some(Ok(reply.clone())),
+            Ok(Some(Err(failure))) => Some(Err(failure.clone())),
+            Ok(None) => match (&item.operation, item.description.locks.as_deref()) {
+                (Operation::Identify(_), Ok([request]))
+                    if self
+                        .leader
+                        .rights_in(state, |rights| rights.check_rights(&item.principal.user, &request.path, 0))
+                        .is_ok() =>
+                {
+                    state.stable_id(&request.path).map(Reply::Identified).map(Ok)
+                }
+                _ => None,
+            },
+            Err(failure) => Some(Err(failure)),
+        });
+        Prepared::Answered(match recorded {
+            None => match self.prepare(item, batch_cache).await {
+                Ok(Some(change)) => return Prepared::Change(change),
+                Ok(None) => Ok(Outcome::Done),
+                Err(failure) => Err(failure),
+            },
+            // The intent is still pending: resumed after a restart, or waiting for its under-store.
+            Some(Ok(Reply::Intent(_))) => {
+                Err(Failure::new(Status::Unavailable, "the operation is still in progress: try again"))
+            }
+            Some(reply) => reply.and_then(|reply| self.outcome(reply)),
+        })
+    }
+
+    /// Prepares an operation for the log; `None` if there is nothing to do.
+    async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
+        let lock_requests = item.description.locks.as_ref().map_err(Failure::clone)?;
+        let Item { principal, .. } = *item;
+        self.access.authorize(principal, &item.operation).await?;
+        let prepared = match &item.operation {
+            Operation::Create { path: _, overwrite, parents, write_type, block_bytes } => {
+                let options = CreateOptions {
+                    overwrite: *overwrite,
+                    parents: *parents,
+                    write_type: *write_type,
+                    block_bytes: *block_bytes,
+                };
+                self.writes.prepare_create(principal, &lock_requests[0].path, options, batch_cache).await
+            }
+            Operation::Mkdir { path: _, parents } => {
+                let Some(mkdir) =
+                    self.intents.prepare_mkdir(principal, &lock_requests[0].path, *parents, batch_cache).await?
+                else {
+                    return Ok(None);
+                };
+                Ok(mkdir)
+            }
+            Operation::Delete { path: _, recursive } => {
+                self.intents.prepare_delete(&lock_requests[0].path, *recursive).await
+            }
+            Operation::Rename { from, to, overwrite } => {
+                let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
+                let rename = self.intents.prepare_rename(&from, &to, *overwrite, batch_cache).await?;
+                self.resolver.check_rename_of_link(&from, &to, &rename)?;
+                self.settings.check_rename_keeps_settings(&from, &to).map(|()| rename)
+            }
+            Operation::SetAttributes { path: _, attributes } => {
+                self.settings.prepare_set_attributes(&lock_requests[0].path, attributes).await
+            }
+            Operation::SetExtendedAttribute(change) => {
+                self.settings.prepare_set_extended(&lock_requests[0].path, change).await
+            }
+            Operation::Access(operation) => Box::pin(self.access.prepare_access(principal, operation)).await,
+            Operation::Identify(path) => {
+                // Not for a new file that is being written: its id would outlast a write that is given up.
+                match self.resolver.resolve_uncached(&lock_requests[0].path).await?.entry {
+                    PathEntry::Missing => Err(not_found(&lock_requests[0].path)),
+                    _ => Ok(Change::Identify(path.clone())),
+                }
+            }
+            Operation::SetLocks(change) => Ok(Change::SetLocks(change.clone())),
+            Operation::SetPinned { path: _, is_pinned } => {
+                self.settings.prepare_set_pinned(&lock_requests[0].path, *is_pinned).await
+            }
+            Operation::SetQuota { path: _, quota_bytes } => {
+                self.settings.prepare_set_quota(&lock_requests[0].path, *quota_bytes).await
+            }
+            Operation::Job(operation) => {
+                return Box::pin(self.jobs.prepare_job_operation(principal, operation, &lock_requests[0].path)).await;
+            }
+            Operation::Lineage(operation) => Box::pin(self.jobs.prepare_lineage(principal, operation)).await,
+            Operation::Object(operation) => Box::pin(self.intents.prepare_object(principal, operation)).await,
+            other => self.writes.prepare_file(other),
+        }?;
+        self.masters.check_no_former_requests(&prepared)?;
+        self.writes.check_marker_order(item.caller, &prepared)?;
+        Ok(Some(match (prepared, item.holder) {
+            (Change::Create(create), Some(holder)) => Change::CreateReserved { create: Box::new(create), holder },
+            (prepared, _) => prepared,
+        }))
+    }
+
+    /// Executes an operation on the backlog, or ends a publication. All of them can be repeated, so none needs its caller's session.
+    async fn change_backlog(&self, operation: &Operation) -> Result<Outcome, Failure> {
+        match operation {
+            Operation::Persist { path } => self.writes.request_persist(&NamespacePath::parse(path)?).await,
+            Operation::PersistReport(report) => self.writes.answer_persist_report(report).await,
+            Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
+                self.outcome(self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?)
+            }
+            other => unreachable!("{other:?} does not change the backlog"),
+        }
+    }
+}
+
+/// The paths that a group touches.
+#[derive(Default)]
+struct GroupPaths {
+    paths: HashMap<String, LockScope>,
+    /// The directories above these paths.
+    ancestors: HashSet<String>,
+    /// Directories that the group creates, or may create.
+    created_directories: HashSet<NamespacePath>,
+}
+
+impl GroupPaths {
+    /// Adds an operation to the group if its paths are valid and do not conflict with the group, and the group does not
+    /// create the directory that the operation needs. Returns whether it was added.
+    fn try_add(&mut self, item: &Item<'_>) -> bool {
+        let description = &item.description;
+        let Ok(lock_requests) = &description.locks else { return false };
+        if !self.created_directories.is_empty()
+            && description.required_path().is_some_and(|path| self.created_directories.contains(&path))
+        {
+            return false;
+        }
+        let is_added = self.try_add_locks(lock_requests);
+        if is_added {
+            self.created_directories.extend(description.created_directories());
+        }
+        is_added
+    }
+
+    /// Adds all of these locks, or none if one conflicts.
+    fn try_add_locks(&mut self, lock_requests: &[LockRequest]) -> bool {
+        let has_inner_conflict = lock_requests
+            .iter()
+            .enumerate()
+            .any(|(i, request)| lock_requests[..i].iter().any(|other| request.conflicts_with(other)));
+        if has_inner_conflict || lock_requests.iter().any(|request| self.conflicts_with(request)) {
+            return false;
+        }
+        for request in lock_requests {
+            self.paths.insert(request.path.as_str().to_owned(), request.scope);
+            for ancestor in ancestors(request.path.as_str()) {
+                if self.ancestors.contains(ancestor) {
+                    break;
+                }
+                self.ancestors.insert(ancestor.to_owned());
+            }
+        }
+        true
+    }
+
+    fn conflicts_with(&self, request: &LockRequest) -> bool {
+        let path = request.path.as_str();
+        self.paths.contains_key(path)
+            || ancestors(path).any(|ancestor| self.paths.get(ancestor).is_some_and(|scope| *scope >= LockScope::Tree))
+            || request.scope >= LockScope::Tree && self.ancestors.contains(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lock_requests_of(operation: &Operation) -> Result<Vec<LockRequest>, Failure> {
+        Description::of(operation, |_| false).locks
+    }
+
+    #[test]
+    fn conflicting_paths_start_a_new_group() {
+        let delete = |path: &str| lock_requests_of(&Operation::Delete { path: path.into(), recursive: true });
+        let mkdir = |path: &str| lock_requests_of(&Operation::Mkdir { path: path.into(), parents: false });
+        let mut paths = GroupPaths::default();
+        assert!(paths.try_add_locks(&mkdir("/a/b").unwrap()) && paths.try_add_locks(&mkdir("/a/c").unwrap()));
+        assert!(!paths.try_add_locks(&mkdir("/a//b").unwrap()), "the same path, spelled differently");
+        assert!(!paths.try_add_locks(&delete("/a").unwrap()), "a subtree that contains a path of the group");
+        assert!(paths.try_add_locks(&delete("/d").unwrap()) && !paths.try_add_locks(&mkdir("/d/e").unwrap()));
+        let rename = Operation::Rename { from: "/x".into(), to: "/x/y".into(), overwrite: false };
+        assert_eq!(lock_requests_of(&rename).unwrap().len(), 1);
+        assert!(mkdir("relative").is_err());
+    }
+}

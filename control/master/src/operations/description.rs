@@ -1,0 +1,158 @@
+//! The one description of how each operation runs in a batch. Its rights and its name in the audit log are in its rule
+//! (`citius_wire::Rule`), which clients and workers use too.
+
+use citius_wire::{
+    AccessOperation, Failure, FileKey, JobKind, JobOperation, NamespacePath, ObjectOperation, Operation,
+};
+
+use crate::namespace::overlap::into_itself;
+use crate::path_locks::{LockRequest, LockScope};
+
+/// The kind of operations in a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// Read-only operations.
+    Read,
+    /// Operations that create, delete, rename or change paths, which stay locked until the change is applied.
+    Name,
+    /// Operations on a file being written, addressed by its key.
+    File,
+    /// Changes of mounts, executed one by one.
+    Mount,
+    /// Changes of the backlog, executed one by one.
+    Backlog,
+    /// Steps of publications that lock their own paths. They run concurrently, so that the log commits them together.
+    Publication,
+    /// Operations on jobs that lock no path, executed one by one.
+    Job,
+}
+
+/// The effect of an operation of the class [`Class::Name`] on the paths that it locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// It reads or changes a path that must exist.
+    Update,
+    /// It creates a file, and with `parents` the directories above it.
+    CreateFile {
+        parents: bool,
+    },
+    CreateDirectory {
+        parents: bool,
+    },
+    /// It removes its first path.
+    Remove,
+    /// It removes its first path, and creates its last one.
+    Rename,
+}
+
+/// The way in which an operation runs.
+pub(super) struct Description {
+    pub(super) class: Class,
+    /// The paths that it must lock, or the failure if a path is invalid.
+    pub(super) locks: Result<Vec<LockRequest>, Failure>,
+    purpose: Purpose,
+}
+
+impl Description {
+    /// `is_attempt` tells whether a key is that of an attempt to persist a file of the backlog.
+    pub(super) fn of(operation: &Operation, is_attempt: impl FnOnce(FileKey) -> bool) -> Self {
+        let unlocked = |class| Self { class, locks: Ok(Vec::new()), purpose: Purpose::Update };
+        let named = |purpose, locks| Self { class: Class::Name, locks, purpose };
+        let on = |purpose, path: &str, scope| named(purpose, lock(path, scope).map(|request| vec![request]));
+        let update = |path: &str| on(Purpose::Update, path, LockScope::Name);
+        let remove = |path: &str| on(Purpose::Remove, path, LockScope::Tree);
+        match operation {
+            // A new file needs the subtree too: a change below its path could make a directory there.
+            &Operation::Create { ref path, parents, .. } => on(Purpose::CreateFile { parents }, path, LockScope::Tree),
+            &Operation::Mkdir { ref path, parents } => on(Purpose::CreateDirectory { parents }, path, LockScope::Name),
+            Operation::Delete { path, .. } => remove(path),
+            Operation::Rename { from, to, .. } => named(Purpose::Rename, locks_of_rename(from, to)),
+            Operation::Identify(path)
+            | Operation::SetAttributes { path, .. }
+            | Operation::SetPinned { path, .. }
+            | Operation::SetQuota { path, .. } => update(path),
+            Operation::SetExtendedAttribute(change) => update(&change.path),
+            Operation::Access(access) if let AccessOperation::ChangeAcl(path, _) = &**access => update(path),
+            Operation::Object(object) if let Some(path) = object.changed_path() => match **object {
+                ObjectOperation::Change(_) => update(path),
+                _ => remove(path),
+            },
+            Operation::Job(job) => match &**job {
+                JobOperation::SetTtl(path, _) => update(path),
+                JobOperation::DeleteExpired(path) => remove(path),
+                JobOperation::DeleteMoved(moved) => named(Purpose::Remove, locks_of_move(&moved.from, &moved.to)),
+                _ => unlocked(Class::Job),
+            },
+            Operation::MountAdd { .. } | Operation::MountRemove { .. } | Operation::MountSet { .. } => {
+                unlocked(Class::Mount)
+            }
+            Operation::Persist { .. } | Operation::PersistReport(_) => unlocked(Class::Backlog),
+            Operation::PublishDone { .. } => unlocked(Class::Publication),
+            Operation::PublishIntent { file, .. } if is_attempt(*file) => unlocked(Class::Publication),
+            other if other.is_mutation() => unlocked(Class::File),
+            _ => unlocked(Class::Read),
+        }
+    }
+
+    /// The path at which it makes a new file or directory.
+    pub(super) fn created_path(&self) -> Option<&NamespacePath> {
+        let last = self.locks.as_ref().ok()?.last()?;
+        (!matches!(self.purpose, Purpose::Update | Purpose::Remove)).then_some(&last.path)
+    }
+
+    /// The path from which it takes a file or a directory.
+    pub(super) fn removed_path(&self) -> Option<&NamespacePath> {
+        let first = self.locks.as_ref().ok()?.first()?;
+        matches!(self.purpose, Purpose::Remove | Purpose::Rename).then_some(&first.path)
+    }
+
+    /// The path that must exist before it runs.
+    pub(super) fn required_path(&self) -> Option<NamespacePath> {
+        let last = &self.locks.as_ref().ok()?.last()?.path;
+        match self.purpose {
+            Purpose::Update => Some(last.clone()),
+            Purpose::CreateFile { parents: false } | Purpose::CreateDirectory { parents: false } | Purpose::Rename => {
+                last.parent()
+            }
+            Purpose::CreateFile { parents: true } | Purpose::CreateDirectory { parents: true } | Purpose::Remove => {
+                None
+            }
+        }
+    }
+
+    /// The directories that it creates, or may create.
+    pub(super) fn created_directories(&self) -> impl Iterator<Item = NamespacePath> {
+        let (deepest, has_parents) = match self.purpose {
+            Purpose::CreateDirectory { parents } => (self.created_path().cloned(), parents),
+            Purpose::CreateFile { parents: true } => (self.created_path().and_then(NamespacePath::parent), true),
+            _ => (None, false),
+        };
+        let directories = std::iter::successors(deepest, move |directory| directory.parent().filter(|_| has_parents));
+        directories.take_while(|directory| !directory.is_root())
+    }
+}
+
+fn lock(path: &str, scope: LockScope) -> Result<LockRequest, Failure> {
+    NamespacePath::parse(path).map(|path| LockRequest { path, scope })
+}
+
+/// A rename into itself is refused later: until then the outer lock is enough.
+fn locks_of_rename(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
+    let from = lock(from, LockScope::Rename)?;
+    let to = lock(to, LockScope::Rename)?;
+    Ok(match (to.path.is_under(&from.path), from.path.is_under(&to.path)) {
+        (true, _) => vec![from],
+        (_, true) => vec![to],
+        _ => vec![from, to],
+    })
+}
+
+/// The lock on the copy keeps a move in the other direction from deleting it at the same time.
+fn locks_of_move(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
+    let from = lock(from, LockScope::Tree)?;
+    let to = lock(to, LockScope::Name)?;
+    if from.conflicts_with(&to) {
+        return Err(into_itself(JobKind::Move, &from.path, &to.path));
+    }
+    Ok(vec![from, to])
+}

@@ -1,0 +1,15 @@
+//! Executes the operations of clients and workers, by handing each to the parts of the service.
+//!
+//! | file | content |
+//! |---|---|
+//! | `description` | how each operation runs in a batch |
+//! | `batch` | batches, executed in groups that share one log entry |
+//! | `create_many` | a shortcut for batches that create many files in one directory |
+//! | `reads` | read-only operations |
+//! | `outcomes` | the replies of the log, as clients get them |
+
+mod batch;
+mod create_many;
+mod description;
+mod outcomes;
+mod reads;

@@ -1,0 +1,23 @@
+//! Converts the replies of the log to the outcomes that clients get.
+
+use citius_wire::{Failure, JobOutcome, Outcome};
+
+use crate::service::Service;
+use crate::state::Reply;
+
+impl Service {
+    /// Converts a reply of the state, new or recorded, to the outcome for the client.
+    pub(super) fn outcome(&self, reply: Reply) -> Result<Outcome, Failure> {
+        match reply {
+            Reply::Done | Reply::Registered(_) | Reply::Intent(_) | Reply::CreatedMany { .. } => Ok(Outcome::Done),
+            Reply::Created { file, .. } => self.writes.outcome_of_retried_create(file),
+            Reply::Condition { replaces } => Ok(Outcome::Intent { replaces }),
+            Reply::Job(job) => Ok(Outcome::Job(Box::new(JobOutcome::Submitted(job)))),
+            Reply::Token(id) => Ok(self.access.issued_token(id)),
+            Reply::Identified(id) => Ok(Outcome::Identified(id)),
+            Reply::Persisted(file) => Ok(Outcome::Persisted { file }),
+            Reply::Lineage(id) => self.jobs.read_lineage(None, &citius_wire::LineageOperation::Get(id)),
+            Reply::Mount(mount) => self.cluster.mount_info(mount).map(|info| Outcome::Mount(Box::new(info))),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Hands each read-only operation to the part of the service that answers it.
+
+use citius_wire::{Failure, NamespacePath, Operation, Outcome};
+
+use crate::callers::{Principal, Viewer};
+use crate::service::Service;
+use crate::state::Caller;
+use crate::writes::backlog::BacklogScope;
+
+impl Service {
+    /// Answers a read-only operation with the rights of its sender.
+    pub(super) async fn read_as(
+        &self,
+        principal: &Principal,
+        caller: Caller,
+        operation: &Operation,
+    ) -> Result<Outcome, Failure> {
+        self.access.authorize(principal, operation).await?;
+        self.refresh_before_open(operation).await?;
+        let outcome = self.read(principal, caller, operation).await?;
+        match &outcome {
+            _ if principal.user.is_superuser() => return Ok(outcome),
+            Outcome::Opened(opened) => self.access.check_opened(&principal.user, opened).await?,
+            Outcome::Located(path) => drop(self.leader.read_folders(path.as_slice()).await?),
+            _ => {}
+        }
+        self.access.conceal(principal, outcome)
+    }
+
+    /// Makes an open find the file that the folder has now. The number of a cached inode may belong to another file by now.
+    async fn refresh_before_open(&self, operation: &Operation) -> Result<(), Failure> {
+        let path = match operation {
+            Operation::Open { path, .. } | Operation::OpenIfCached(path) => path,
+            Operation::OpenMoved(open) => &open.path,
+            _ => return Ok(()),
+        };
+        if self.leader.state(|state| self.leader.needs_folders(state, path)) {
+            Box::pin(self.resolver.resolve_uncached(&NamespacePath::parse(path)?)).await?;
+        }
+        Ok(())
+    }
+
+    /// Answers a read-only operation. It may wait for an under-store.
+    async fn read(&self, principal: &Principal, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
+        let (now_ms, viewer) = (self.leader.now_ms(), Viewer::of(&principal.user));
+        match operation {
+            Operation::Stat { path } => self.reader.stat(caller.client, path, now_ms).await,
+            // It never waits, so it precedes the later reads of its group.
+            Operation::Lease { path, is_listing } => {
+                self.leader.grant_lease(&self.resolver.cache, caller.client, path, *is_listing)
+            }
+            Operation::PollRecalls(poll) => self.leader.leases.poll(caller.client, *poll).await,
+            Operation::CompareFolder(comparison) => Box::pin(self.mounts.compare_folder(comparison)).await,
+            Operation::ReportAccess(report) => Ok(self.mounts.record_access(report)),
+            Operation::Open { path, stale } => self.reader.open(caller.client, path, *stale, now_ms).await,
+            Operation::OpenIfCached(path) => self.reader.open_if_cached(path, now_ms),
+            Operation::OpenMoved(open) => Ok(Outcome::Opened(Box::new(Box::pin(self.reader.open_moved(open)).await?))),
+            Operation::ReportEvents { path, message } => Box::pin(self.mounts.receive_events(path, message)).await,
+            Operation::Ring { epoch } => self.reader.ring(*epoch),
+            Operation::MountCheck { path, may_write } => {
+                let path = NamespacePath::parse(path)?;
+                Ok(Outcome::Checkup(Box::new(self.mounts.check_mount(&path, *may_write).await?)))
+            }
+            Operation::CacheRules => Ok(Outcome::CacheRules(self.settings.cache_rule_infos())),
+            Operation::Backlog { path, until_ms } => {
+                self.writes.awaited_backlog(path, *until_ms, BacklogScope::All, viewer)
+            }
+            Operation::CommittedBacklog { path, until_ms } => {
+                self.writes.awaited_backlog(path, *until_ms, BacklogScope::Committed, viewer)
+            }
+            Operation::Writers { path } => Ok(Outcome::Writers(self.writes.writers(&NamespacePath::parse(path)?))),
+            Operation::LinkTarget { path } => Box::pin(self.resolver.link_target(&NamespacePath::parse(path)?)).await,
+            Operation::AbortWrites(client) => Box::pin(self.writes.abort_writes_of(*client)).await,
+            Operation::AnnounceClose { path, is_closing } => {
+                Box::pin(self.reader.announce_close(caller.client, &NamespacePath::parse(path)?, *is_closing)).await
+            }
+            Operation::ExtendedAttributes { path } => self.reader.extended_attributes(&NamespacePath::parse(path)?),
+            Operation::Locate(id) => {
+                Ok(Outcome::Located(self.leader.state(|state| Some(state.locate(*id)?.to_string()))))
+            }
+            Operation::Locks(file) => {
+                Ok(Outcome::Locks(Box::new(self.leader.state(|state| state.locks(file, now_ms)))))
+            }
+            Operation::PersistCondition { attempt } => self.writes.attempt_condition(*attempt),
+            Operation::WaitReason { path } => self.resolver.wait_reason(caller, &NamespacePath::parse(path)?),
+            Operation::WallClock { worker, time_ms } => {
+                self.masters.record_worker_clock(*worker, *time_ms);
+                Ok(Outcome::Done)
+            }
+            Operation::PersistedKey { file } => self.writes.persisted_key(*file),
+            Operation::Masters(operation) => Box::pin(self.masters.execute_masters_operation(operation)).await,
+            Operation::Workers(operation) => Box::pin(self.writes.operate_workers(operation)).await,
+            Operation::Lineage(operation) => self.jobs.read_lineage(principal.restricted_name(), operation),
+            Operation::Access(operation) => Box::pin(self.access.read_access(principal, operation)).await,
+            Operation::Object(operation) => self.intents.read_objects(principal.restricted_name(), operation, now_ms),
+            Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(growth, now_ms)),
+            Operation::MountList => Ok(Outcome::Mounts(self.cluster.mount_infos(viewer))),
+            Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster.cluster_info(viewer)))),
+            other => unreachable!("{other:?} is not read-only: the batch executes it elsewhere"),
+        }
+    }
+}

@@ -1,0 +1,554 @@
+//! One connection: reads requests and writes replies.
+//!
+//! ```text
+//!  loop:  answer all buffered frames ──▶ one write ──▶ wait for bytes, or for frames of deferred replies
+//! ```
+//! Nothing is read while replies wait to be sent, so a peer that does not read its replies cannot send more requests.
+//! After an invalid frame no later byte can be trusted: the peer gets one `Protocol` failure, and the connection is closed.
+//! An undamaged frame that this release does not understand gets `Unsupported`, and the connection goes on.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use citius_wire::{
+    Authenticated, Batch, BatchReply, Encoder, Failure, Flags, FrameBuffer, FrameError, HEADER_BYTES_MAX, Head,
+    Heartbeat, Hello, Kind, List, Nonce, OPERATIONS_MAX, Outcome, PRELUDE_BYTES, Register, Role, Rule, ServerHandshake,
+    Status, Target,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+
+use super::deferred::{DeferredRequest, ReplyFrame};
+use super::server::{ConnectionSlot, HelloSlot, HelloTerms, Shared, Stream};
+use super::{
+    DEFERRED_REQUESTS_MAX, HELLO_TIMEOUT, READ_BYTES, REPLY_BYTES_TARGET, REPLY_FRAMES_QUEUED_MAX, WRITE_TIMEOUT,
+    follower, sign_in,
+};
+use crate::callers::{Peer, Principal};
+use crate::member::{Member, transport};
+use crate::service::Service;
+
+/// The longest frame that a master accepts: its requests have no payload.
+const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
+/// A receive buffer that has grown beyond this size is replaced once it is empty.
+const BUFFER_BYTES_MAX: usize = 4 * READ_BYTES;
+/// The first size of a receive buffer. Most of a cluster's connections are idle, or send one short request at a time.
+const BUFFER_BYTES_MIN: usize = 2 << 10;
+
+/// Serves a connection until it ends. Closes it early if a newer connection takes its slot during the handshake.
+pub(crate) async fn serve(
+    mut stream: impl Stream,
+    shared: &Arc<Shared>,
+    HelloSlot { slot, evicted, terms }: HelloSlot,
+) -> io::Result<()> {
+    let mut buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
+    let mut services = shared.member.watch_service();
+    let service = services.borrow_and_update().clone();
+    let admitted = tokio::select! {
+        biased;
+        admitted = handshake(&mut stream, &mut buffer, shared, terms, service.as_deref()) => admitted?,
+        _ = evicted => {
+            shared.counters.unauthenticated.fetch_add(1, Relaxed);
+            None
+        }
+    };
+    drop(slot);
+    let (peer, _slot) = match admitted {
+        Some(Admitted::Client(peer, slot)) => (peer, slot),
+        Some(Admitted::Master) if shared.member.admit_peer() => {
+            return transport::serve(stream, &shared.member.raft).await;
+        }
+        Some(Admitted::Master | Admitted::Notice | Admitted::SignIn(_)) | None => return Ok(()),
+    };
+    buffer.limit_frames(REQUEST_BYTES_MAX);
+    let serving = async {
+        match service {
+            Some(service) => serve_as_leader(stream, buffer, peer, shared, service).await,
+            None => follower::serve(stream, buffer, peer.role, &shared.member).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = services.changed() => Ok(()),
+        served = serving => served,
+    }
+}
+
+async fn serve_as_leader(
+    mut stream: impl Stream,
+    mut buffer: FrameBuffer,
+    peer: Arc<Peer>,
+    shared: &Arc<Shared>,
+    service: Arc<Service>,
+) -> io::Result<()> {
+    let (reply_sender, mut replies) = mpsc::channel(REPLY_FRAMES_QUEUED_MAX);
+    let mut dispatcher = Dispatcher::new(peer, shared, service, reply_sender);
+    let mut idle_timer = IdleTimer::new(shared.idle_timeout);
+    let mut longest_frame = 0;
+    loop {
+        let next_step = dispatcher.answer(&mut buffer, &mut longest_frame);
+        if !dispatcher.out.is_empty() {
+            timeout(WRITE_TIMEOUT, stream.write_all(&dispatcher.out)).await??;
+            dispatcher.out.clear();
+            dispatcher.out.shrink_to(2 * REPLY_BYTES_TARGET);
+            idle_timer.record_activity();
+        }
+        match next_step {
+            NextStep::Close => return close(stream).await,
+            NextStep::SendReplies => continue,
+            NextStep::WaitForInput => {}
+        }
+        if longest_frame > BUFFER_BYTES_MAX && buffer.buffered() == 0 {
+            buffer = FrameBuffer::new(BUFFER_BYTES_MIN);
+            buffer.limit_frames(REQUEST_BYTES_MAX);
+            longest_frame = 0;
+        }
+        let can_read = dispatcher.deferred < DEFERRED_REQUESTS_MAX;
+        tokio::select! {
+            biased;
+            Some(reply) = replies.recv(), if dispatcher.deferred > 0 => {
+                dispatcher.queue_reply(&reply);
+                while dispatcher.out.len() < REPLY_BYTES_TARGET && let Ok(reply) = replies.try_recv() {
+                    dispatcher.queue_reply(&reply);
+                }
+            }
+            read = stream.read(buffer.spare()), if can_read => {
+                let count = read?;
+                if count == 0 {
+                    return Ok(());
+                }
+                buffer.filled(count);
+                // A peer that pipelines gets longer reads.
+                buffer.grow_to((2 * count).min(READ_BYTES));
+                idle_timer.record_activity();
+            }
+            () = idle_timer.wait_until_idle(), if dispatcher.deferred == 0 => return Ok(()),
+        }
+    }
+}
+
+enum Admitted {
+    Client(Arc<Peer>, ConnectionSlot),
+    /// It takes no slot: clients must not be able to cut masters off from each other.
+    Master,
+    /// This master has retired; the welcome confirms it.
+    Notice,
+    /// It may have proven nothing.
+    SignIn(Arc<Peer>),
+}
+
+/// Runs the handshake; `None` if the connection must be closed.
+async fn handshake(
+    stream: &mut impl Stream,
+    buffer: &mut FrameBuffer,
+    shared: &Shared,
+    terms: HelloTerms,
+    service: Option<&Service>,
+) -> io::Result<Option<Admitted>> {
+    let address = stream.peer_ip()?;
+    let mut nonce = Nonce::default();
+    getrandom::fill(&mut nonce).map_err(io::Error::other)?;
+    let mut handshake = ServerHandshake::new(&shared.token, nonce).over(terms.protection).with_sign_in();
+    let authenticated = timeout(terms.time_left, authenticate(stream, buffer, &mut handshake, &shared.member))
+        .await
+        .unwrap_or_else(|_| {
+            let message = format!("received no hello and proof of the token within {} s", HELLO_TIMEOUT.as_secs());
+            // Either side may have been paused, so the client must try again.
+            Ok(Err(Failure::new(Status::Unavailable, message)))
+        })?;
+    let mut out = Vec::new();
+    let admitted = match check_user(authenticated, address, shared, service).await {
+        Ok((client, peer)) => admit(client.hello.target, peer, shared).inspect(|_| {
+            let (welcome, hint) = shared.member.welcome(service.is_some());
+            client.welcome(welcome, &hint, &mut out);
+            let Hello { client: id, user, target, .. } = &client.hello;
+            tracing::debug!(%id, ?user, role = ?client.role, ?target, "admitted a client");
+        }),
+        Err(failure) => {
+            let counters = &shared.counters;
+            let is_unauthenticated = matches!(failure.status, Status::Unauthenticated | Status::Unavailable);
+            (if is_unauthenticated { &counters.unauthenticated } else { &counters.bad_frames }).fetch_add(1, Relaxed);
+            Err(failure)
+        }
+    };
+    if let Err(failure) = &admitted {
+        handshake.refuse(failure, &mut out);
+    }
+    timeout(WRITE_TIMEOUT, stream.write_all(&out)).await??;
+    match (&admitted, service) {
+        (Err(_), _) => drain_input(stream).await,
+        (Ok(Admitted::SignIn(peer)), Some(service)) => {
+            Box::pin(sign_in::serve(stream, buffer, peer, shared, service)).await?
+        }
+        (Ok(_), _) => {}
+    }
+    Ok(admitted.ok())
+}
+
+async fn authenticate(
+    stream: &mut impl Stream,
+    buffer: &mut FrameBuffer,
+    handshake: &mut ServerHandshake,
+    member: &Member,
+) -> io::Result<Result<Authenticated, Failure>> {
+    loop {
+        let mut out = Vec::new();
+        if let Some(result) = handshake.advance(buffer, &mut out).transpose() {
+            if result.is_err() && handshake.claimed_target() == Some(Target::Log) {
+                member.warn_of_foreign_peer();
+            }
+            return Ok(result);
+        }
+        stream.write_all(&out).await?;
+        match stream.read(buffer.spare()).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => buffer.filled(count),
+        }
+    }
+}
+
+/// Refuses a token that the leader knows to be revoked or expired, in the same way as a wrong one.
+async fn check_user(
+    authenticated: Result<Authenticated, Failure>,
+    address: IpAddr,
+    shared: &Shared,
+    service: Option<&Service>,
+) -> Result<(Authenticated, Arc<Peer>), Failure> {
+    let peer = Arc::new(match &authenticated {
+        Ok(Authenticated { hello, role, .. }) => {
+            Peer { client: hello.client, role: *role, login: hello.login.clone(), address }
+        }
+        Err(_) => Peer::unknown(address, ""),
+    });
+    let checked = authenticated.and_then(|client| {
+        match service.filter(|_| client.hello.target == Target::Master).map(|it| (it, it.leader.principal_of(&peer))) {
+            Some((service, Ok(principal))) => service.writes.client_addresses.record(principal.client, address),
+            // A handshake cannot fail with `PermissionDenied`.
+            Some((_, Err(refusal))) => return Err(Failure { status: Status::Unauthenticated, ..refusal }),
+            None => {}
+        }
+        Ok((client, Arc::clone(&peer)))
+    });
+    if let Err(refusal @ Failure { status: Status::Unauthenticated, .. }) = &checked {
+        audit_refusal(shared, (&peer, None), &Rule::of_login(), refusal);
+        if *refusal == Failure::invalid_token() {
+            tokio::time::sleep(shared.refusals.count(address, Instant::now())).await;
+        }
+    }
+    checked
+}
+
+fn audit_refusal(shared: &Shared, (peer, principal): (&Peer, Option<&Principal>), rule: &Rule<'_>, refusal: &Failure) {
+    if let Some(log) = &shared.audit {
+        log.draft(peer, principal).finish_one(rule, Some(refusal));
+    }
+}
+
+fn admit(target: Target, peer: Arc<Peer>, shared: &Shared) -> Result<Admitted, Failure> {
+    match (target, peer.role) {
+        (Target::Master, _) => Ok(Admitted::Client(peer, take_connection_slot(shared)?)),
+        (Target::SignIn, _) => Ok(Admitted::SignIn(peer)),
+        (Target::Shard(_), _) => {
+            Err(Failure::new(Status::Protocol, "this is the address of a master, not of a worker"))
+        }
+        (Target::Log | Target::Retirement { .. }, Role::Client) => {
+            let message = "a client token is not valid between masters: use the file token in the home of the master";
+            Err(Failure::new(Status::Unauthenticated, message))
+        }
+        (Target::Log, Role::Administrator) => Ok(Admitted::Master),
+        (Target::Retirement { master }, Role::Administrator) => {
+            shared.member.on_notice(master).map(|()| Admitted::Notice)
+        }
+    }
+}
+
+fn take_connection_slot(shared: &Shared) -> Result<ConnectionSlot, Failure> {
+    ConnectionSlot::take(&shared.counters, shared.connections_max).ok_or_else(|| {
+        shared.counters.rejected.fetch_add(1, Relaxed);
+        let message = format!(
+            "this master has reached its limit of {} connections, which depends on its limit of open files: close some, \
+             or raise its `ulimit -n`",
+            shared.connections_max
+        );
+        Failure::new(Status::Busy, message)
+    })
+}
+
+/// Closes a connection so that the last reply arrives: closing a socket with unread bytes resets the connection, and the
+/// peer might lose the reply.
+async fn close(mut stream: impl Stream) -> io::Result<()> {
+    drain_input(&mut stream).await;
+    Ok(())
+}
+
+async fn drain_input(stream: &mut impl Stream) {
+    /// How long, and how much, the peer may go on sending.
+    const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+    const DRAIN_BYTES_MAX: usize = 16 << 20;
+    let drain = async {
+        stream.shutdown().await?;
+        let (mut sink, mut total) = (vec![0; READ_BYTES], 0);
+        while total < DRAIN_BYTES_MAX {
+            match stream.read(&mut sink).await? {
+                0 => break,
+                count => total += count,
+            }
+        }
+        io::Result::Ok(())
+    };
+    // The connection is closed whether or not this succeeds.
+    drop(timeout(DRAIN_TIMEOUT, drain).await);
+}
+
+/// The next step after the buffered frames are answered.
+#[derive(Debug, PartialEq, Eq)]
+enum NextStep {
+    /// Wait for more input.
+    WaitForInput,
+    /// Send replies, then answer the remaining frames.
+    SendReplies,
+    /// Close the connection: the peer has violated the protocol, and the failure is queued.
+    Close,
+}
+
+/// Answers the frames of one connection.
+struct Dispatcher<'a> {
+    peer: Arc<Peer>,
+    /// As of the frames that were read last.
+    principal: Result<Principal, Failure>,
+    shared: &'a Arc<Shared>,
+    service: Arc<Service>,
+    replies: mpsc::Sender<ReplyFrame>,
+    encoder: Encoder,
+    /// Replies that are not written yet.
+    out: Vec<u8>,
+    /// The number of deferred requests without a complete reply.
+    deferred: usize,
+    /// Results of the current batch. Kept to reuse the allocation.
+    results: Vec<Result<Outcome, Failure>>,
+}
+
+impl<'a> Dispatcher<'a> {
+    fn new(peer: Arc<Peer>, shared: &'a Arc<Shared>, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) -> Self {
+        Self {
+            principal: service.leader.principal_of(&peer),
+            peer,
+            shared,
+            service,
+            replies,
+            encoder: Encoder::default(),
+            out: Vec::new(),
+            deferred: 0,
+            results: Vec::new(),
+        }
+    }
+
+    /// Answers the buffered frames, as far as the limits allow.
+    fn answer(&mut self, buffer: &mut FrameBuffer, longest_frame: &mut usize) -> NextStep {
+        let now_ms = self.service.leader.now_ms();
+        if !self.peer.is_admin() && buffer.buffered() > 0 {
+            self.principal = self.service.leader.principal_of(&self.peer);
+        }
+        let answer_stats = |it: &Principal| {
+            self.service.reader.answer_stats(&it.user, buffer, &mut self.out, &mut self.encoder, now_ms)
+        };
+        let mut requests = self.principal.as_ref().map_or(0, answer_stats);
+        let next_step = loop {
+            if self.out.len() >= REPLY_BYTES_TARGET {
+                break NextStep::SendReplies;
+            }
+            if self.deferred >= DEFERRED_REQUESTS_MAX {
+                break NextStep::WaitForInput;
+            }
+            let failure = match buffer.next_frame() {
+                Ok(Some((head, _))) => {
+                    requests += 1;
+                    *longest_frame = (*longest_frame).max(head.prelude.frame_bytes());
+                    match self.handle(&head, now_ms) {
+                        Ok(()) => continue,
+                        Err(failure) => (head.prelude.kind, head.prelude.request_id, failure),
+                    }
+                }
+                Ok(None) => break NextStep::WaitForInput,
+                Err(error) => (Kind::Batch, 0, Failure::from(error)),
+            };
+            let (kind, request_id, failure) = failure;
+            self.shared.counters.bad_frames.fetch_add(1, Relaxed);
+            self.encoder.failure(&mut self.out, kind, request_id, &failure);
+            break NextStep::Close;
+        };
+        if requests > 0 {
+            self.shared.counters.requests.fetch_add(requests, Relaxed);
+        }
+        next_step
+    }
+
+    /// Answers one frame, or defers it. An error closes the connection.
+    fn handle(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), Failure> {
+        let prelude = &head.prelude;
+        let kind = prelude.kind;
+        if matches!(kind, Kind::Hello | Kind::Proof) {
+            return Err(Failure::new(Status::Protocol, "a connection has only one handshake"));
+        }
+        let has_payload = prelude.payload_len != 0 && !matches!(kind, Kind::Unknown(_));
+        if prelude.flags.with(Flags::ADDED) != Flags::ADDED || has_payload {
+            let message = "a request to a master must have no flags of a reply and no payload";
+            return Err(Failure::new(Status::Protocol, message));
+        }
+        if self.dispatch(head, now_ms).is_err() {
+            self.encoder.failure(&mut self.out, kind, prelude.request_id, &Failure::unknown_request(kind));
+        }
+        Ok(())
+    }
+
+    /// Fails, without any effect, if the request cannot be decoded.
+    fn dispatch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), FrameError> {
+        let request_id = head.prelude.request_id;
+        match head.prelude.kind {
+            kind @ (Kind::Register | Kind::Heartbeat) if self.peer.role == Role::Client => {
+                let message = "a client token does not register workers: use the file token in the home of the master";
+                let failure = self.principal.clone().err().unwrap_or(Failure::new(Status::PermissionDenied, message));
+                self.encoder.failure(&mut self.out, kind, request_id, &failure);
+            }
+            Kind::Batch => self.batch(head, now_ms)?,
+            Kind::List => {
+                let list = head.read::<List>()?;
+                let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)));
+                if let Some(principal) = admitted {
+                    self.defer(request_id, DeferredRequest::List(principal, list, self.shared.audit.clone()));
+                }
+            }
+            Kind::Register => self.defer(request_id, DeferredRequest::Register(Box::new(head.read::<Register>()?))),
+            Kind::Heartbeat => self.defer(request_id, DeferredRequest::Heartbeat(Box::new(head.read::<Heartbeat>()?))),
+            kind @ Kind::Unknown(_) => return Err(FrameError::Archive(kind)),
+            other => {
+                let message = format!("a master does not serve {other:?}: ask the worker that owns the block");
+                self.encoder.failure(&mut self.out, other, request_id, &Failure::new(Status::Unsupported, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn batch(&mut self, head: &Head<'_>, now_ms: u64) -> Result<(), FrameError> {
+        let request_id = head.prelude.request_id;
+        let batch = head.access::<Batch>()?;
+        if batch.operations.len() > OPERATIONS_MAX {
+            let count = batch.operations.len();
+            let message = format!("a batch of {count} operations is over the limit of {OPERATIONS_MAX}: send several");
+            let failure = Failure::new(Status::InvalidArgument, message);
+            self.encoder.failure(&mut self.out, Kind::Batch, request_id, &failure);
+            return Ok(());
+        }
+        self.results.clear();
+        // The archive lacks added fields, so only the general way sees them.
+        let may_open = !self.shared.audit.as_ref().is_some_and(|log| log.has_opens);
+        if head.prelude.flags.has(Flags::ADDED)
+            || !self
+                .principal
+                .as_ref()
+                .is_ok_and(|it| self.service.reader.try_answer(it, may_open, batch, now_ms, &mut self.results))
+        {
+            let batch = head.read::<Batch>()?;
+            if let Some(principal) = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule)) {
+                self.defer(request_id, DeferredRequest::Batch(principal, batch, self.shared.audit.clone()));
+            }
+            return Ok(());
+        }
+        let reply = Ok(BatchReply { results: std::mem::take(&mut self.results) });
+        self.encoder.reply::<Batch>(&mut self.out, request_id, &reply);
+        if let Ok(BatchReply { results }) = reply {
+            self.results = results;
+        }
+        Ok(())
+    }
+
+    /// Returns the sender of a request, or refuses the whole request: for its token or for a role. Paths are checked later.
+    fn admit(&mut self, head: &Head<'_>, rules: &mut dyn Iterator<Item = Rule<'_>>) -> Option<Principal> {
+        let kind = head.prelude.kind;
+        let check = |rule: &Rule<'_>| self.principal.as_ref().map_err(Failure::clone)?.check_role(rule);
+        let mut rules = rules.chain([Rule::of_login()]);
+        let Some((rule, refusal)) = rules.find_map(|rule| Some((rule, check(&rule).err()?))) else {
+            return self.principal.clone().ok();
+        };
+        audit_refusal(self.shared, (&self.peer, self.principal.as_ref().ok()), &rule, &refusal);
+        self.encoder.failure(&mut self.out, kind, head.prelude.request_id, &refusal);
+        None
+    }
+
+    fn defer(&mut self, request_id: u64, request: DeferredRequest) {
+        self.deferred += 1;
+        self.shared.counters.requests_deferred.fetch_add(1, Relaxed);
+        // Waking another thread and being woken by it would cost a tenth of such a batch.
+        let is_quick =
+            matches!(&request, DeferredRequest::Batch(_, batch, _) if self.service.is_quick(&batch.operations));
+        let task = request.run(request_id, Arc::clone(&self.service), self.replies.clone());
+        if is_quick {
+            tokio::spawn(task);
+        } else {
+            self.shared.background.spawn(task);
+        }
+    }
+
+    fn queue_reply(&mut self, reply: &ReplyFrame) {
+        self.out.extend_from_slice(&reply.frame);
+        if reply.is_last {
+            self.deferred -= 1;
+        }
+    }
+}
+
+/// Detects idle peers without reading the clock for each frame: it wakes up twice per timeout, and checks whether there was
+/// activity since.
+struct IdleTimer {
+    sleep: std::pin::Pin<Box<tokio::time::Sleep>>,
+    half_timeout: Duration,
+    had_activity: bool,
+    was_idle: bool,
+}
+
+impl IdleTimer {
+    fn new(idle_timeout: Duration) -> Self {
+        let half_timeout = idle_timeout / 2;
+        Self { sleep: Box::pin(tokio::time::sleep(half_timeout)), half_timeout, had_activity: false, was_idle: false }
+    }
+
+    fn record_activity(&mut self) {
+        self.had_activity = true;
+    }
+
+    /// Returns after two consecutive halves of the timeout without activity. Cancel safe.
+    async fn wait_until_idle(&mut self) {
+        loop {
+            self.sleep.as_mut().await;
+            if !self.had_activity && self.was_idle {
+                return;
+            }
+            self.was_idle = !self.had_activity;
+            self.had_activity = false;
+            self.sleep.as_mut().reset(Instant::now() + self.half_timeout);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The clock of tokio is paused: it jumps to the next timer when all tasks are idle.
+    #[tokio::test(start_paused = true)]
+    async fn idle_timer_fires_only_without_activity() {
+        let mut idle_timer = IdleTimer::new(Duration::from_secs(10));
+        let start = Instant::now();
+        for _ in 0..10 {
+            idle_timer.record_activity();
+            assert!(timeout(Duration::from_secs(9), idle_timer.wait_until_idle()).await.is_err());
+        }
+        idle_timer.wait_until_idle().await;
+        let silent = start.elapsed() - Duration::from_secs(90);
+        assert!(silent >= Duration::from_secs(1) && silent <= Duration::from_secs(11), "{silent:?}");
+    }
+}

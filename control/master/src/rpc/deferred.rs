@@ -1,0 +1,127 @@
+//! Deferred requests: they cannot be answered from memory, run on the master's runtime, and send their reply frames back to
+//! the connection.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use citius_wire::{Batch, Encoder, Failure, Flags, Heartbeat, Kind, List, ListPage, Register, Request, Rule, Status};
+use futures::FutureExt;
+use tokio::sync::mpsc;
+
+use super::slow;
+use crate::AuditLog;
+use crate::callers::{Parts, Principal};
+use crate::namespace::listing::PageSink;
+use crate::service::Service;
+
+/// A frame of a reply, for the connection to write.
+pub(super) struct ReplyFrame {
+    pub(super) frame: Vec<u8>,
+    /// Whether it is the last frame of its request.
+    pub(super) is_last: bool,
+}
+
+/// A request that was deferred.
+pub(super) enum DeferredRequest {
+    Batch(Principal, Batch, Option<Arc<AuditLog>>),
+    List(Principal, List, Option<Arc<AuditLog>>),
+    Register(Box<Register>),
+    Heartbeat(Box<Heartbeat>),
+}
+
+impl DeferredRequest {
+    const fn kind(&self) -> Kind {
+        match self {
+            Self::Batch(..) => Kind::Batch,
+            Self::List(..) => Kind::List,
+            Self::Register(_) => Kind::Register,
+            Self::Heartbeat(_) => Kind::Heartbeat,
+        }
+    }
+
+    /// Executes the request and sends the reply, or a failure if it panics. The request is completed even if the client
+    /// disconnects.
+    pub(super) async fn run(self, request_id: u64, service: Arc<Service>, replies: mpsc::Sender<ReplyFrame>) {
+        let kind = self.kind();
+        let executed = AssertUnwindSafe(self.execute(request_id, &service, &replies)).catch_unwind().await;
+        let frame = executed.unwrap_or_else(|_| {
+            let message = "the master failed because of a bug; its log has the details";
+            let mut frame = Vec::new();
+            Encoder::default().failure(&mut frame, kind, request_id, &Failure::new(Status::Internal, message));
+            frame
+        });
+        drop(replies.send(ReplyFrame { frame, is_last: true }).await);
+    }
+
+    /// Returns the last frame of the reply.
+    async fn execute(self, request_id: u64, service: &Arc<Service>, replies: &mpsc::Sender<ReplyFrame>) -> Vec<u8> {
+        match self {
+            Self::Batch(principal, batch, audit) => {
+                let _timer = slow::time_batch(&batch);
+                let draft = audit.as_deref().and_then(|log| draft_of(log, &principal, &batch));
+                let reply = service.batch(&principal, batch).await;
+                if let Some(draft) = draft {
+                    draft.finish(|number| reply.as_ref().map_or_else(Some, |it| it.results[number].as_ref().err()));
+                }
+                encode::<Batch>(request_id, &reply)
+            }
+            Self::Register(register) => encode::<Register>(request_id, &service.cluster.register(*register).await),
+            Self::Heartbeat(heartbeat) => encode::<Heartbeat>(request_id, &service.cluster.heartbeat(*heartbeat).await),
+            Self::List(principal, list, audit) => {
+                let _timer = slow::time("list", &list.path, 0);
+                let mut pages = Pages { request_id, replies, encoder: Encoder::default() };
+                let path = list.path.clone();
+                let listed = async {
+                    service.access.authorize_listing(&principal.user, &path).await?;
+                    let last = service.reader.list(list, Parts::of(&principal), &mut pages).await;
+                    // Again, because a rename may have put another directory there meanwhile.
+                    service.access.authorize_listing(&principal.user, &path).await.and(last)
+                };
+                let last = listed.await;
+                if let (Some(log), Err(failure)) = (audit, &last) {
+                    log.draft(&principal.peer, Some(&principal)).finish_one(&Rule::of_listing(&path), Some(failure));
+                }
+                encode::<List>(request_id, &last)
+            }
+        }
+    }
+}
+
+/// The lines of the operations that are logged, or that may be refused. `None` if there are none.
+fn draft_of<'a>(log: &'a AuditLog, principal: &Principal, batch: &Batch) -> Option<crate::audit::AuditDraft<'a>> {
+    let mut draft = None;
+    for (number, operation) in batch.operations.iter().enumerate() {
+        let rule = operation.rule();
+        if log.wants(&rule) || !principal.user.is_superuser() {
+            draft.get_or_insert_with(|| log.draft(&principal.peer, Some(principal))).add(
+                number,
+                &rule,
+                Some(operation),
+            );
+        }
+    }
+    draft
+}
+
+fn encode<R: Request>(request_id: u64, reply: &Result<R::Reply, Failure>) -> Vec<u8> {
+    let mut frame = Vec::new();
+    Encoder::default().reply::<R>(&mut frame, request_id, reply);
+    frame
+}
+
+/// Sends the pages of a listing. It waits while the client reads slowly.
+struct Pages<'a> {
+    request_id: u64,
+    replies: &'a mpsc::Sender<ReplyFrame>,
+    encoder: Encoder,
+}
+
+impl PageSink for Pages<'_> {
+    async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
+        let mut frame = Vec::new();
+        let flags = Flags::REPLY.with(Flags::MORE);
+        self.encoder.encode(&mut frame, Kind::List, flags, self.request_id, &page, 0);
+        let disconnected = |_| Failure::new(Status::Aborted, "the client of the listing has disconnected");
+        self.replies.send(ReplyFrame { frame, is_last: false }).await.map_err(disconnected)
+    }
+}

@@ -1,0 +1,250 @@
+//! Recovery of interrupted publications, and garbage collection in the under-stores.
+//!
+//! - *Settle* a publication whose worker is gone: prevent it from happening later, then find out whether it has happened.
+//! - *Clean* up the staged data of an aborted write.
+//! - *Sweep* temporary files and uploads without a record, because their worker died before it reported them.
+//!
+//! Mounts are handled concurrently. A mount whose under-store does not answer is skipped until the next round.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_understore::{FileId, OrphanedWrite, Settled, StagedRecord, UnderStore};
+use citius_wire::{FileKey, MountId, Status};
+use futures::future::join_all;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use crate::service::Service;
+use crate::state::{Change, OrphanedUpload, Phase, WrittenFile};
+
+/// Largest number of writes of one mount that are handled in one round. The others follow in the next round.
+const WRITES_PER_ROUND_MAX: usize = 256;
+/// Minimum age at which an upload of an unknown file is deleted. A younger one may be a copy in progress for a rename: the
+/// state forgets a file when it is published.
+const UPLOAD_AGE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+/// Uploads whose age is counted. Others have their turn when these are gone.
+const UPLOADS_WATCHED_MAX: usize = 1 << 16;
+
+/// Counts the age of uploads from the first sweep that found them. Their own times are by the clock of the store.
+#[derive(Default)]
+pub(super) struct UploadAges {
+    /// When the uploads that the last sweep has left were first found, by the clock of the log.
+    known: HashMap<(MountId, String), u64>,
+    /// The same for the sweep in progress.
+    found: Mutex<HashMap<(MountId, String), u64>>,
+}
+
+impl UploadAges {
+    /// Whether a sweep would find an old upload.
+    pub(super) fn is_any_old(&self, now_ms: u64) -> bool {
+        self.known.values().any(|found_ms| is_old(*found_ms, now_ms))
+    }
+
+    /// Notes an upload that a sweep has found, and returns whether it is old.
+    fn observe(&self, mount: MountId, upload_id: &str, now_ms: u64) -> bool {
+        let key = (mount, upload_id.to_owned());
+        let (found_ms, mut found) = (self.known.get(&key).copied().unwrap_or(now_ms), self.found.lock());
+        if !is_old(found_ms, now_ms) && found.len() < UPLOADS_WATCHED_MAX {
+            found.insert(key, found_ms);
+        }
+        is_old(found_ms, now_ms)
+    }
+
+    fn end_sweep(&mut self) {
+        self.known = std::mem::take(self.found.get_mut());
+    }
+}
+
+fn is_old(found_ms: u64, now_ms: u64) -> bool {
+    Duration::from_millis(now_ms.saturating_sub(found_ms)) >= UPLOAD_AGE_MIN
+}
+
+/// An interrupted write with its staged data.
+#[derive(Clone)]
+struct UnfinishedWrite {
+    file: FileKey,
+    mount: MountId,
+    record: Vec<u8>,
+}
+
+/// Settles publications whose worker is gone or has given up.
+pub(super) async fn settle_publications(service: &Arc<Service>) {
+    let publications: Vec<UnfinishedWrite> = service.leader.state(|state| {
+        let publication = |file: WrittenFile| match &state.write_of(file)?.phase {
+            Phase::Intent(intended) if !state.is_live(intended.publisher) => {
+                Some(UnfinishedWrite { file: file.key, mount: file.mount, record: intended.record.clone() })
+            }
+            _ => None,
+        };
+        let given_up = state.backlog().attempts().filter(|(_, attempt)| attempt.publisher.is_none());
+        let given_up = given_up.filter_map(|(key, attempt)| {
+            Some(UnfinishedWrite { file: attempt.id, mount: state.file(key)?.mount, record: attempt.record.clone() })
+        });
+        state.unsettled().filter_map(publication).chain(given_up).collect()
+    });
+    for_each_by_mount(publications, |write| settle_publication(service, write)).await;
+}
+
+async fn settle_publication(service: &Arc<Service>, write: UnfinishedWrite) -> ControlFlow<()> {
+    let file = write.file;
+    let change = match settle_in_store(service, &write).await? {
+        Some(Settled::Published(token)) => {
+            let token = token.as_bytes().to_vec();
+            match service.writes.publish_done(file, token).await {
+                Ok(()) => tracing::info!(%file, "settled a publication whose worker is gone: the file was published"),
+                Err(failure) => tracing::warn!(%file, %failure, "cannot log a settled publication; retrying"),
+            }
+            return ControlFlow::Continue(());
+        }
+        Some(Settled::Absent) => Change::PublishFailed { file },
+        None => return ControlFlow::Continue(()),
+    };
+    match service.leader.propose(None, change).await {
+        Ok(_) => tracing::info!(%file, "settled a publication whose worker is gone: the file was not published"),
+        Err(failure) => tracing::warn!(%file, %failure, "cannot log a settled publication; retrying"),
+    }
+    service.writes.unlock_settled_attempts();
+    ControlFlow::Continue(())
+}
+
+/// Deletes the staged data of aborted writes. None of it was published: that requires a logged intent, which is settled
+/// instead.
+pub(super) async fn clean_aborted_writes(service: &Arc<Service>) {
+    let aborted: Vec<UnfinishedWrite> = service.leader.state(|state| {
+        let write = |(file, remains): (FileKey, &OrphanedUpload)| UnfinishedWrite {
+            file,
+            mount: remains.mount,
+            record: remains.record.clone(),
+        };
+        state.orphaned_uploads().map(write).collect()
+    });
+    for_each_by_mount(aborted, |write| clean_aborted_write(service, write)).await;
+}
+
+async fn clean_aborted_write(service: &Arc<Service>, write: UnfinishedWrite) -> ControlFlow<()> {
+    let file = write.file;
+    match settle_in_store(service, &write).await? {
+        None => return ControlFlow::Continue(()),
+        Some(Settled::Absent) => {}
+        Some(Settled::Published(_)) => {
+            tracing::error!(%file, "an aborted write was published in its under-store without a logged intent");
+        }
+    }
+    if let Err(failure) = service.leader.propose(None, Change::OrphanedUploadCleaned { file }).await {
+        tracing::warn!(%file, %failure, "cannot log the cleanup of an aborted write; retrying");
+    }
+    ControlFlow::Continue(())
+}
+
+/// Calls `handle` for each write: one after the other within a mount, until it returns a break; concurrently across mounts.
+async fn for_each_by_mount<Handled: Future<Output = ControlFlow<()>>>(
+    mut writes: Vec<UnfinishedWrite>,
+    handle: impl Fn(UnfinishedWrite) -> Handled,
+) {
+    writes.sort_by_key(|write| write.mount);
+    let handle = &handle;
+    let mounts = writes.chunk_by(|first, next| first.mount == next.mount).map(|writes| async move {
+        for write in writes.iter().take(WRITES_PER_ROUND_MAX) {
+            if handle(write.clone()).await.is_break() {
+                break;
+            }
+        }
+    });
+    join_all(mounts).await;
+}
+
+/// Finds out whether a write was published, and makes sure that this stays true. `None` if the store cannot tell now, a
+/// break if it cannot tell for any write of the mount.
+async fn settle_in_store(service: &Service, write: &UnfinishedWrite) -> ControlFlow<(), Option<Settled>> {
+    let file = write.file;
+    let Some(store) = store_of(service, write.mount) else { return ControlFlow::Break(()) };
+    let record = match StagedRecord::decode(&write.record) {
+        Ok(record) => record.imported(service.leader.now_ms()),
+        Err(error) => {
+            tracing::error!(%file, %error, "cannot decode the record of a staged write; leaving its data in place");
+            return ControlFlow::Continue(None);
+        }
+    };
+    match store.settle(&record).await {
+        Ok(settled) => ControlFlow::Continue(Some(settled)),
+        Err(error) => {
+            tracing::warn!(%file, %error, "cannot settle a staged write yet; retrying");
+            match error.status() {
+                Status::TimedOut | Status::Unavailable => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(None),
+            }
+        }
+    }
+}
+
+fn store_of(service: &Service, mount: MountId) -> Option<Arc<dyn UnderStore>> {
+    service.leader.stores.all().into_iter().find(|mounted| mounted.id == mount)?.open().cloned()
+}
+
+/// Deletes temporary files and uploads of this cluster's files that the state does not know.
+pub(super) async fn sweep_orphans(service: &Arc<Service>, uploads: &mut UploadAges) {
+    let ages = &*uploads;
+    join_all(service.leader.stores.all().into_iter().map(|mounted| async move {
+        let Some(store) = mounted.open().cloned().filter(|store| store.capabilities().writes) else { return };
+        let is_known = |FileId(id)| {
+            // Without the lease, the state may lack the files of a successor.
+            service.leader.check_read_lease().is_err()
+                || !service.leader.state(|state| state.is_own_key(FileKey(id)))
+                || service.writes.is_attempt(FileKey(id))
+                || service.leader.state(|state| state.file(FileKey(id)).is_some())
+        };
+        let is_old = |upload_id: &str| ages.observe(mounted.id, upload_id, service.leader.now_ms());
+        let is_orphan = |remnant: &OrphanedWrite| is_orphaned(remnant, is_known, is_old);
+        match store.sweep(&is_orphan).await {
+            Ok(swept) if swept.removed > 0 => {
+                tracing::info!(mount = %mounted.path, removed = swept.removed, "deleted orphaned temporary files");
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(mount = %mounted.path, %error, "cannot delete orphaned temporary files"),
+        }
+    }))
+    .await;
+    uploads.end_sweep();
+}
+
+/// Whether a remnant belongs to a write that will never end. `is_known` also holds for files of other clusters. An upload without a file id may be another program's, and is
+/// kept.
+fn is_orphaned(remnant: &OrphanedWrite, is_known: impl Fn(FileId) -> bool, is_old: impl Fn(&str) -> bool) -> bool {
+    match remnant {
+        OrphanedWrite::Temp { file_id, .. } => !is_known(*file_id),
+        OrphanedWrite::Upload { file_id: Some(file_id), upload_id, .. } => !is_known(*file_id) && is_old(upload_id),
+        OrphanedWrite::Upload { file_id: None, .. } => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use citius_understore::StorePath;
+
+    /// Such uploads were once never deleted, nor were the segments of replaced large objects on Swift. Later they were
+    /// deleted at once if the clock of the store was a day behind.
+    #[test]
+    fn uploads_of_unknown_files_are_orphaned_a_day_after_they_were_found() {
+        const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+        let (known, unknown, mut ages) = (FileId([1; 16]), FileId([2; 16]), UploadAges::default());
+        let upload = |file_id| OrphanedWrite::Upload {
+            path: StorePath::parse("f").unwrap(),
+            upload_id: "id".into(),
+            file_id,
+            begun_ms: 1,
+        };
+        let temporary = |file_id| OrphanedWrite::Temp { file_id, mtime_ms: 1 };
+        let remnants = [upload(Some(unknown)), upload(Some(known)), upload(None), temporary(unknown), temporary(known)];
+        for (now_ms, is_old) in [(9 * DAY_MS, false), (10 * DAY_MS - 1, false), (10 * DAY_MS, true)] {
+            assert_eq!(ages.is_any_old(now_ms), is_old);
+            let is_orphan = |it| is_orphaned(it, |id| id == known, |id| ages.observe(MountId(1), id, now_ms));
+            assert_eq!(remnants.each_ref().map(is_orphan), [is_old, false, false, true, false]);
+            ages.end_sweep();
+        }
+        assert!(!ages.is_any_old(u64::MAX), "an upload that stays is not swept again and again");
+    }
+}

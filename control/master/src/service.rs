@@ -1,0 +1,46 @@
+//! The metadata service of one term: answers requests from the replicated state and the under-stores.
+//!
+//! It only holds its parts. Each part uses only those that are declared before it, and `operations` uses them all.
+
+use std::sync::Arc;
+
+use crate::access::Access;
+use crate::changes::{Intents, Settings};
+use crate::cluster::{Cluster, Masters};
+use crate::jobs::Jobs;
+use crate::leader::{Addresses, Leader};
+use crate::mounts::Mounts;
+use crate::namespace::{Reader, Resolver};
+use crate::writes::Writes;
+
+/// The parts of the service, shared by the RPC server, the HTTP server and the background tasks.
+pub(crate) struct Service {
+    pub(crate) leader: Arc<Leader>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) intents: Arc<Intents>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) mounts: Arc<Mounts>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) masters: Arc<Masters>,
+    pub(crate) cluster: Arc<Cluster>,
+}
+
+impl Service {
+    pub(crate) fn new(leader: Leader, addresses: Addresses) -> Arc<Self> {
+        let leader = Arc::new(leader);
+        let resolver = Resolver::new(&leader);
+        let reader = Reader::new(&leader, &resolver);
+        let access = Access::new(&leader, &resolver, &reader);
+        let intents = Intents::new(&leader, &resolver, &reader, &access);
+        let settings = Settings::new(&leader, &resolver);
+        let mounts = Mounts::new(&leader, &resolver, &settings);
+        let writes = Writes::new(&leader, &resolver, &reader, &access, &intents, &mounts);
+        let jobs = Jobs::new(&leader, &resolver, &reader, &access, &intents, &settings, &mounts);
+        let masters = Masters::new(&leader, &resolver);
+        let cluster = Cluster::new(&leader, &resolver, &mounts, &writes, &masters, addresses);
+        Arc::new(Self { leader, resolver, reader, access, intents, settings, mounts, writes, jobs, masters, cluster })
+    }
+}

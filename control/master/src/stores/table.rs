@@ -1,0 +1,498 @@
+//! The mount table: one under-store for each mount of the state, opened at start and when a mount is added.
+//!
+//! A mount that cannot be opened is degraded, but does not stop the master from starting. Its paths answer `Unavailable`
+//! with the error of the store, the cluster's warnings name it, and a background task retries until it opens.
+//!
+//! Stores are opened without a lock and on a blocking thread: they read files, such as certificates, that may lie on a
+//! server that is unreachable.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use citius_understore::{Folder, MountSpec as StoreSpec, Registry, Traffic, UnderStore, redact};
+use citius_wire::{Failure, MountId, NamespacePath, ReadType, Secret, Status};
+use hashbrown::HashMap;
+use parking_lot::{Mutex, RwLock};
+
+use super::folder_permissions::FolderPermissions;
+use crate::metadata_cache::SyncInterval;
+use crate::state::{Mount, MountSpec};
+
+/// The pause between attempts to open degraded mounts.
+pub(crate) const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an under-store may take to open, and to pass its check.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The URI in the log for the folder `root` in the home. The log does not contain its path, so that a home can be moved and
+/// copied.
+pub(crate) const HOME_ROOT: &str = "home:root";
+
+/// The URI to open for a URI of the log.
+pub(crate) fn resolve_home_root<'a>(uri: &'a str, home_root: &'a str) -> &'a str {
+    if uri == HOME_ROOT { home_root } else { uri }
+}
+
+/// The path of a `file:` URI, which may also be given without its scheme; other URIs as they are.
+pub(crate) fn folder_of(uri: &str) -> &str {
+    let path = uri.strip_prefix("file://").or_else(|| uri.strip_prefix("file:")).unwrap_or(uri);
+    if path.len() > 1 { path.trim_end_matches('/') } else { path }
+}
+
+/// A mount and its under-store.
+pub(crate) struct Mounted {
+    pub(crate) id: MountId,
+    pub(crate) path: NamespacePath,
+    pub(crate) read_only: bool,
+    pub(crate) read_type: ReadType,
+    pub(crate) may_prefetch: bool,
+    pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
+    pub(crate) interval: SyncInterval,
+    pub(crate) sync_interval_ms: i64,
+    /// The URI without secrets.
+    pub(crate) uri_shown: String,
+    /// The options without secrets.
+    pub(crate) options_shown: Vec<(String, String)>,
+    under_stores: Registry,
+    spec: StoreSpec,
+    /// Changes whenever the options are set; see [`Mount::generation`].
+    generation: u64,
+    /// The traffic counted under earlier options of the same mount.
+    previous_traffic: Option<Traffic>,
+    /// The store before it has passed its check. All checks use this one store, which bounds the calls that hang in an
+    /// unreachable folder.
+    unchecked_store: OnceLock<Arc<dyn UnderStore>>,
+    store: OnceLock<Arc<dyn UnderStore>>,
+    /// Why the store is not open.
+    open_error: Mutex<Option<String>>,
+    /// Whether a request has needed the store since this was last cleared.
+    pub(crate) was_used: AtomicBool,
+    /// Whether the workers have another folder than this master. The store then counts as not open.
+    is_disputed: AtomicBool,
+    pub(crate) events: Mutex<EventStatus>,
+}
+
+/// All mounts, by id.
+pub(crate) struct MountTable {
+    under_stores: Registry,
+    home_root: String,
+    mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
+    /// Whether any mount has them, so that the requests of most clusters need not look.
+    has_folder_permissions: AtomicBool,
+}
+
+/// The mount specification that the under-store crate takes.
+pub(crate) fn store_spec(uri: &str, options: &[(String, Secret)], read_only: bool) -> StoreSpec {
+    StoreSpec { uri: uri.to_owned(), options: store_options(options).collect(), read_only }
+}
+
+/// The options of a mount that are for its under-store.
+pub(crate) fn store_options(options: &[(String, Secret)]) -> impl Iterator<Item = (String, Secret)> {
+    options.iter().filter(|(name, _)| !OwnOptions::NAMES.iter().any(|own| name.eq_ignore_ascii_case(own))).cloned()
+}
+
+/// The options of a mount that are for Citius itself, as far as they are set.
+struct OwnOptions {
+    read_type: Option<ReadType>,
+    may_prefetch: Option<bool>,
+    permissions: Option<String>,
+}
+
+impl OwnOptions {
+    const NAMES: [&str; 3] = [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION];
+
+    /// # Errors
+    /// `InvalidArgument` for an unknown value.
+    fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
+        let find =
+            |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
+        let ([read_type, prefetch, permissions], invalid) =
+            (Self::NAMES.map(find), |text: String| Failure::new(Status::InvalidArgument, text));
+        let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
+        if !matches!(permissions, None | Some("mount" | "folder")) {
+            return Err(invalid("the option permissions must be mount or folder".to_owned()));
+        }
+        Ok(Self {
+            permissions: permissions.map(str::to_owned),
+            read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
+            may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
+        })
+    }
+
+    fn shown(&self) -> impl Iterator<Item = (String, String)> {
+        let values = [
+            self.read_type.map(|it| it.name().to_owned()),
+            self.may_prefetch.map(|it| it.to_string()),
+            self.permissions.clone(),
+        ];
+        Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+}
+
+/// Opens a store and checks that it works. `previous_traffic` is that of the store it replaces, if there is one.
+///
+/// # Errors
+/// The store's own, named error; `TimedOut` if it does not answer in time.
+pub(crate) async fn open_checked(
+    under_stores: Registry,
+    spec: &StoreSpec,
+    previous_traffic: Option<Traffic>,
+) -> Result<Arc<dyn UnderStore>, Failure> {
+    let store = open(under_stores, spec, previous_traffic).await?;
+    check(&store, spec).await?;
+    Ok(store)
+}
+
+pub(crate) async fn open(
+    under_stores: Registry,
+    spec: &StoreSpec,
+    previous_traffic: Option<Traffic>,
+) -> Result<Arc<dyn UnderStore>, Failure> {
+    let opened = spec.clone();
+    let opening = crate::raft::host::unblock(move || Ok(under_stores.reopen(&opened, previous_traffic.as_ref())));
+    match tokio::time::timeout(CHECK_TIMEOUT, opening).await {
+        Ok(Ok(opened)) => opened.map_err(|error| crate::failure::of_mount(&error)),
+        Ok(Err(error)) => {
+            let message = format!("{} could not be opened because of a bug in Citius: {error}", spec.redacted_uri());
+            Err(Failure::new(Status::Internal, message))
+        }
+        Err(_) => Err(timed_out(spec, "check that the files named in its options can be read")),
+    }
+}
+
+async fn check(store: &Arc<dyn UnderStore>, spec: &StoreSpec) -> Result<(), Failure> {
+    match tokio::time::timeout(CHECK_TIMEOUT, store.check()).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(crate::failure::of_mount(&error)),
+        Err(_) => Err(timed_out(spec, "check that it runs")),
+    }
+}
+
+fn timed_out(spec: &StoreSpec, advice: &str) -> Failure {
+    let seconds = CHECK_TIMEOUT.as_secs();
+    let message = format!("{} did not answer within {seconds} s: {advice}", spec.redacted_uri());
+    Failure::new(Status::TimedOut, message)
+}
+
+impl Mounted {
+    /// Creates a mount of the state, not open yet. `previous` is the same mount with its earlier options.
+    ///
+    /// # Errors
+    /// If its sync interval or read type is invalid. Both are checked before they are logged.
+    fn new(under_stores: Registry, uri: &str, mount: &Mount, previous: Option<&Self>) -> Result<Self, Failure> {
+        let spec = store_spec(uri, &mount.options.0, mount.read_only);
+        let own = OwnOptions::of(&mount.options.0)?;
+        let mut options_shown = under_stores.redacted_options(&spec);
+        options_shown.extend(own.shown());
+        Ok(Self {
+            id: mount.id,
+            path: mount.path.clone(),
+            read_only: mount.read_only,
+            read_type: own.read_type.unwrap_or_default(),
+            may_prefetch: own.may_prefetch.unwrap_or(true),
+            folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
+            interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
+            sync_interval_ms: mount.sync_interval_ms,
+            uri_shown: redact(uri),
+            options_shown: options_shown.into_iter().collect(),
+            under_stores,
+            spec,
+            generation: mount.generation,
+            previous_traffic: previous.and_then(Self::traffic).cloned(),
+            unchecked_store: OnceLock::new(),
+            store: OnceLock::new(),
+            open_error: Mutex::new(None),
+            was_used: AtomicBool::new(false),
+            events: Mutex::default(),
+            is_disputed: AtomicBool::new(previous.is_some_and(Self::is_disputed)),
+        })
+    }
+
+    /// The URI and options of the under-store.
+    pub(crate) fn spec(&self) -> &StoreSpec {
+        &self.spec
+    }
+
+    /// The store, if it is open.
+    pub(crate) fn open(&self) -> Option<&Arc<dyn UnderStore>> {
+        self.store.get().filter(|_| !self.is_disputed())
+    }
+
+    /// Whether the store is open, and is not a file system of this machine.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.open().is_some_and(|store| store.local().is_none())
+    }
+
+    /// The folder, if the store is one. A disputed one too.
+    pub(crate) fn folder(&self) -> Option<Folder> {
+        self.store.get()?.folder()
+    }
+
+    pub(crate) fn is_disputed(&self) -> bool {
+        self.is_disputed.load(Relaxed)
+    }
+
+    pub(crate) fn set_disputed(&self, is_disputed: bool) {
+        self.is_disputed.store(is_disputed, Relaxed);
+    }
+
+    /// The traffic with the under-store so far; `None` if it was never open.
+    pub(crate) fn traffic(&self) -> Option<&Traffic> {
+        self.store.get().map(|store| store.traffic()).or(self.previous_traffic.as_ref())
+    }
+
+    /// Refuses changes if the mount is read-only or its under-store supports no writes, before anything is logged or sent.
+    ///
+    /// # Errors
+    /// `ReadOnly`.
+    pub(crate) fn check_writable(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let message = if self.read_only {
+            format!("{path} lies in the mount at {}, which is read-only", self.path)
+        } else if self.open().is_some_and(|store| !store.capabilities().writes) {
+            let (at, uri) = (&self.path, &self.uri_shown);
+            format!("{path} lies in the mount at {at}, whose under-store {uri} takes no writes: write to another mount")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(Status::ReadOnly, message))
+    }
+
+    /// The store.
+    ///
+    /// # Errors
+    /// `Unavailable` while it is not open.
+    pub(crate) fn store(&self) -> Result<&Arc<dyn UnderStore>, Failure> {
+        // A write for each request would make the cores fight over the cache line.
+        if !self.was_used.load(Relaxed) {
+            self.was_used.store(true, Relaxed);
+        }
+        self.open().ok_or_else(|| {
+            let reason = self.open_error().unwrap_or_else(|| "it is being opened".to_owned());
+            let message = format!("the mount at {} ({}) is not open: {reason}", self.path, self.uri_shown);
+            Failure::new(Status::Unavailable, message)
+        })
+    }
+
+    /// Why the store is not open: the error of the store.
+    pub(crate) fn open_error(&self) -> Option<String> {
+        if self.is_disputed() {
+            let reason = "the leading master has another folder at this path than its workers: mount the same file system on \
+                          its host, or restart the workers if theirs is the old one";
+            return Some(reason.to_owned());
+        }
+        self.open_error.lock().clone()
+    }
+
+    /// Tries to open the store. Returns whether it is open now.
+    pub(crate) async fn try_open(&self) -> bool {
+        if self.store.get().is_some() {
+            return !self.is_disputed();
+        }
+        match self.open_and_check().await {
+            Ok(store) => {
+                // Two attempts may run at once. Either store will do.
+                drop(self.store.set(store));
+                *self.open_error.lock() = None;
+                true
+            }
+            Err(failure) => {
+                let previous_error = self.open_error.lock().replace(failure.message.clone());
+                if previous_error.as_ref() != Some(&failure.message) {
+                    tracing::warn!(mount = %self.path, reason = %failure, "a mount is degraded; retrying");
+                }
+                false
+            }
+        }
+    }
+
+    async fn open_and_check(&self) -> Result<Arc<dyn UnderStore>, Failure> {
+        let store = match self.unchecked_store.get() {
+            Some(store) => store,
+            None => {
+                let opened = open(self.under_stores, &self.spec, self.previous_traffic.clone()).await?;
+                self.unchecked_store.get_or_init(|| opened)
+            }
+        };
+        check(store, &self.spec).await?;
+        Ok(Arc::clone(store))
+    }
+
+    /// Converts a path of the under-store to a path of the namespace.
+    pub(crate) fn namespace_path(&self, store_path: &str) -> Result<NamespacePath, Failure> {
+        NamespacePath::parse(&format!("{}/{store_path}", self.path))
+    }
+}
+
+impl MountTable {
+    /// An empty table. `under_stores` are the kinds that can be mounted, `home_root` is the URI for [`HOME_ROOT`].
+    pub(crate) fn new(under_stores: Registry, home_root: String) -> Self {
+        Self { under_stores, home_root, mounts: RwLock::default(), has_folder_permissions: false.into() }
+    }
+
+    pub(crate) fn has_folder_permissions(&self) -> bool {
+        self.has_folder_permissions.load(Relaxed)
+    }
+
+    /// The URI of a mount's under-store.
+    pub(crate) fn uri<'a>(&'a self, mount: &'a Mount) -> &'a str {
+        resolve_home_root(&mount.uri, &self.home_root)
+    }
+
+    /// A mount, if it is in the table.
+    pub(crate) fn get(&self, id: MountId) -> Option<Arc<Mounted>> {
+        self.mounts.read().get(&id).cloned()
+    }
+
+    /// A mount that the state refers to.
+    ///
+    /// # Errors
+    /// `Unavailable` for a moment after the state has changed and before the table is updated.
+    pub(crate) fn find(&self, id: MountId) -> Result<Arc<Mounted>, Failure> {
+        self.get(id).ok_or_else(|| Failure::new(Status::Unavailable, "mounts are being updated: try again"))
+    }
+
+    /// All mounts, by id.
+    pub(crate) fn all(&self) -> Vec<Arc<Mounted>> {
+        let mut all: Vec<_> = self.mounts.read().values().cloned().collect();
+        all.sort_by_key(|mounted| mounted.id);
+        all
+    }
+
+    /// Updates the table to the mounts of the state, and returns the mounts that must be opened. `opened` is the store of a
+    /// mount that was opened before it was logged. A mount with new options keeps its previous store until the new one is
+    /// open, so that it is never closed: see [`MountTable::replace`].
+    pub(crate) fn update<'a>(
+        &self,
+        mounts: impl Iterator<Item = &'a Mount>,
+        opened: Option<&(MountId, Arc<dyn UnderStore>)>,
+    ) -> Vec<Arc<Mounted>> {
+        let mut table = self.mounts.write();
+        let mut updated = HashMap::new();
+        let mut unopened = Vec::new();
+        for mount in mounts {
+            let previous = table.remove(&mount.id);
+            let mounted = match previous.as_ref().filter(|previous| previous.generation == mount.generation) {
+                Some(same) => Arc::clone(same),
+                None => match Mounted::new(self.under_stores, self.uri(mount), mount, previous.as_deref()) {
+                    Ok(mounted) => Arc::new(mounted),
+                    Err(failure) => {
+                        tracing::error!(mount = %mount.path, %failure, "a mount of the state cannot be used");
+                        continue;
+                    }
+                },
+            };
+            if let Some((_, store)) = opened.filter(|(id, _)| *id == mount.id) {
+                // Another task may have opened it in the meantime. Either store will do.
+                drop(mounted.store.set(Arc::clone(store)));
+            }
+            let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &mounted));
+            if is_new && mounted.store.get().is_none() {
+                unopened.push(Arc::clone(&mounted));
+                updated.insert(mount.id, previous.unwrap_or(mounted));
+            } else {
+                updated.insert(mount.id, mounted);
+            }
+        }
+        self.has_folder_permissions
+            .store(updated.values().chain(&unopened).any(|it| it.folder_permissions.is_some()), Relaxed);
+        *table = updated;
+        unopened
+    }
+
+    /// Replaces a mount by the same mount with newer options.
+    pub(crate) fn replace(&self, mounted: Arc<Mounted>) {
+        if let Some(previous) =
+            self.mounts.write().get_mut(&mounted.id).filter(|previous| previous.generation < mounted.generation)
+        {
+            *previous = mounted;
+        }
+    }
+}
+
+/// Refuses duplicate options and wrong ones of Citius itself. The under-store checks the rest.
+pub(crate) fn check_options(uri: &str, options: &[(String, Secret)], read_only: bool) -> Result<(), Failure> {
+    if OwnOptions::of(options)?.permissions.as_deref() == Some("folder")
+        && !(read_only && folder_of(uri).starts_with('/'))
+    {
+        let message = "permissions=folder needs a folder that is mounted with --read-only: Citius would write to it with the rights of \
+                       its own account, not of the user";
+        return Err(Failure::new(Status::InvalidArgument, message));
+    }
+    let mut names: Vec<&str> = options.iter().map(|(name, _)| name.as_str()).collect();
+    names.sort_unstable();
+    match names.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(duplicate) => {
+            let message = format!("the option {} is given twice: remove one of them", duplicate[0]);
+            Err(Failure::new(Status::InvalidArgument, message))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The specification to log for a mount that a client adds.
+///
+/// # Errors
+/// `InvalidArgument` for a duplicate option or an invalid sync interval.
+pub(crate) fn mount_spec(
+    uri: &str,
+    options: Vec<(String, Secret)>,
+    read_only: bool,
+    sync_interval_ms: Option<i64>,
+) -> Result<MountSpec, Failure> {
+    check_options(uri, &options, read_only)?;
+    let uri = citius_understore::with_lowercase_scheme(uri).into_owned();
+    let sync_interval_ms = sync_interval_ms.unwrap_or_else(|| SyncInterval::default_ms(&uri));
+    SyncInterval::from_ms(sync_interval_ms)?;
+    Ok(MountSpec { uri, options: crate::state::MountOptions(options), read_only, sync_interval_ms })
+}
+
+/// The events of a mount since its options were set.
+#[derive(Default)]
+pub(crate) struct EventStatus {
+    pub(crate) count: u64,
+    /// From the last change in the store until no client could miss it.
+    pub(crate) lag_ms: u64,
+    pub(crate) has_receivers: bool,
+    pub(crate) queue_error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::state::MountOptions;
+
+    const ID: MountId = MountId(1);
+
+    fn mount(generation: u64) -> Mount {
+        let path = NamespacePath::parse("/m").unwrap();
+        let options = MountOptions::default();
+        Mount { id: ID, path, uri: "file:///".into(), options, read_only: false, sync_interval_ms: 0, generation }
+    }
+
+    /// Setting options to the same values reopens the mount too, because a file that an option names may have changed. The
+    /// previous store serves until the new one is open.
+    #[tokio::test]
+    async fn setting_options_reopens_a_mount_without_closing_it() {
+        let registry = Registry::new(&[citius_understore::FOLDERS]);
+        let table = MountTable::new(registry, String::new());
+        let update = |generation| table.update([mount(generation)].iter(), None);
+        let current_store = || Arc::clone(table.get(ID).unwrap().open().unwrap());
+        assert!(update(0).remove(0).try_open().await);
+        let first = current_store();
+        assert!(update(0).is_empty());
+
+        let unopened = update(5).remove(0);
+        assert!(Arc::ptr_eq(&current_store(), &first));
+        assert!(unopened.try_open().await);
+        table.replace(unopened);
+        let second = current_store();
+        assert!(!Arc::ptr_eq(&second, &first));
+
+        let opened = (ID, registry.open(&store_spec("file:///", &[], false)).unwrap());
+        assert!(table.update([mount(6)].iter(), Some(&opened)).is_empty(), "it was opened before it was logged");
+        assert!(Arc::ptr_eq(&current_store(), &opened.1));
+        assert!(update(6).is_empty());
+    }
+}

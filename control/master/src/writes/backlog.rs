@@ -1,0 +1,367 @@
+//! The backlog of files that are persisted in the background: hands them to workers, logs the results, and limits its
+//! size.
+//!
+//! From its intent until it is settled, an attempt holds the lock on the path of its file. The state would refuse
+//! conflicting changes anyway. With the lock they wait in line, so that a busy directory can still be renamed, and a
+//! writer never sees the file change in the under-store between its `stat` and its log entry. For the same
+//! reason the end of every other publication is logged under that lock.
+
+use std::sync::Arc;
+
+use citius_wire::{
+    Access, BacklogInfo, ExitCode, Failure, FileKey, NamespacePath, Outcome, PersistJob, PersistOrders, PersistReport,
+    Right, Status,
+};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::Writes;
+use super::persist_plan::{Failures, PersistPlan, UNCOMMITTED_PAUSE_MS};
+use super::writing::{Published, WRITE_MS_MAX};
+use crate::callers::Viewer;
+use crate::failure;
+use crate::metadata_cache::Found;
+use crate::namespace::batch_cache::BatchCache;
+use crate::namespace::reading::{CAPABILITY_USER, unpersisted_origin};
+use crate::namespace::resolve::{PathEntry, not_found, parse_store_path};
+use crate::path_locks::{LockGuard, LockRequest, LockScope};
+use crate::state::{Change, Command, Overlay, Reply, State, WorkerIncarnation, WriteOutcome, WrittenFile};
+
+/// New `async-through` writers wait while the backlog of their mount has this many files, however small they are.
+pub(super) const BACKLOG_FILES_MAX: usize = 100_000;
+
+/// Which files of the backlog count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BacklogScope {
+    All,
+    /// Not the staged output of jobs, nor the parts of multipart uploads.
+    Committed,
+}
+
+/// The master's knowledge about the backlog that is not in the log. Its mutexes are taken before the state's lock.
+#[derive(Default)]
+pub(crate) struct Persisting {
+    pub(crate) plan: Mutex<PersistPlan>,
+    /// The path locks of attempts with an intent, by their ids.
+    locks: Mutex<HashMap<FileKey, LockGuard>>,
+}
+
+/// Whether a lock waits behind deletes and renames that wait for a directory above it.
+#[derive(Clone, Copy)]
+pub(crate) enum Turn {
+    InLine,
+    /// For the end of a publication, without which the state would refuse them.
+    Ahead,
+}
+
+impl Writes {
+    /// Whether an id belongs to an attempt in progress.
+    pub(crate) fn is_attempt(&self, id: FileKey) -> bool {
+        self.leader.state(|state| state.backlog().attempt(id).is_some())
+    }
+
+    /// Ends the attempts that a worker reports, and gives it new ones.
+    pub(crate) async fn answer_persist_report(self: &Arc<Self>, report: &PersistReport) -> Result<Outcome, Failure> {
+        self.end_attempts(report).await;
+        let start = self.begin_attempts(reporter(report)).await?;
+        let cancel = report.running.iter().copied().filter(|id| !self.is_attempt(*id)).collect();
+        Ok(Outcome::PersistOrders(Box::new(PersistOrders { start, cancel })))
+    }
+
+    pub(crate) async fn request_persist(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
+        if matches!(self.resolver.resolve(path, self.leader.now_ms()).await?.entry, PathEntry::Missing) {
+            return Err(not_found(path));
+        }
+        self.forget_resolved_conflicts(path).await?;
+        self.leader.propose(None, Change::PersistRequest { path: path.to_string() }).await?;
+        let mut plan = self.persisting.plan.lock();
+        self.leader.state(|state| plan.end_pauses(state, path));
+        Ok(Outcome::Done)
+    }
+
+    /// See [`PersistPlan::hasten`].
+    pub(crate) fn hasten(&self, path: &NamespacePath, until_ms: u64) {
+        let mut plan = self.persisting.plan.lock();
+        self.leader.state(|state| plan.hasten(state, path, until_ms));
+    }
+
+    /// Lets the next attempt at a file begin without a pause.
+    pub(super) fn retry_now(&self, file: FileKey) {
+        self.persisting.plan.lock().failures.remove(&file);
+    }
+
+    /// Logs the intent of an attempt, or the success of any publication, under the lock on its path.
+    pub(crate) async fn log_publication_step(&self, id: FileKey, step: Change) -> Result<Reply, Failure> {
+        let token = if let Change::PublishDone { token, .. } = &step { Some(token) } else { None };
+        let mut guard = self.persisting.locks.lock().remove(&id);
+        if guard.is_none() {
+            let file = self.leader.state(|state| state.backlog().attempt(id).map_or(id, |(file, _)| file));
+            let turn = if token.is_some() { Turn::Ahead } else { Turn::InLine };
+            guard = self.lock_file(file, turn).await?.map(|(_, guard)| guard);
+        }
+        // Before the state forgets the file: the metadata cache must not show what was at the path earlier.
+        if let Some(token) = token
+            && let Some(Published { file, store_path, found }) = self.published_file(id, token)?
+        {
+            self.reader.note_published_file(file, &store_path, found.version);
+            self.resolver.record_change(file.mount, &store_path, Some(Found::File(found)));
+        }
+        let reply = self.leader.propose(None, step).await;
+        if self.is_attempt(id) {
+            self.persisting.locks.lock().extend(guard.map(|guard| (id, guard)));
+            self.unlock_settled_attempts();
+        }
+        reply
+    }
+
+    /// Releases the locks of attempts that have no intent any more.
+    pub(crate) fn unlock_settled_attempts(&self) {
+        let mut locks = self.persisting.locks.lock();
+        self.leader
+            .state(|state| locks.retain(|id, _| state.backlog().attempt(*id).is_some_and(|(_, it)| it.has_intent)));
+    }
+
+    /// Locks the path of a file. `None` if the file is gone, or was renamed meanwhile.
+    pub(super) async fn lock_file(
+        &self,
+        file: FileKey,
+        turn: Turn,
+    ) -> Result<Option<(NamespacePath, LockGuard)>, Failure> {
+        let current_path = || self.leader.state(|state| state.file(file).map(|file| state.path_of(file)));
+        let Some(path) = current_path() else { return Ok(None) };
+        let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
+        let guard = match turn {
+            Turn::InLine => self.resolver.wait_for_locks(&path, self.resolver.locks.lock(&request)).await?,
+            Turn::Ahead => self.resolver.wait_for_locks(&path, self.resolver.locks.lock_ahead(&request)).await?,
+        };
+        Ok((current_path().as_ref() == Some(&path)).then_some((path, guard)))
+    }
+
+    /// Ends the attempts that a worker does not run: they have failed, or their order never arrived.
+    async fn end_attempts(self: &Arc<Self>, report: &PersistReport) {
+        let ended: Vec<(FileKey, FileKey)> = self.leader.state(|state| {
+            let its = state.backlog().attempts().filter(|(_, attempt)| attempt.publisher == Some(reporter(report)));
+            its.map(|(file, attempt)| (file, attempt.id)).filter(|(_, id)| !report.running.contains(id)).collect()
+        });
+        if ended.is_empty() {
+            return;
+        }
+        let failure_of = |id| report.failed.iter().find(|(failed, _)| *failed == id).map(|(_, failure)| failure);
+        let commands = ended.iter().map(|&(_, attempt)| {
+            let is_lost = failure_of(attempt).is_some_and(|it| it.status.exit_code() == ExitCode::Integrity);
+            Command { caller: None, change: Change::PersistFailed { attempt, is_lost } }
+        });
+        // If the log fails, the next report finds the same attempts.
+        self.leader.propose_all(&commands.collect::<Vec<_>>()).await;
+        self.leader.recovery_needed.notify_one();
+        for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
+            tracing::warn!(%file, %failure, "cannot persist a file yet; retrying");
+            self.persisting.plan.lock().record_failure(file, failure.clone(), self.leader.now_ms());
+            if failure.status == Status::NotFound {
+                let writes = Arc::clone(self);
+                self.leader.runtime.spawn(async move {
+                    if let Err(failure) = writes.restore_parent(file).await {
+                        tracing::warn!(%file, %failure, "cannot create the directory of a file to persist");
+                    }
+                });
+            } else if is_obstructed(failure) {
+                let writes = Arc::clone(self);
+                self.leader.runtime.spawn(async move {
+                    if let Err(failure) = writes.resolve_conflict(file).await {
+                        tracing::warn!(%file, %failure, "cannot resolve the conflict of a file to persist; retrying");
+                    }
+                });
+            }
+        }
+    }
+
+    /// Creates the directory of a file, which another program has removed. A worker must not do that: without the lock
+    /// it could bring back a directory that was just deleted.
+    async fn restore_parent(&self, file: FileKey) -> Result<(), Failure> {
+        let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
+        let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
+        let Some(parent) = parse_store_path(&mounted, &path)?.parent().filter(|parent| !parent.is_root()) else {
+            return Ok(());
+        };
+        self.intents
+            .make_missing_directory(&**mounted.store()?, &parent, None)
+            .await
+            .map(drop)
+            .map_err(|error| failure::of_store("writing", &error, &path))
+    }
+
+    async fn begin_attempts(&self, publisher: WorkerIncarnation) -> Result<Vec<PersistJob>, Failure> {
+        let now_ms = self.leader.now_ms();
+        let files = {
+            let (excluded, mut plan) = (self.mounts.excluded_from_persisting(), self.persisting.plan.lock());
+            self.leader.state(|state| {
+                plan.next_files(state, publisher.worker, &excluded, self.leader.config.backlog_bytes_max, now_ms)
+            })
+        };
+        let keys = BatchCache::new(files.len(), self.leader.key_prefix());
+        let ids = files.iter().map(|_| keys.new_file_key()).collect::<Result<Vec<_>, _>>()?;
+        let begin =
+            |(&file, &attempt)| Command { caller: None, change: Change::PersistBegin { file, attempt, publisher } };
+        self.leader.propose_all(&files.iter().zip(&ids).map(begin).collect::<Vec<_>>()).await;
+        Ok(self.leader.state(|state| ids.iter().filter_map(|id| job(state, *id, now_ms)).collect()))
+    }
+
+    /// Refuses a new `async-through` file while the backlog of its mount is full. Its writer tries again.
+    pub(crate) fn check_backlog_room(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let Some(full) = self.leader.state(|state| self.full_backlog(state, state.mount_of(path)?)) else {
+            return Ok(());
+        };
+        let message =
+            format!("cannot write {path} yet: {full}; see `citius cluster`, or raise --backlog-limit of the master");
+        Err(Failure::new(Status::Busy, message))
+    }
+
+    /// Notes a new `async-through` writer of a path, and returns whether it should give way.
+    pub(super) fn is_upload_overdue(&self, path: &NamespacePath) -> bool {
+        let pending = self.leader.state(|state| match state.resolve(path).ok()?.overlay {
+            Overlay::File(file) => state.backlog().get(file.key).map(|_| file.key),
+            _ => None,
+        });
+        let now_ms = self.leader.now_ms();
+        self.persisting.plan.lock().must_hold_writer(path, pending, now_ms)
+    }
+
+    /// Describes the backlog of a mount if it is full.
+    pub(crate) fn full_backlog(&self, state: &State, mount: &crate::state::Mount) -> Option<String> {
+        let ((files, bytes), path) = (state.backlog().size_of(mount.id), &mount.path);
+        (files > 0 && (files >= BACKLOG_FILES_MAX || bytes >= self.leader.config.backlog_bytes_max)).then(|| {
+            format!("the backlog of {path} is full, with {bytes} bytes in {files} files that wait to be persisted")
+        })
+    }
+
+    /// Answers a client that waits for uploads.
+    pub(crate) fn awaited_backlog(
+        &self,
+        path: &str,
+        until_ms: u64,
+        scope: BacklogScope,
+        viewer: Viewer<'_>,
+    ) -> Result<Outcome, Failure> {
+        let path = NamespacePath::parse(path)?;
+        if scope == BacklogScope::All {
+            // Its `Persist` may have gone to an earlier leader.
+            self.hasten(&path, until_ms);
+        }
+        let info = self.backlog_info(&path, until_ms, scope, viewer);
+        if info.files == 0 {
+            self.check_no_conflict(&path, viewer)?;
+        }
+        Ok(Outcome::Backlog(Box::new(info)))
+    }
+
+    /// The files at and below `path` that entered the backlog until `until_ms`.
+    pub(crate) fn backlog_info(
+        &self,
+        path: &NamespacePath,
+        until_ms: u64,
+        scope: BacklogScope,
+        viewer: Viewer<'_>,
+    ) -> BacklogInfo {
+        let now_ms = self.leader.now_ms();
+        let mut info =
+            BacklogInfo { bytes_max: self.leader.config.backlog_bytes_max, now_ms, ..BacklogInfo::default() };
+        let plan = self.persisting.plan.lock();
+        self.leader.state(|state| {
+            let mut failing = Vec::new();
+            for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
+                let file = state.file(key).expect("the backlog holds files");
+                let is_in_scope =
+                    || scope == BacklogScope::All || !(state.is_uncommitted(file) || state.is_upload_file(file));
+                if (path.is_root() || state.path_of(file).is_under(path)) && is_in_scope() {
+                    info.files += 1;
+                    info.bytes = info.bytes.saturating_add(file.length);
+                    let age_ms = now_ms.saturating_sub(entry.since_ms);
+                    if age_ms > info.oldest_age_ms {
+                        let held_ms = if state.is_uncommitted(file) { UNCOMMITTED_PAUSE_MS } else { 0 };
+                        info.oldest_age_ms = info.oldest_age_ms.max(age_ms.saturating_sub(held_ms));
+                    }
+                    let failed = |cause: WrittenFile| {
+                        Some((file, cause, plan.failures.get(&cause.key).filter(|_| !state.is_recoverable(cause))?))
+                    };
+                    failing.extend(failed(file).or_else(|| state.files_awaited_by(file).find_map(failed)));
+                }
+            }
+            info.failing_files = failing.len() as u64;
+            let last = failing.iter().max_by_key(|(file, cause, failures)| (failures.last_ms, file != cause));
+            info.failure = last.map(|&(file, cause, failures)| {
+                let failure = backlog_failure(state, file, cause, failures);
+                let is_visible = [file, cause].into_iter().all(|it| viewer.sees(state, &state.path_of(it)));
+                if is_visible { failure } else { Viewer::hidden(&failure) }
+            });
+            if info.files > 0 && state.persisting_ring().members.is_empty() {
+                let message = "cannot persist files: no worker is in the ring; start `citius worker`";
+                (info.failing_files, info.failure) = (info.files, Some(Failure::new(Status::Unavailable, message)));
+            }
+        });
+        info
+    }
+
+    pub(crate) fn persisted_key(&self, file: FileKey) -> Result<Outcome, Failure> {
+        // First, because it may be persisted at any moment.
+        let (found, outcome) = self.leader.state(|state| (state.file(file), state.write_outcome(file)));
+        match (self.reader.latest_key(file), found) {
+            (Some(file), _) => Ok(Outcome::Persisted { file }),
+            (None, Some(found)) if found.is_complete() => Ok(Outcome::Persisted { file }),
+            (None, Some(_)) => Err(Failure::new(Status::FileBusy, format!("file {file} is being written"))),
+            _ if matches!(outcome, Some(WriteOutcome::Aborted(_))) => {
+                Err(Failure::new(Status::Aborted, format!("the write of file {file} was aborted")))
+            }
+            _ if self.completed.contains(file) => Ok(Outcome::Persisted { file }),
+            _ => Err(Failure::new(Status::NotFound, format!("file {file} was not written recently"))),
+        }
+    }
+}
+
+/// Whether a failure may mean that another program has put something at the path of a file, or above it.
+fn is_obstructed(failure: &Failure) -> bool {
+    matches!(failure.status, Status::AlreadyExists | Status::Conflict | Status::IsADirectory | Status::NotADirectory)
+}
+
+/// Why a file stays in the backlog. `cause` is the file whose attempts fail: itself, or one that it waits for.
+fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
+    let (path, last) = (state.path_of(cause), &failures.last);
+    let mut message = format!("cannot persist {path}: {last}");
+    if is_obstructed(last) {
+        message +=
+            &format!("; if something of another program is in its way, `citius mv {path} NEW` moves only the file");
+    }
+    if file != cause {
+        message += &format!("; {} waits until that file is persisted or deleted", state.path_of(file));
+    }
+    Failure::new(last.status, message)
+}
+
+fn reporter(report: &PersistReport) -> WorkerIncarnation {
+    WorkerIncarnation { worker: report.worker, incarnation: report.incarnation }
+}
+
+/// The order for an attempt; `None` if the attempt was refused or is already cancelled.
+fn job(state: &State, attempt: FileKey, now_ms: u64) -> Option<PersistJob> {
+    let file = state.file(state.backlog().attempt(attempt)?.0)?;
+    // It may have been renamed to a marker since it was chosen. The next report ends an attempt that got no order.
+    if state.files_awaited_by(file).next().is_some() {
+        return None;
+    }
+    Some(PersistJob { attempt, source: source_of(state, file, now_ms)? })
+}
+
+/// The right of a worker to read a complete file that is in no under-store.
+pub(crate) fn source_of(state: &State, file: WrittenFile, now_ms: u64) -> Option<Right> {
+    Some(Right {
+        file: file.key,
+        place: file.place,
+        mount: file.mount,
+        path: state.path_of(file).relative_to(&state.mount(file.mount)?.path)?.to_owned(),
+        origin: unpersisted_origin(file.write_type, file.epoch),
+        length: file.length,
+        block_bytes: file.block_bytes,
+        access: Access::Read,
+        user: CAPABILITY_USER.to_owned(),
+        expires_ms: now_ms + WRITE_MS_MAX,
+    })
+}

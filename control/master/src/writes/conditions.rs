@@ -1,0 +1,114 @@
+//! Conflicts of unpersisted files with what other programs have written at their paths. `conditions` in the state has the
+//! rules.
+
+use citius_wire::{Failure, FileKey, NAME_BYTES_MAX, NamespacePath, Outcome, Status};
+
+use super::Writes;
+use super::backlog::Turn;
+use crate::callers::Viewer;
+use crate::changes::hidden_versions::path_room;
+use crate::metadata_cache::Found;
+use crate::namespace::resolve::{PathEntry, relative_to_mount};
+use crate::state::{ConditionChange, Conflict, PersistCondition};
+
+impl Writes {
+    /// The condition under which an attempt publishes its file. A change of the condition cancels the attempt.
+    pub(crate) fn attempt_condition(&self, attempt: FileKey) -> Result<Outcome, Failure> {
+        let condition =
+            self.leader.state(|state| Some(state.persist_condition(state.backlog().attempt(attempt)?.0).clone()));
+        match condition {
+            Some(PersistCondition::Absent) => Ok(Outcome::Intent { replaces: None }),
+            Some(PersistCondition::Version(token)) => Ok(Outcome::Intent { replaces: Some(token) }),
+            Some(PersistCondition::Any) => Ok(Outcome::Done),
+            None => Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed")),
+        }
+    }
+
+    /// Looks at the path of a file whose publication was refused, and clears its way if that loses nothing. The lock is
+    /// free only once the attempt is settled, so a file at the path is not the attempt's own.
+    pub(super) async fn resolve_conflict(&self, file: FileKey) -> Result<(), Failure> {
+        let Some((path, _guard)) = self.lock_file(file, Turn::InLine).await? else { return Ok(()) };
+        let mounted = self.resolver.resolve_uncached(&path).await?.mounted;
+        let condition = self.leader.state(|state| state.persist_condition(file).clone());
+        match self.resolver.stat_uncached(&mounted, &path).await? {
+            Found::Nothing if matches!(condition, PersistCondition::Version(_)) => {
+                self.intents.log_condition(ConditionChange::Set { file, replaces: None }).await?;
+            }
+            Found::File(theirs) if !condition.allows(theirs.token.as_bytes()) => {
+                let name = conflict_name(path.name().unwrap_or_default(), file, path_room(&mounted, &path)?);
+                // Before the file leaves the path: the metadata cache must not show what was there earlier.
+                self.resolver.record_change(mounted.id, relative_to_mount(&mounted, &path), None);
+                self.intents.log_condition(ConditionChange::RecordConflict { file, name: name.clone() }).await?;
+                tracing::warn!(%path, name, "another program wrote the path of a pending file, which gets another name");
+            }
+            // A file keeps its name in front of a directory: a user who still took the name for the file would move or
+            // delete a whole tree. The backlog reports it.
+            Found::Directory { .. } | Found::Nothing | Found::File(_) => return Ok(()),
+        }
+        self.retry_now(file);
+        Ok(())
+    }
+
+    fn first_conflict(&self, path: &NamespacePath) -> Option<Conflict> {
+        self.leader.state(|state| state.conflicts().find(|it| it.path.is_under(path) || it.kept_at.is_under(path)))
+    }
+
+    /// Fails if a file at or below a path could not be persisted under its name.
+    pub(super) fn check_no_conflict(&self, path: &NamespacePath, viewer: Viewer<'_>) -> Result<(), Failure> {
+        self.first_conflict(path)
+            .map_or(Ok(()), |conflict| Err(Failure::new(Status::Conflict, self.describe_conflict(&conflict, viewer))))
+    }
+
+    /// Forgets conflicts at and below a path whose files other programs have removed, up to the first that remains.
+    pub(super) async fn forget_resolved_conflicts(&self, path: &NamespacePath) -> Result<(), Failure> {
+        while let Some(Conflict { kept_at, .. }) = self.first_conflict(path)
+            && matches!(self.resolver.resolve(&kept_at, self.leader.now_ms()).await?.entry, PathEntry::Missing)
+        {
+            self.intents.log_condition(ConditionChange::ForgetConflict(kept_at.into_string())).await?;
+        }
+        Ok(())
+    }
+
+    /// The warning of the cluster about conflicts, if there are any.
+    pub(crate) fn conflict_warning(&self, viewer: Viewer<'_>) -> Option<String> {
+        let (first, count) = self.leader.state(|state| Some((state.conflicts().next()?, state.conflicts().count())))?;
+        Some(format!("conflict 1 of {count}: {}", self.describe_conflict(&first, viewer)))
+    }
+
+    fn describe_conflict(&self, Conflict { path, kept_at }: &Conflict, viewer: Viewer<'_>) -> String {
+        // The owner has moved with the file, and its new name contains the old one.
+        if !self.leader.state(|state| viewer.sees(state, kept_at)) {
+            return format!("another program wrote the path of a file before it was persisted {}", Viewer::HIDDEN);
+        }
+        format!(
+            "another program wrote {path} before the file of Citius was persisted there, which is kept as {kept_at}; compare \
+             both, then rename or delete that file with `citius mv` or `citius rm`"
+        )
+    }
+}
+
+/// The name for a file in conflict, at most `room_bytes` longer than its `name` if that is possible. It begins with an
+/// underscore, so that Hadoop, Spark and Arrow do not read the file as a part of a table.
+fn conflict_name(name: &str, file: FileKey, room_bytes: usize) -> String {
+    // All keys of a cluster begin alike.
+    let FileKey([.., a, b, c, d]) = file;
+    let suffix = format!(".conflict-{:08x}", u32::from_be_bytes([a, b, c, d]));
+    let kept_bytes = NAME_BYTES_MAX.min(name.len() + room_bytes).saturating_sub("_".len() + suffix.len());
+    let kept = (0..=kept_bytes.min(name.len())).rev().find_map(|end| name.get(..end)).unwrap_or_default();
+    format!("_{kept}{suffix}")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn conflict_names_fit_the_limits_of_names_and_paths() {
+        let name = |name: &str, room_bytes| conflict_name(name, FileKey([0xab; 16]), room_bytes);
+        assert_eq!(name("1.json", 100), "_1.json.conflict-abababab");
+        assert_eq!(name("1.json", 16), "_1.j.conflict-abababab");
+        assert_eq!(name(&"n".repeat(NAME_BYTES_MAX), 100).len(), NAME_BYTES_MAX);
+        assert_eq!(name(&format!("n{}", "ü".repeat(127)), 100).len(), NAME_BYTES_MAX - 1);
+    }
+}

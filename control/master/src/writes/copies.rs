@@ -1,0 +1,237 @@
+//! Drains and removes workers, and has the dead and draining copies of unpersisted files replaced.
+//!
+//! ```text
+//!  survey of the backlog --> plan --> orders, in reply to a worker's report --> all have confirmed --> log: Copied
+//! ```
+//! The state decides which file needs which copies. A draining worker is released when a survey finds no file that
+//! depends on it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use citius_wire::{
+    ClusterInfo, CopyJob, CopyOrders, CopyReport, Failure, FileKey, Holders, JournalUsage, Member, Outcome, Status,
+    WorkerId, WorkerState, WorkerStatus, WorkersOperation, WorkersOutcome,
+};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::Writes;
+use super::backlog::source_of;
+use super::copy_plan::{CopyPlan, Survey};
+use crate::callers::Viewer;
+use crate::namespace::reading::unpersisted_origin;
+use crate::state::{Change, Command, State, WorkerChange, WorkerIncarnation};
+
+/// Files that a survey looks at under one lock of the state.
+const SURVEY_STEP_FILES: usize = 256;
+/// The most files in one order.
+const JOBS_MAX: usize = 256;
+
+/// The master's knowledge about copies that is not in the log. Its mutexes are taken before the state's lock.
+#[derive(Default)]
+pub(crate) struct Copying {
+    plan: Mutex<CopyPlan>,
+    last_survey: Mutex<Arc<Survey>>,
+    /// When the last survey began. Held during a survey, so that concurrent requests share one.
+    survey_began: tokio::sync::Mutex<Option<Instant>>,
+    /// The last report of each worker that has unsynced blocks.
+    journals: Mutex<HashMap<WorkerId, (WorkerIncarnation, JournalUsage)>>,
+}
+
+impl Writes {
+    /// Executes an operation on workers. All of them can be repeated, so none needs its caller's session.
+    pub(crate) async fn operate_workers(&self, operation: &WorkersOperation) -> Result<Outcome, Failure> {
+        let outcome = match *operation {
+            WorkersOperation::List => WorkersOutcome::List(self.worker_statuses(None).await),
+            WorkersOperation::Drain { worker, incarnation } => {
+                if self.leader.state(|state| state.worker_state(worker)) == Some(WorkerState::Live) {
+                    self.leader
+                        .propose(None, change(WorkerChange::Drain(WorkerIncarnation { worker, incarnation })))
+                        .await?;
+                }
+                let status = self.worker_statuses(Some(worker)).await.pop();
+                WorkersOutcome::Status(status.filter(|it| it.member.incarnation == incarnation).ok_or_else(|| {
+                    let text = format!("worker {worker} was restarted or removed: see `citius workers ls`");
+                    Failure::new(Status::Aborted, text)
+                })?)
+            }
+            WorkersOperation::Remove { worker } => {
+                self.leader.propose(None, change(WorkerChange::Remove(worker))).await?;
+                tracing::info!(%worker, "a worker was removed");
+                return Ok(Outcome::Done);
+            }
+            WorkersOperation::Locate { file, index } => {
+                WorkersOutcome::Holders(self.leader.state(|state| locate(state, file, index))?)
+            }
+            WorkersOperation::Report(ref report) => WorkersOutcome::Orders(self.answer_copy_report(report).await),
+        };
+        Ok(Outcome::Workers(Box::new(outcome)))
+    }
+
+    async fn answer_copy_report(&self, report: &CopyReport) -> CopyOrders {
+        let reporter = WorkerIncarnation { worker: report.worker, incarnation: report.incarnation };
+        match report.journal.unsynced_bytes {
+            0 => self.copying.journals.lock().remove(&report.worker),
+            _ => self.copying.journals.lock().insert(report.worker, (reporter, report.journal.clone())),
+        };
+        let copied: Vec<Command> = {
+            let mut plan = self.copying.plan.lock();
+            let complete = report.ended.iter().filter(|ended| plan.record(reporter, ended));
+            let changes = complete.map(|&(file, epoch, _)| change(WorkerChange::Copied { file, epoch }));
+            changes.map(|change| Command { caller: None, change }).collect()
+        };
+        // If the log fails, the next survey finds the same files.
+        self.leader.propose_all(&copied).await;
+
+        let is_draining = self.leader.state(|state| state.worker_state(report.worker)) == Some(WorkerState::Draining);
+        let is_empty = |it: &WorkerStatus| it.state == WorkerState::Draining && it.holdings.files + it.writes == 0;
+        let is_released = is_draining && self.worker_statuses(Some(report.worker)).await.iter().any(is_empty);
+        let files = self.copying.plan.lock().next_files(reporter, if report.is_idle { JOBS_MAX } else { 0 });
+        let now_ms = self.leader.now_ms();
+        self.leader.state(|state| {
+            let job = |(file, epoch)| {
+                let file = state.file(file).filter(|file| epoch == file.epoch || epoch == state.ring().epoch)?;
+                Some(CopyJob { source: source_of(state, file, now_ms)?, epoch })
+            };
+            CopyOrders { epoch: state.ring().epoch, jobs: files.into_iter().filter_map(job).collect(), is_released }
+        })
+    }
+
+    /// The status of one worker or of all.
+    async fn worker_statuses(&self, only: Option<WorkerId>) -> Vec<WorkerStatus> {
+        // Writes are counted before the survey: a file that is closed in between must be in one of the two.
+        let workers: Vec<(Member, WorkerState, u64)> = self.leader.state(|state| {
+            let members = state.workers().map(|worker| &worker.member);
+            let describe = |member: &Member| {
+                let worker_state = state.worker_state(member.worker)?;
+                let writes = if worker_state == WorkerState::Draining { writes_on(state, member) } else { 0 };
+                Some((member.clone(), worker_state, writes))
+            };
+            members.filter(|member| only.is_none_or(|only| only == member.worker)).filter_map(describe).collect()
+        });
+        let (survey, mut journals) = (self.survey().await, self.unsynced_journals());
+        let status = |(member, state, writes): (Member, _, _)| WorkerStatus {
+            journal: journals.remove(&member.worker).unwrap_or_default(),
+            holdings: survey.holdings.get(&member.worker).cloned().unwrap_or_default(),
+            member,
+            state,
+            writes,
+        };
+        workers.into_iter().map(status).collect()
+    }
+
+    /// Brings the plan and the warnings up to date. Costs nothing while no worker is missing.
+    pub(crate) async fn tend_copies(&self) {
+        if self.leader.state(|state| state.backlog().files() > 0 && state.has_degraded_ring()) {
+            self.survey().await;
+        } else {
+            // No request may take this for the result of a survey.
+            let mut began = self.copying.survey_began.lock().await;
+            *began = None;
+            self.install_survey(Survey::default());
+        }
+    }
+
+    /// A survey that began after this call.
+    async fn survey(&self) -> Arc<Survey> {
+        let asked = Instant::now();
+        let mut began = self.copying.survey_began.lock().await;
+        if let Some(survey) = began.filter(|at| *at > asked).map(|_| Arc::clone(&self.copying.last_survey.lock())) {
+            return survey;
+        }
+        let (now, mut survey, mut cursor) = (Instant::now(), Survey::default(), None);
+        while let Some(last) = self.survey_step(&mut survey, cursor) {
+            cursor = Some(last);
+            tokio::task::yield_now().await;
+        }
+        *began = Some(now);
+        self.install_survey(survey)
+    }
+
+    /// Adds the next files after a key. Returns the last of them.
+    fn survey_step(&self, survey: &mut Survey, after: Option<FileKey>) -> Option<FileKey> {
+        let (persists, copies) = (self.persisting.plan.lock(), self.copying.plan.lock());
+        self.leader.state(|state| {
+            let mut last = None;
+            for key in state.backlog().keys_after(after).take(SURVEY_STEP_FILES) {
+                let file = state.file(key).expect("the backlog holds files");
+                survey.add(state, file, copies.failure(key), persists.failures.get(&key).map(|it| &it.last));
+                last = Some(key);
+            }
+            last
+        })
+    }
+
+    fn install_survey(&self, mut survey: Survey) -> Arc<Survey> {
+        self.copying.plan.lock().update(std::mem::take(&mut survey.targets));
+        let survey = Arc::new(survey);
+        *self.copying.last_survey.lock() = Arc::clone(&survey);
+        survey
+    }
+
+    /// The journals of running workers that lack acknowledged blocks.
+    pub(crate) fn unsynced_journals(&self) -> HashMap<WorkerId, JournalUsage> {
+        let mut journals = self.copying.journals.lock();
+        // Workers report only while there is a backlog.
+        self.leader
+            .state(|state| journals.retain(|_, (worker, _)| state.is_live(*worker) && state.backlog().files() > 0));
+        journals.iter().map(|(worker, (_, usage))| (*worker, usage.clone())).collect()
+    }
+
+    /// Warnings about missing copies, failing journals and draining workers.
+    pub(crate) fn copy_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
+        let (survey, mut warnings) = (Arc::clone(&self.copying.last_survey.lock()), Vec::new());
+        if survey.one_copy_files > 0 {
+            let advice = match self.copying.plan.lock().any_failure() {
+                Some(failure) => format!(", and copying fails: {}", viewer.cause(&failure)),
+                None => "; they get a second one if two workers run: see `citius workers ls`".to_owned(),
+            };
+            warnings.push(format!("{} of the pending files have only one copy{advice}", survey.one_copy_files));
+        }
+        if survey.unavailable_files > 0 {
+            warnings.push(format!(
+                "{} of the pending files are only on workers that are down; start those that `citius workers ls` shows, \
+                 or give them up with `citius workers rm`",
+                survey.unavailable_files
+            ));
+        }
+        for (worker, JournalUsage { unsynced_bytes, failure }) in self.unsynced_journals() {
+            warnings.extend(failure.map(|failure| {
+                let failure = viewer.cause(&failure);
+                format!("{unsynced_bytes} acknowledged bytes are in no journal of worker {worker}, retrying: {failure}")
+            }));
+        }
+        self.leader.state(|state| {
+            let ids = state.workers().map(|worker| worker.member.worker);
+            let draining = ids.filter(|id| state.worker_state(*id) == Some(WorkerState::Draining));
+            warnings.extend(draining.map(|id| format!("{}worker {id} is draining", ClusterInfo::IN_PROGRESS)));
+        });
+        warnings
+    }
+}
+
+fn change(change: WorkerChange) -> Change {
+    Change::Workers(Box::new(change))
+}
+
+fn locate(state: &State, key: FileKey, index: u32) -> Result<Holders, Failure> {
+    let Some(file) = state.file(key).filter(|file| file.is_complete()) else {
+        return Err(Failure::new(Status::NotFound, format!("file {key} was persisted or deleted")));
+    };
+    let holders = |live| state.holders_of(file, index).filter(move |worker| worker.live == live);
+    Ok(Holders {
+        origin: unpersisted_origin(file.write_type, file.epoch),
+        running: holders(true).map(|worker| worker.member.clone()).collect(),
+        down: holders(false).map(|worker| worker.member.worker).collect(),
+    })
+}
+
+/// The number of open files that may have blocks on a worker, and of its publications in progress.
+fn writes_on(state: &State, member: &Member) -> u64 {
+    let worker = WorkerIncarnation { worker: member.worker, incarnation: member.incarnation };
+    let open =
+        state.being_written().filter(|file| state.ring_of(file.epoch).is_some_and(|it| it.members.contains(member)));
+    let publishing = state.backlog().attempts().filter(|(_, it)| it.has_intent && it.publisher == Some(worker));
+    (open.count() + publishing.count()) as u64
+}

@@ -1,0 +1,74 @@
+//! Holds back a success marker that goes straight to its under-store, while earlier files of its directory are in the
+//! backlog. A marker that is in the backlog itself waits there; see `persist_plan`.
+
+use std::num::NonZeroUsize;
+
+use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use super::Writes;
+use crate::state::{Action, Caller, Change, Presence};
+
+/// Operations whose first attempt is remembered. One that is forgotten also waits for the files that were closed since.
+const WAITING_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
+
+/// When the operations that wait were first asked for. Their retries do not wait for later files.
+pub(crate) struct WaitingMarkers(Mutex<LruCache<Caller, u64>>);
+
+impl Default for WaitingMarkers {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(WAITING_MAX)))
+    }
+}
+
+impl Writes {
+    /// Checks that a change puts no marker into an under-store before the files of its directory.
+    ///
+    /// # Errors
+    /// `Busy`, which clients retry; `DataLost` if one of these files will never be persisted.
+    pub(crate) fn check_marker_order(&self, caller: Caller, change: &Change) -> Result<(), Failure> {
+        let Some(marker) = self.marker_published_by(change) else { return Ok(()) };
+        let asked_ms = *self.waiting_markers.0.lock().get_or_insert(caller, || self.leader.now_ms());
+        let mut plan = self.persisting.plan.lock();
+        self.leader.state(|state| {
+            plan.hasten_files(state, state.files_before(&marker, asked_ms));
+            let is_lost = |file| state.presence(file) == Presence::Lost && !state.is_recoverable(file);
+            let Some(file) = state.files_before(&marker, asked_ms).max_by_key(|file| is_lost(*file)) else {
+                return Ok(());
+            };
+            let path = state.path_of(file);
+            Err(if is_lost(file) {
+                let message =
+                    format!("{marker} would mark {path} as complete, which is lost: write it again, or delete it");
+                Failure::new(Status::DataLost, message)
+            } else {
+                let message = format!("{marker} waits until {path} is persisted: `citius cluster` shows the backlog");
+                Failure::new(Status::Busy, message)
+            })
+        })
+    }
+
+    /// The path of the marker that a change is about to put into an under-store, if it does.
+    fn marker_published_by(&self, change: &Change) -> Option<NamespacePath> {
+        let marker = |path: &str| {
+            let is_marker = path.strip_suffix(SUCCESS_MARKER).is_some_and(|directory| directory.ends_with('/'));
+            is_marker.then(|| NamespacePath::parse(path).ok()).flatten()
+        };
+        match change {
+            // The close checks again, but cannot wait long: a staged write expires.
+            Change::Create(create) if create.write_type.is_persisted_at_close() => marker(&create.path),
+            Change::PublishIntent { file, .. } => self.leader.state(|state| {
+                let marker = state.file(*file).filter(|file| file.is_leased() && state.is_marker(*file))?;
+                Some(state.path_of(marker))
+            }),
+            Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, .. } => {
+                let (to, from) = (marker(to)?, NamespacePath::parse(from).ok()?);
+                let is_stored_file =
+                    versions.source.is_some() && self.leader.state(|state| state.condition_at(&from).is_none());
+                is_stored_file.then_some(to)
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Files from their creation until they are in their under-store.
+//!
+//! | file | content |
+//! |---|---|
+//! | `writers` | reports the files that are being written, and the machines of their writers |
+//! | `writing` | files being written: create, renew, publish |
+//! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
+//! | `conditions` | conflicts of unpersisted files with other programs |
+//! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
+//! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
+
+pub(crate) mod backlog;
+mod conditions;
+mod copies;
+mod copy_plan;
+mod markers;
+mod persist_plan;
+mod writers;
+pub(crate) mod writing;
+
+use std::sync::Arc;
+
+use crate::access::Access;
+use crate::changes::Intents;
+use crate::leader::Leader;
+use crate::mounts::Mounts;
+use crate::namespace::{Reader, Resolver};
+use backlog::Persisting;
+use copies::Copying;
+use markers::WaitingMarkers;
+use writers::{ClientAddresses, CompletedWrites, DeadClients};
+
+/// The writes in progress, as far as the log does not hold them.
+pub(crate) struct Writes {
+    leader: Arc<Leader>,
+    resolver: Arc<Resolver>,
+    reader: Arc<Reader>,
+    access: Arc<Access>,
+    intents: Arc<Intents>,
+    mounts: Arc<Mounts>,
+    pub(crate) client_addresses: ClientAddresses,
+    dead_clients: DeadClients,
+    pub(crate) completed: CompletedWrites,
+    persisting: Persisting,
+    waiting_markers: WaitingMarkers,
+    copying: Copying,
+}
+
+impl Writes {
+    pub(crate) fn new(
+        leader: &Arc<Leader>,
+        resolver: &Arc<Resolver>,
+        reader: &Arc<Reader>,
+        access: &Arc<Access>,
+        intents: &Arc<Intents>,
+        mounts: &Arc<Mounts>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            resolver: Arc::clone(resolver),
+            reader: Arc::clone(reader),
+            access: Arc::clone(access),
+            intents: Arc::clone(intents),
+            mounts: Arc::clone(mounts),
+            client_addresses: ClientAddresses::default(),
+            dead_clients: DeadClients::default(),
+            completed: CompletedWrites::default(),
+            persisting: Persisting::default(),
+            waiting_markers: WaitingMarkers::default(),
+            copying: Copying::default(),
+        })
+    }
+}

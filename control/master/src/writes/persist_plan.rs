@@ -1,0 +1,227 @@
+//! Decides which files of the backlog a worker persists next. Pure: the time is an argument.
+//!
+//! Each mount has its own slots on each worker, so an under-store that is down delays no other. Files go oldest first.
+//! One that failed waits for a growing time, and then goes to another worker if there is one. A `_SUCCESS` waits for
+//! the earlier files of its directory. A file that keeps growing is uploaded in proportion to time, and not at each close.
+//! Each new version cancels the upload of the last, so the writers of a file that never rests must give way now and then.
+
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, WorkerId};
+use hashbrown::{HashMap, HashSet};
+
+use super::backlog::BACKLOG_FILES_MAX;
+use crate::mounts::access::Excluded;
+use crate::state::{State, WrittenFile};
+
+/// Slots of one mount on one worker.
+const SLOTS: u64 = 16;
+/// A file takes one slot, and one more for each this many bytes: a large file is uploaded in parallel parts.
+const SLOT_BYTES: u64 = 4 << 20;
+const SLOTS_PER_FILE_MAX: u64 = SLOTS / 2;
+/// Pause after the first failure of a file; each further one doubles it, up to [`BACKOFF_MS_MAX`].
+const BACKOFF_MS_MIN: u64 = 250;
+const BACKOFF_MS_MAX: u64 = 30_000;
+/// After an upload has begun, a longer version of its file waits as if the upload went at this rate, up to [`PAUSE_MS_MAX`].
+const REUPLOAD_BYTES_PER_SECOND: u64 = 4 << 20;
+const PAUSE_MS_MAX: u64 = 60_000;
+/// Once pending versions of a path have replaced each other for this long, the next writer waits for an upload.
+const OVERDUE_MS: u64 = 120_000;
+/// Writers are asked to wait for this long; then the time begins again.
+const HOLD_MS_MAX: u64 = 15_000;
+/// The parts of most multipart uploads are deleted within this time, so the under-store gets their bytes only once.
+const PART_PAUSE_MS: u64 = 60_000;
+/// Most jobs rename their output within this time, which an object store would have to do by copying.
+pub(super) const UNCOMMITTED_PAUSE_MS: u64 = 3_600_000;
+
+/// The failed attempts for one file.
+pub(crate) struct Failures {
+    count: u32,
+    pub(crate) last_ms: u64,
+    pub(crate) last: Failure,
+}
+
+impl Failures {
+    fn retry_at_ms(&self) -> u64 {
+        self.last_ms + BACKOFF_MS_MIN.saturating_mul(2_u64.saturating_pow(self.count - 1)).min(BACKOFF_MS_MAX)
+    }
+}
+
+/// The failures of the files in the backlog. They are not logged: a new master tries each file at once.
+#[derive(Default)]
+pub(crate) struct PersistPlan {
+    pub(crate) failures: HashMap<FileKey, Failures>,
+    /// By the paths of the large files that were begun lately.
+    pauses: HashMap<NamespacePath, Pause>,
+    /// By the paths whose pending versions have been replaced lately.
+    streaks: HashMap<NamespacePath, Streak>,
+    /// The files that need not wait for their [`first_pause_ms`], because a user waits for them.
+    hastened: HashSet<FileKey>,
+}
+
+/// Versions of a path of which none was persisted.
+struct Streak {
+    began_ms: u64,
+    held_since_ms: Option<u64>,
+}
+
+/// Holds back the versions of a file that are longer than `length`.
+struct Pause {
+    length: u64,
+    until_ms: u64,
+}
+
+impl PersistPlan {
+    pub(crate) fn record_failure(&mut self, file: FileKey, last: Failure, now_ms: u64) {
+        let count = self.failure_count(file).saturating_add(1);
+        self.failures.insert(file, Failures { count, last_ms: now_ms, last });
+    }
+
+    /// Lets the files at and below a path begin at once. The user may have removed the cause of their failures.
+    pub(crate) fn end_pauses(&mut self, state: &State, top: &NamespacePath) {
+        for file in state.files_below(top) {
+            self.failures.remove(&file.key);
+        }
+        self.hasten_files(state, state.files_below(top));
+        self.pauses.retain(|path, _| !path.is_under(top));
+    }
+
+    /// Lets the files at and below a path begin that were closed until then.
+    pub(crate) fn hasten(&mut self, state: &State, top: &NamespacePath, until_ms: u64) {
+        let is_awaited =
+            |file: &WrittenFile| state.backlog().get(file.key).is_some_and(|entry| entry.since_ms <= until_ms);
+        self.hasten_files(state, state.files_below(top).filter(is_awaited));
+    }
+
+    pub(crate) fn hasten_files(&mut self, state: &State, files: impl Iterator<Item = WrittenFile>) {
+        let files = files.flat_map(|file| state.files_awaited_by(file).chain([file]));
+        self.hastened.extend(files.filter(|file| first_pause_ms(state, *file).is_some()).map(|file| file.key));
+    }
+
+    /// Notes a new writer of a path, and returns whether it must wait for the upload of the `pending` version.
+    pub(crate) fn must_hold_writer(&mut self, path: &NamespacePath, pending: Option<FileKey>, now_ms: u64) -> bool {
+        // Waiting does not help while the under-store fails.
+        if pending.is_none_or(|file| self.failures.contains_key(&file)) {
+            self.streaks.remove(path);
+            return false;
+        }
+        let new = || Streak { began_ms: now_ms, held_since_ms: None };
+        let streak = self.streaks.entry(path.clone()).or_insert_with(new);
+        if streak.held_since_ms.is_some_and(|since_ms| now_ms >= since_ms + HOLD_MS_MAX) {
+            *streak = new();
+        } else if now_ms >= streak.began_ms + OVERDUE_MS {
+            streak.held_since_ms.get_or_insert(now_ms);
+            self.pauses.remove(path);
+        }
+        streak.held_since_ms.is_some()
+    }
+
+    fn is_paused(&self, state: &State, file: WrittenFile) -> bool {
+        file.length > REUPLOAD_BYTES_PER_SECOND
+            && self.pauses.get(&state.path_of(file)).is_some_and(|pause| file.length > pause.length)
+    }
+
+    fn failure_count(&self, file: FileKey) -> u32 {
+        self.failures.get(&file).map_or(0, |failures| failures.count)
+    }
+
+    /// The files that `worker` should begin to persist. `excluded` has the workers that must not write to each mount.
+    pub(crate) fn next_files(
+        &mut self,
+        state: &State,
+        worker: WorkerId,
+        excluded: &Excluded,
+        backlog_bytes_max: u64,
+        now_ms: u64,
+    ) -> Vec<FileKey> {
+        let (backlog, ring) = (state.backlog(), state.persisting_ring());
+        self.failures.retain(|file, _| backlog.get(*file).is_some());
+        self.hastened.retain(|file| backlog.get(*file).is_some());
+        let is_draining = state.ring().member(worker).is_none();
+        self.pauses.retain(|_, pause| now_ms < pause.until_ms && !is_draining);
+        self.streaks.retain(|_, streak| now_ms < streak.began_ms + 2 * OVERDUE_MS);
+        let mut used: HashMap<MountId, u64> = HashMap::new();
+        let running = backlog.attempts().filter(|(_, it)| it.publisher.is_some_and(|it| it.worker == worker));
+        for file in running.filter_map(|(key, _)| state.file(key)) {
+            *used.entry(file.mount).or_default() += slots(file);
+        }
+        let is_held_back = |file: &WrittenFile| {
+            let (files, bytes) = backlog.size_of(file.mount);
+            !is_draining
+                && bytes < backlog_bytes_max / 2
+                && files < BACKLOG_FILES_MAX / 2
+                && backlog
+                    .get(file.key)
+                    .zip(first_pause_ms(state, *file))
+                    .is_some_and(|(entry, ms)| now_ms < entry.since_ms + ms)
+                && !self.hastened.contains(&file.key)
+        };
+        let is_ready = |file: &WrittenFile| {
+            let Some(owner) = ring.owner(file.place, 0) else { return false };
+            let first = (owner.member + self.failure_count(file.key) as usize) % ring.members.len();
+            let mut turns = ring.members[first..].iter().chain(&ring.members[..first]).map(|member| member.worker);
+            let is_able = |it: &WorkerId| excluded.get(&file.mount).is_none_or(|workers| !workers.contains(it));
+            turns.find(is_able) == Some(worker)
+                && !self.is_paused(state, *file)
+                && !is_held_back(file)
+                && state.can_persist(*file)
+                && state.files_awaited_by(*file).next().is_none()
+        };
+        let mut due: Vec<_> = self.failures.iter().map(|(file, failures)| (failures.retry_at_ms(), *file)).collect();
+        due.retain(|(at_ms, _)| *at_ms <= now_ms);
+        due.sort_unstable();
+
+        let mut chosen = Vec::new();
+        for mount in state.mounts().map(|mount| mount.id) {
+            let due = due.iter().filter_map(|(_, key)| state.file(*key)).filter(|file| file.mount == mount);
+            let mut retried = due.filter(is_ready);
+            let new = backlog.of_mount(mount).filter(|key| !self.failures.contains_key(key));
+            let new = new.filter_map(|key| state.file(key)).filter(is_ready);
+            // One retry goes first, so that a steady flow of new files cannot starve it.
+            let mut candidates = retried.next().into_iter().chain(new).chain(retried);
+            let used = used.entry(mount).or_default();
+            while *used < SLOTS
+                && let Some(file) = candidates.next()
+            {
+                *used += slots(file);
+                chosen.push(file.key);
+            }
+        }
+        for file in chosen.iter().filter_map(|key| state.file(*key)).filter(|it| it.length >= REUPLOAD_BYTES_PER_SECOND)
+        {
+            let until_ms = now_ms + (file.length / REUPLOAD_BYTES_PER_SECOND * 1000).min(PAUSE_MS_MAX);
+            self.pauses.insert(state.path_of(file), Pause { length: file.length, until_ms });
+        }
+        chosen
+    }
+}
+
+/// How long a file waits that is likely to be gone from its path soon.
+fn first_pause_ms(state: &State, file: WrittenFile) -> Option<u64> {
+    if state.is_upload_file(file) {
+        return Some(PART_PAUSE_MS);
+    }
+    state.is_uncommitted(file).then_some(UNCOMMITTED_PAUSE_MS)
+}
+
+fn slots(file: WrittenFile) -> u64 {
+    (1 + file.length / SLOT_BYTES).min(SLOTS_PER_FILE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use citius_wire::Status;
+
+    #[test]
+    fn writers_wait_for_an_overdue_upload_but_not_for_long() {
+        let mut plan = PersistPlan::default();
+        let is_held = |now_ms| plan.must_hold_writer(&NamespacePath::root(), Some(FileKey([1; 16])), now_ms);
+        let times_ms = [0, OVERDUE_MS - 1, OVERDUE_MS, OVERDUE_MS + HOLD_MS_MAX, 2 * OVERDUE_MS];
+        assert_eq!(times_ms.map(is_held), [false, false, true, false, false]);
+    }
+
+    #[test]
+    fn backoff_doubles_up_to_its_limit() {
+        let pause = |count| Failures { count, last_ms: 0, last: Failure::new(Status::UnderStore, "") }.retry_at_ms();
+        assert_eq!([1, 2, 3, 8, u32::MAX].map(pause), [250, 500, 1000, BACKOFF_MS_MAX, BACKOFF_MS_MAX]);
+    }
+}

@@ -1,0 +1,112 @@
+//! Reports the files that are being written and the machines of their writers, and aborts those of a dead client.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::num::NonZeroUsize;
+
+use citius_wire::{ClientId, Failure, FileKey, NamespacePath, Outcome, WRITERS_LISTED_MAX, WriterInfo, is_part_name};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use super::Writes;
+use crate::state::{AbortReason, Change, Command};
+
+const CLIENT_ADDRESSES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not 0");
+const DEAD_CLIENTS_MAX: usize = 1024;
+const COMPLETED_WRITES_MAX: usize = 32_768;
+
+/// The clients that were last reported dead. Their creates may still be in a socket, or wait for an under-store.
+#[derive(Default)]
+pub(super) struct DeadClients(Mutex<VecDeque<ClientId>>);
+
+/// The last writes that were completed in memory. The log forgets one that is replaced or deleted before it is persisted, but the successor of
+/// its dead client must not repeat it.
+#[derive(Default)]
+pub(crate) struct CompletedWrites(Mutex<VecDeque<FileKey>>);
+
+impl CompletedWrites {
+    pub(crate) fn record(&self, file: FileKey) {
+        let mut files = self.0.lock();
+        files.truncate(COMPLETED_WRITES_MAX - 1);
+        files.push_front(file);
+    }
+
+    pub(super) fn contains(&self, file: FileKey) -> bool {
+        self.0.lock().contains(&file)
+    }
+}
+
+/// The addresses of the clients that have connected most recently. They are not logged.
+pub(crate) struct ClientAddresses(Mutex<LruCache<ClientId, IpAddr>>);
+
+impl Default for ClientAddresses {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(CLIENT_ADDRESSES_MAX)))
+    }
+}
+
+impl ClientAddresses {
+    pub(crate) fn record(&self, client: ClientId, address: IpAddr) {
+        self.0.lock().put(client, address);
+    }
+
+    pub(crate) fn get(&self, client: ClientId) -> Option<IpAddr> {
+        self.0.lock().get(&client).copied()
+    }
+}
+
+impl Writes {
+    /// Aborts the writes of a client that has died, also those that it is yet to be granted.
+    pub(crate) async fn abort_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
+        {
+            let mut dead = self.dead_clients.0.lock();
+            dead.truncate(DEAD_CLIENTS_MAX - 1);
+            dead.push_front(client);
+        }
+        self.abort_current_writes_of(client).await
+    }
+
+    /// Aborts the files that a batch has created, if its client has died. If this fails, their leases end them.
+    pub(crate) async fn abort_late_creates(&self, client: ClientId, results: &[Result<Outcome, Failure>]) {
+        let has_created = results.iter().any(|result| matches!(result, Ok(Outcome::Created(_))));
+        if has_created && self.dead_clients.0.lock().contains(&client) {
+            drop(Box::pin(self.abort_current_writes_of(client)).await);
+        }
+    }
+
+    /// Files that are being published already are left to their workers.
+    async fn abort_current_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
+        let commands: Vec<_> = self.leader.state(|state| {
+            let own = state.being_written().filter(|file| state.write_of(*file).is_some_and(|it| it.client == client));
+            let abort = |file| {
+                // Its successor takes a reserved name again.
+                let reason = if state.has_reserved_name(file) { AbortReason::Restarted } else { AbortReason::Writer };
+                Command { caller: None, change: Change::Abort { file, reason } }
+            };
+            own.filter(|file| !file.is_unsettled()).map(|file| abort(file.key)).collect()
+        });
+        let mut failures = self.leader.propose_all(&commands).await.into_iter().filter_map(Result::err);
+        failures.find(|failure| failure.status.is_retryable()).map_or(Ok(Outcome::Done), Err)
+    }
+
+    /// The files that are being written at or below a path, by path.
+    pub(crate) fn writers(&self, top: &NamespacePath) -> Vec<WriterInfo> {
+        let mut writers: Vec<_> = self.leader.state(|state| {
+            let below = state
+                .being_written()
+                .filter_map(|file| Some((state.path_of(file), file, state.write_of(file)?.client)))
+                .filter(|(path, ..)| path.relative_to(top).is_some() && !path.name().is_some_and(is_part_name));
+            let infos = below.take(WRITERS_LISTED_MAX).map(|(path, file, client)| WriterInfo {
+                path: path.to_string(),
+                client,
+                address: self.client_addresses.get(client).as_ref().map(IpAddr::to_string),
+                write_type: file.write_type,
+                started_ms: file.modified_ms,
+                is_publishing: file.is_unsettled(),
+            });
+            infos.collect()
+        });
+        writers.sort_by(|one, other| one.path.cmp(&other.path));
+        writers
+    }
+}

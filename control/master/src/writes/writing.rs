@@ -1,0 +1,276 @@
+//! Files being written: create, lease renewal, completion and publication.
+
+use citius_understore::VersionToken;
+use citius_wire::units::{BLOCK_BYTES_DEFAULT, is_block_bytes};
+use citius_wire::{
+    Access, Created, EntryKind, Epoch, Failure, FileKey, MacKey, MountId, NamespacePath, Operation, Origin, Outcome,
+    Place, Right, Status, WRITE, WriteType,
+};
+
+use super::Writes;
+use crate::access::names::{NewName, Parents};
+use crate::callers::Principal;
+use crate::changes::hidden_versions::check_replaceable;
+use crate::failure;
+use crate::metadata_cache::FoundFile;
+use crate::namespace::batch_cache::BatchCache;
+use crate::namespace::reading::CAPABILITY_USER;
+use crate::namespace::resolve::{PathEntry, ResolvedPath, relative_to_mount};
+use crate::state::{AbortReason, Change, Create, WorkerIncarnation, WrittenFile};
+
+/// How long a write capability is valid. The writer lease decides whether a write goes on; this only expires capabilities
+/// that were forgotten.
+pub(crate) const WRITE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// A file that was published in its under-store.
+pub(crate) struct Published {
+    pub(crate) file: WrittenFile,
+    pub(crate) store_path: String,
+    pub(crate) found: FoundFile,
+}
+
+/// The options of a `create`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CreateOptions {
+    pub(crate) overwrite: bool,
+    pub(crate) parents: bool,
+    pub(crate) write_type: WriteType,
+    /// 0 for the default.
+    pub(crate) block_bytes: u32,
+}
+
+impl CreateOptions {
+    /// The path and the options of an operation, if it is a `create`.
+    pub(crate) fn of(operation: &Operation) -> Option<(&str, Self)> {
+        let Operation::Create { ref path, overwrite, parents, write_type, block_bytes } = *operation else {
+            return None;
+        };
+        Some((path, Self { overwrite, parents, write_type, block_bytes }))
+    }
+}
+
+impl Writes {
+    pub(crate) async fn prepare_create(
+        &self,
+        principal: &Principal,
+        path: &NamespacePath,
+        options: CreateOptions,
+        batch_cache: &BatchCache,
+    ) -> Result<Change, Failure> {
+        let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
+        if !is_block_bytes(block_bytes) {
+            let message = format!("{path}: blocks of {block_bytes} bytes are not whole pages of 2 MiB up to 1 GiB");
+            return Err(Failure::new(Status::InvalidArgument, message));
+        }
+        if options.write_type == WriteType::AsyncThrough {
+            self.check_backlog_room(path)?;
+        }
+        let (resolved, replaces) =
+            self.resolve_target(principal, path, options.overwrite, options.parents, batch_cache).await?;
+        if replaces.is_some() && !options.write_type.is_persisted_at_close() {
+            check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
+        }
+        if matches!(resolved.entry, PathEntry::Missing) {
+            self.resolver.note_new_file(&resolved.mounted, path);
+        }
+        let create = Create {
+            path: path.as_str().to_owned(),
+            mount: resolved.mounted.id,
+            place: self.mounts.place_of_new_file(resolved.mounted.id, resolved.store_path(path), options.write_type),
+            file: batch_cache.new_file_key()?,
+            write_type: options.write_type,
+            block_bytes,
+            overwrite: options.overwrite,
+            replaces,
+            lease_ms: self.leader.config.lease_ms,
+        };
+        Ok(Change::Create(create))
+    }
+
+    /// Resolves the path of a new file, and returns the version that it replaces. Checks that a file may be written there.
+    async fn resolve_target(
+        &self,
+        principal: &Principal,
+        path: &NamespacePath,
+        overwrite: bool,
+        parents: bool,
+        batch_cache: &BatchCache,
+    ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
+        let user = &*principal.user;
+        if let Some(resolved) = self.resolver.resolve_in_burst(path) {
+            resolved.mounted.check_writable(path)?;
+            let new = NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::Exist };
+            return self.access.claim_name(user, new, batch_cache).await.map(|()| (resolved, None));
+        }
+        let (resolved, directory) = self.resolver.resolve_in_directory(path, batch_cache).await?;
+        resolved.mounted.check_writable(path)?;
+        let exists = || {
+            Failure::new(
+                Status::AlreadyExists,
+                format!("{path} already exists: overwrite it with --force, or choose another name"),
+            )
+        };
+        let replaces = match &resolved.entry {
+            PathEntry::Directory { .. } => {
+                let message = format!("{path} is a directory: write to a name inside it");
+                return Err(Failure::new(Status::IsADirectory, message));
+            }
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if !overwrite => return Err(exists()),
+            PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
+                self.leader.check_rights(user, path.as_str(), WRITE)?;
+                self.intents.version_to_replace(&resolved, path).await?
+            }
+            PathEntry::Missing => {
+                let new =
+                    NewName { mounted: &resolved.mounted, path, kind: EntryKind::File, parents: Parents::of(parents) };
+                self.access.claim_name(user, new, batch_cache).await?;
+                let made = self.intents.ensure_parent(&resolved, path, directory, parents, batch_cache).await?;
+                if !made.is_empty() {
+                    self.intents.note_new_directories(principal, made).await?;
+                }
+                None
+            }
+        };
+        Ok((resolved, replaces))
+    }
+
+    /// Prepares an operation on a file being written.
+    pub(crate) fn prepare_file(&self, operation: &Operation) -> Result<Change, Failure> {
+        if let Operation::PublishFailed { file } = operation
+            && let Some((mount, path)) =
+                self.leader.state(|state| state.file(*file).map(|it| (it.mount, state.path_of(it))))
+            && let Some(mounted) = self.leader.stores.get(mount).filter(|mounted| path.is_under(&mounted.path))
+        {
+            self.resolver.note_refused_file(&mounted, &path);
+        }
+        Ok(match operation.clone() {
+            Operation::Renew { file } => Change::Renew { file, lease_ms: self.leader.config.lease_ms },
+            Operation::Complete { file, length } => Change::Complete { file, length },
+            Operation::Abort { file } => Change::Abort { file, reason: AbortReason::Writer },
+            Operation::RestartWrite { file } => Change::Abort { file, reason: AbortReason::Restarted },
+            Operation::StageStarted { file, record } => Change::StageStarted { file, record, publisher: None },
+            Operation::PublishIntent { file, length, record, worker, incarnation } => {
+                let publisher = WorkerIncarnation { worker, incarnation };
+                Change::PublishIntent { file, length, record, publisher }
+            }
+            Operation::PublishDone { file, token } => Change::PublishDone { file, token },
+            Operation::PublishFailed { file } => Change::PublishFailed { file },
+            other => {
+                let message = format!("this master does not support {other:?}: it runs an older release");
+                return Err(Failure::new(Status::Unsupported, message));
+            }
+        })
+    }
+
+    /// The file as the under-store holds it once it is published with this token. Must be called before the publication is
+    /// logged, because the state then forgets the file. `None` if the log has no intent for it.
+    pub(super) fn published_file(&self, file: FileKey, token: &[u8]) -> Result<Option<Published>, Failure> {
+        let answer = self.leader.state(|state| {
+            let file = match state.backlog().attempt(file) {
+                Some((key, attempt)) => state.file(key).filter(|_| attempt.has_intent)?,
+                None => state.file(file).filter(WrittenFile::is_unsettled)?,
+            };
+            let path = state.path_of(file);
+            let mount = state.mount(file.mount)?;
+            let store_path = path.relative_to(&mount.path)?.to_owned();
+            Some((file, store_path))
+        });
+        let Some((file, store_path)) = answer else { return Ok(None) };
+        let token = VersionToken::new(token).map_err(|error| failure::of_mount(&error))?;
+        let version = FileKey::of_version(file.mount, &store_path, token.as_bytes());
+        let found = FoundFile { length: file.length, modified_ms: self.leader.time_of_day_ms(), token, version };
+        Ok(Some(Published { file, store_path, found }))
+    }
+
+    /// Logs a publication that succeeded although its worker did not report it.
+    pub(crate) async fn publish_done(&self, file: FileKey, token: Vec<u8>) -> Result<(), Failure> {
+        self.log_publication_step(file, Change::PublishDone { file, token }).await.map(drop)
+    }
+
+    /// The outcome of a create that was just logged. Everything in it comes from the logged command.
+    pub(crate) fn outcome_of_create(
+        &self,
+        path: &NamespacePath,
+        create: &Create,
+        epoch: Epoch,
+    ) -> Result<Outcome, Failure> {
+        let mounted = self.leader.stores.find(create.mount)?;
+        let Create { file, mount, place, block_bytes, write_type, .. } = *create;
+        let is_upload_overdue = write_type == WriteType::AsyncThrough && self.is_upload_overdue(path);
+        let path = relative_to_mount(&mounted, path).to_owned();
+        let mut outcome =
+            self.grant_write(StartedWrite { file, mount, place, epoch, block_bytes, write_type, path })?;
+        if let Outcome::Created(created) = &mut outcome {
+            created.is_upload_overdue = is_upload_overdue;
+        }
+        Ok(outcome)
+    }
+
+    /// The outcome of a retried create that an earlier attempt logged.
+    pub(crate) fn outcome_of_retried_create(&self, file: FileKey) -> Result<Outcome, Failure> {
+        let started = self.leader.state(|state| {
+            let WrittenFile { key, mount, place, epoch, block_bytes, write_type, .. } = state.file(file)?;
+            let path = state.path_of(state.file(file)?);
+            let path = path.relative_to(&state.mount(mount)?.path)?.to_owned();
+            Some(StartedWrite { file: key, mount, place, epoch, block_bytes, write_type, path })
+        });
+        self.grant_write(started.ok_or_else(|| {
+            let message = format!("the write of file {file} has been aborted: create the file again");
+            Failure::new(Status::Aborted, message)
+        })?)
+    }
+
+    /// Issues a capability to write a file.
+    fn grant_write(&self, started: StartedWrite) -> Result<Outcome, Failure> {
+        Ok(self.write_grantor()?.grant(started))
+    }
+
+    pub(crate) fn write_grantor(&self) -> Result<WriteGrantor, Failure> {
+        Ok(WriteGrantor {
+            key: self.leader.signing_key()?,
+            now_ms: self.leader.now_ms(),
+            lease_ms: self.leader.config.lease_ms,
+        })
+    }
+}
+
+/// Issues the capabilities of writes that start at the same time.
+pub(crate) struct WriteGrantor {
+    key: MacKey,
+    now_ms: u64,
+    lease_ms: u32,
+}
+
+impl WriteGrantor {
+    pub(crate) fn grant(&self, started: StartedWrite) -> Outcome {
+        let StartedWrite { file, mount, place, epoch, block_bytes, write_type, path } = started;
+        let right = Right {
+            file,
+            place,
+            mount,
+            path,
+            origin: Origin::Writer { write_type, epoch },
+            length: 0,
+            block_bytes,
+            access: Access::Write,
+            user: CAPABILITY_USER.to_owned(),
+            expires_ms: self.now_ms + WRITE_MS_MAX,
+        };
+        let (capability, lease_ms) = (right.sign(&self.key), self.lease_ms);
+        let created =
+            Created { file, place, epoch, block_bytes, write_type, capability, lease_ms, is_upload_overdue: false };
+        Outcome::Created(Box::new(created))
+    }
+}
+
+/// A file whose write has started.
+pub(crate) struct StartedWrite {
+    pub(crate) file: FileKey,
+    pub(crate) mount: MountId,
+    pub(crate) place: Place,
+    pub(crate) epoch: Epoch,
+    pub(crate) block_bytes: u32,
+    pub(crate) write_type: WriteType,
+    /// Relative to the mount.
+    pub(crate) path: String,
+}
