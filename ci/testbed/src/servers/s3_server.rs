@@ -20,7 +20,7 @@ pub struct S3Server {
     pub(super) site: Site,
 }
 
-/// What a server needs before it starts.
+/// The program, folder, ports and keys of a server that has not started yet.
 #[derive(Debug)]
 pub(super) struct Site {
     system: &'static str,
