@@ -136,7 +136,11 @@ fn the_escaped_name_of_a_hidden_directory_passes_no_permissions_and_takes_no_fil
     ];
     assert_eq!(closed.map(|result| result.unwrap_err().status()), [Status::PermissionDenied; 3]);
 
-    assert_eq!(team.admin.read_file("/data/team\t/private").unwrap(), b"secret");
+    bucket.put("above/open", b"x".into());
+    team.client("ada").mkdir("/data/above/private", false).unwrap();
+    team.admin.set_attributes("/data/above/private", mode(0o700)).unwrap();
+    ["above/private/x", "above/private"].iter().for_each(|key| bucket.put(key, b"x".into()));
+    assert_eq!(eve.delete("/data/above", true).unwrap_err().status(), Status::PermissionDenied);
     let onto_itself = JobSpec {
         targets: vec!["/data/open/x".into()],
         overwrite: true,

@@ -276,7 +276,11 @@ impl Rights<'_> {
         self.state.locate_in_mount(path).is_ok_and(|(mount, store_path)| {
             let found = self.in_force(mount, "");
             let is_open = found.allows(user, 7) && (found.mode() & STICKY == 0 || found.is_owner(user));
-            is_open && !store_path.is_empty() && !self.state.entries.has_attributes_below(mount.id, store_path)
+            let entries = &self.state.entries;
+            is_open
+                && !store_path.is_empty()
+                && entries.attributes(mount.id, store_path).is_none()
+                && !entries.has_attributes_below(mount.id, store_path)
         })
     }
 }
@@ -287,12 +291,15 @@ impl State {
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
-    /// Whether the log has attributes, a file or a mount at or below a path.
-    pub fn has_records_below(&self, path: &NamespacePath) -> bool {
-        let has_attributes =
-            |(mount, store_path): (&Mount, &str)| self.entries.has_attributes_below(mount.id, store_path);
-        self.resolve(path).is_ok_and(|resolution| !matches!(resolution.overlay, super::Overlay::None))
-            || self.locate_in_mount(path).is_ok_and(has_attributes)
+    /// Whether the log has permissions of a path, attributes below it, or a file or a mount at or below it.
+    pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
+        let Ok(found) = self.resolve(path) else { return false };
+        let has_permissions = |AttributeEntry { attributes, .. }: &AttributeEntry| {
+            attributes.mode.is_some() || attributes.owner.is_some() || attributes.group.is_some()
+        };
+        !matches!(found.overlay, super::Overlay::None)
+            || self.entries.attributes(found.mount.id, found.store_path).is_some_and(has_permissions)
+            || self.entries.has_attributes_below(found.mount.id, found.store_path)
     }
 
     /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.

@@ -1,11 +1,11 @@
 //! Guards the escaped name of a directory that an object hides: `a→/x` for the key `a/x`, beside an object `a`.
 //!
-//! Unlike other escaped names, it is a second path to its objects, and it ends with the object `a`. So that it passes no
-//! permissions, only superusers can read there while the log knows anything at or below `a`, and nobody can remove. So that nothing is stranded, its files can
-//! only be read, deleted, and moved out.
+//! Unlike other escaped names, it is a second path to its objects, and it ends with the object `a`. Two rules follow:
+//! - It would pass the permissions of the usual paths, so it is closed while the log has any.
+//! - A new file would be stranded there, so its files can only be read, deleted, and moved out.
 
 use citius_wire::UserRole::Writer;
-use citius_wire::{Callers, Failure, JobOperation, NamespacePath, ObjectOperation, Operation, Status, User};
+use citius_wire::{Callers, Failure, JobOperation, NamespacePath, ObjectOperation, Operation, Status};
 
 use super::Access;
 use crate::callers::{ESCAPE, denied, hiding_name};
@@ -13,37 +13,41 @@ use crate::callers::{ESCAPE, denied, hiding_name};
 /// The use that an operation makes of a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PathUse {
-    Read,
-    Remove,
+    ReadOrRemove,
     Write,
 }
 
 impl PathUse {
-    /// The use of the first path of an operation's rule. A second one is always written.
+    /// The use of the first path of an operation's rule, or of the sources of a job. Other paths are always written.
     fn of(operation: &Operation) -> Self {
-        match operation {
-            Operation::Delete { .. } | Operation::Rename { .. } => Self::Remove,
-            Operation::Persist { .. } => Self::Read,
-            Operation::Object(object) if !matches!(**object, ObjectOperation::Change(_)) => Self::Remove,
+        let is_written = match operation {
+            Operation::Delete { .. } | Operation::Rename { .. } | Operation::Persist { .. } => false,
+            Operation::Object(object) => matches!(**object, ObjectOperation::Change(_)),
             Operation::Job(job) => match &**job {
-                JobOperation::Submit(spec) if spec.ttl.is_none() || !spec.targets.is_empty() => Self::Read,
-                JobOperation::DeleteMoved(_) => Self::Remove,
-                _ => Self::Write,
+                JobOperation::Submit(spec) => spec.ttl.is_some() && spec.targets.is_empty(),
+                other => !matches!(other, JobOperation::DeleteMoved(_)),
             },
-            _ if matches!(operation.rule().callers, Callers::Users(role) if role < Writer) => Self::Read,
-            _ => Self::Write,
-        }
+            _ => !matches!(operation.rule().callers, Callers::Users(role) if role < Writer),
+        };
+        if is_written { Self::Write } else { Self::ReadOrRemove }
     }
 }
 
 impl Access {
-    pub(super) fn check_hidden_directories(&self, user: &User, operation: &Operation) -> Result<(), Failure> {
-        let mut paths = operation.rule().paths.into_iter().flatten().zip([PathUse::of(operation), PathUse::Write]);
-        paths.try_for_each(|(path, path_use)| self.check_hidden_directory(user, path, path_use))
+    pub(super) fn check_hidden_directories(&self, operation: &Operation) -> Result<(), Failure> {
+        let source_use = PathUse::of(operation);
+        if let Operation::Job(job) = operation
+            && let JobOperation::Submit(spec) = &**job
+        {
+            spec.paths.iter().try_for_each(|path| self.check_hidden_directory(path, source_use))?;
+            return spec.targets.iter().try_for_each(|path| self.check_hidden_directory(path, PathUse::Write));
+        }
+        let mut paths = operation.rule().paths.into_iter().flatten().zip([source_use, PathUse::Write]);
+        paths.try_for_each(|(path, path_use)| self.check_hidden_directory(path, path_use))
     }
 
-    pub(super) fn check_hidden_directory(&self, user: &User, path: &str, path_use: PathUse) -> Result<(), Failure> {
-        if !path.contains(ESCAPE) || path_use == PathUse::Read && user.is_superuser() {
+    pub(super) fn check_hidden_directory(&self, path: &str, path_use: PathUse) -> Result<(), Failure> {
+        if !path.contains(ESCAPE) {
             return Ok(());
         }
         let path = NamespacePath::parse(path)?;
@@ -53,10 +57,10 @@ impl Access {
                 let rule = "a name that ends in a tab is kept for a hidden directory, which takes no writes";
                 return Err(Failure::new(Status::ReadOnly, format!("cannot write {:?}: {rule}", path.as_str())));
             }
-            if self.leader.state(|state| state.has_records_below(&object)) {
+            if self.leader.state(|state| state.has_records_of_directory(&object)) {
                 return Err(denied(format!(
-                    "{:?} is closed, because {object} or a path below it has attributes or is not persisted: name its files \
-                     without the tab",
+                    "{:?} is closed, because {object} or a path below it has permissions or is not persisted: name its \
+                     files without the tab",
                     directory.as_str()
                 )));
             }

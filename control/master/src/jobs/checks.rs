@@ -56,7 +56,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Prepares an operation for which [`locks_paths`] holds; `None` if there is nothing to do.
+    /// Prepares an operation that locks its paths; `None` if there is nothing to do.
     pub(crate) async fn prepare_job_operation(
         &self,
         principal: &Principal,

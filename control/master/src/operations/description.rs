@@ -136,7 +136,7 @@ fn lock(path: &str, scope: LockScope) -> Result<LockRequest, Failure> {
     NamespacePath::parse(path).map(|path| LockRequest { path, scope })
 }
 
-/// A rename into itself is refused later: until then the outer lock is enough.
+/// If one path contains the other, only the outer one is locked. Such a rename is refused once it has that lock.
 fn locks_of_rename(from: &str, to: &str) -> Result<Vec<LockRequest>, Failure> {
     let from = lock(from, LockScope::Rename)?;
     let to = lock(to, LockScope::Rename)?;

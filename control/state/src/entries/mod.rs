@@ -1,6 +1,7 @@
 //! Entries: all that the log knows of a path, beyond the files that only workers have.
 //!
-//! Only a path for which something was set has an entry. A delete ends it, and a rename moves it.
+//! Only a path for which something was set has an entry. A delete ends it, and a rename moves it. The owner of a TTL is
+//! an extended attribute, which outlasts a rename onto the path as the TTL does.
 //!
 //! | field | new content through Citius | content of another program | a rename onto the path | a mount over the path |
 //! |---|---|---|---|---|
@@ -69,13 +70,13 @@ impl Entry {
         matches!(self, Self { id: None, attributes: None, properties: None, rule: None, ttl: None, conflict: None })
     }
 
-    /// The fields that outlast a rename onto the path. That is how programs update a file.
-    fn replaced(self) -> Self {
-        let attributes = self.attributes.and_then(|attributes| attributes.only_ttl_owner());
+    /// The fields that outlast a rename onto the path, or onto a directory above it. Programs update a file that way.
+    fn replaced(self, is_target: bool) -> Self {
+        let attributes = self.attributes.filter(|_| is_target).and_then(|attributes| attributes.only_ttl_owner());
         Self { attributes, rule: self.rule, ttl: self.ttl, ..Self::default() }
     }
 
-    /// This entry at its new path, which had kept the fields of `replaced`.
+    /// Joins a renamed entry with what is left of the entry at its new path.
     fn moved_onto(mut self, replaced: Self) -> Self {
         if let Some(kept) = replaced.attributes {
             self.attributes.get_or_insert_default().inherit_ttl_owner(&kept);
@@ -141,7 +142,8 @@ impl State {
     fn move_entries(&mut self, intent: &Intent, extent: Extent, now_ms: u64, effects: &mut Vec<Effect>) {
         let Intent { mount, store_path: ref from, store_path_to: ref to, .. } = *intent;
         for (path, entry) in self.entries.take(mount, to, extent) {
-            self.entries.insert(mount, path, entry.replaced());
+            let kept = entry.replaced(path == *to);
+            self.entries.insert(mount, path, kept);
         }
         let copied_ms = self.remote_time_ms(mount, now_ms);
         let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;

@@ -42,7 +42,7 @@ impl EntryRecord {
         Self { mount, path, fields: fields.into_iter().flatten().collect() }
     }
 
-    /// The length of its texts.
+    /// The bytes of its path, names and values.
     pub(crate) fn bytes(&self) -> usize {
         let field_bytes = self.fields.iter().map(|field| match field {
             Field::Details(details) => details.bytes(),
@@ -58,7 +58,10 @@ impl Entry {
     fn set(&mut self, field: Field) {
         match field {
             Field::Id(id) => self.id = Some(*id),
-            Field::Attributes(attributes) => self.attributes = Some(attributes),
+            Field::Attributes(mut attributes) => {
+                attributes.details = self.attributes.take().map(|earlier| earlier.details).unwrap_or_default();
+                self.attributes = Some(attributes);
+            }
             Field::Details(details) => self.attributes.get_or_insert_default().details = *details,
             Field::Properties(properties) => self.properties = Some(properties),
             Field::Rule(rule) => self.rule = Some(rule),
@@ -96,6 +99,8 @@ pub(crate) struct EntryLoader {
     /// Fields of version 7 whose mounts must be looked up: by namespace path, and by mount id, slash and path.
     by_path: Vec<(String, Field)>,
     by_place: Vec<(String, Field)>,
+    /// Attributes of version 7 that are empty until a later section has their details.
+    awaiting_details: Vec<(MountId, String, Field)>,
 }
 
 impl EntryLoader {
@@ -109,7 +114,9 @@ impl EntryLoader {
 
     /// Version 7 has a section for each field.
     pub(crate) fn load_field(&mut self, mount: MountId, path: &str, field: Field) {
-        // Attributes that are empty so far get their details from a later section, which makes them again.
+        if matches!(&field, Field::Attributes(attributes) if attributes.is_empty()) {
+            return self.awaiting_details.push((mount, path.to_owned(), field));
+        }
         self.entries.change(mount, path, |entry| entry.set(field));
     }
 
@@ -123,6 +130,9 @@ impl EntryLoader {
 
     /// `None` if an entry belongs to no mount.
     pub(crate) fn finish(mut self, mounts: &Mounts) -> Option<Entries> {
+        for (mount, path, field) in core::mem::take(&mut self.awaiting_details) {
+            self.entries.change(mount, &path, |entry| entry.set(field));
+        }
         for (place, field) in core::mem::take(&mut self.by_place) {
             let (mount, path) = place.split_once('/')?;
             // The ids of removed mounts were kept.

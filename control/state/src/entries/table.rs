@@ -10,7 +10,7 @@ use citius_wire::{MountId, StableId};
 use std::collections::BTreeMap;
 
 /// A mount, and a path relative to it.
-pub(crate) type Place = (MountId, String);
+pub(crate) type MountPath = (MountId, String);
 
 /// All entries, by mount and by the path in it.
 #[derive(Default)]
@@ -23,10 +23,10 @@ pub(crate) struct Entries {
 /// Finds the entries that have a field, and counts what has a limit.
 #[derive(Default, PartialEq)]
 pub(crate) struct Indexes {
-    pub(crate) ids: BTreeMap<StableId, Place>,
-    pub(crate) rules: BTreeMap<Place, Rule>,
-    pub(crate) ttls: BTreeMap<Place, TtlEntry>,
-    pub(crate) conflicts: BTreeMap<Place, Box<str>>,
+    pub(crate) ids: BTreeMap<StableId, MountPath>,
+    pub(crate) rules: BTreeMap<MountPath, Rule>,
+    pub(crate) ttls: BTreeMap<MountPath, TtlEntry>,
+    pub(crate) conflicts: BTreeMap<MountPath, Box<str>>,
     /// The number of paths with attributes, for the mounts that have any.
     pub(crate) attributed_paths: BTreeMap<MountId, usize>,
     pub(crate) extended_bytes: usize,
@@ -35,11 +35,11 @@ pub(crate) struct Indexes {
 
 impl Indexes {
     fn add(&mut self, mount: MountId, path: &str, entry: &Entry) {
-        let place = || (mount, path.to_owned());
-        self.ids.extend(entry.id.map(|id| (id, place())));
-        self.rules.extend(entry.rule.as_deref().map(|rule| (place(), *rule)));
-        self.ttls.extend(entry.ttl.as_deref().map(|ttl| (place(), *ttl)));
-        self.conflicts.extend(entry.conflict.clone().map(|name| (place(), name)));
+        let key = || (mount, path.to_owned());
+        self.ids.extend(entry.id.map(|id| (id, key())));
+        self.rules.extend(entry.rule.as_deref().map(|rule| (key(), *rule)));
+        self.ttls.extend(entry.ttl.as_deref().map(|ttl| (key(), *ttl)));
+        self.conflicts.extend(entry.conflict.clone().map(|name| (key(), name)));
         if let Some(attributes) = &entry.attributes {
             *self.attributed_paths.entry(mount).or_default() += 1;
             self.extended_bytes += attributes.details.bytes();
@@ -52,10 +52,10 @@ impl Indexes {
             self.ids.remove(&id);
         }
         if entry.rule.is_some() || entry.ttl.is_some() || entry.conflict.is_some() {
-            let place = (mount, path.to_owned());
-            self.rules.remove(&place);
-            self.ttls.remove(&place);
-            self.conflicts.remove(&place);
+            let key = (mount, path.to_owned());
+            self.rules.remove(&key);
+            self.ttls.remove(&key);
+            self.conflicts.remove(&key);
         }
         if let Some(attributes) = &entry.attributes {
             if let Some(count @ 2..) = self.attributed_paths.remove(&mount) {
@@ -89,12 +89,12 @@ impl Entries {
         self.get(mount, path)?.attributes.as_deref()
     }
 
-    /// Whether a path or one below it has attributes. It is not the root of the mount.
+    /// Whether any path below `top` has attributes. `top` is not the root of the mount.
     pub(crate) fn has_attributes_below(&self, mount: MountId, top: &str) -> bool {
         let prefix = format!("{top}/");
         let later = self.by_mount.get(&mount).into_iter().flat_map(|entries| entries.iter_after(&prefix));
         let mut below = later.take_while(|(path, _)| path.starts_with(&prefix));
-        self.attributes(mount, top).is_some() || below.any(|(_, entry)| entry.attributes.is_some())
+        self.indexes.attributed_paths.contains_key(&mount) && below.any(|(_, entry)| entry.attributes.is_some())
     }
 
     /// Changes the entry of a path, or an empty one.

@@ -3,7 +3,7 @@
 //! An expired TTL stays until its job has ended. The delete checks it again, so that a path that was renamed, made anew or
 //! given more time meanwhile is safe.
 
-use super::table::Place;
+use super::table::MountPath;
 use crate::command::Effect;
 use crate::jobs::Job;
 use crate::write::claimed_failure;
@@ -157,26 +157,26 @@ impl State {
         }
     }
 
-    fn all_ttls(&self) -> &BTreeMap<Place, TtlEntry> {
+    fn all_ttls(&self) -> &BTreeMap<MountPath, TtlEntry> {
         &self.entries.indexes().ttls
     }
 
-    fn due_ttls(&self, now_ms: u64) -> impl Iterator<Item = (&Place, &TtlEntry)> {
+    fn due_ttls(&self, now_ms: u64) -> impl Iterator<Item = (&MountPath, &TtlEntry)> {
         self.all_ttls().iter().filter(move |(_, entry)| entry.job.is_none() && entry.expires_ms <= now_ms)
     }
 
     /// Returns whether the path had a TTL.
-    fn replace_ttl(&mut self, (mount, path): &Place, ttl: Option<TtlEntry>) -> bool {
+    fn replace_ttl(&mut self, (mount, path): &MountPath, ttl: Option<TtlEntry>) -> bool {
         self.entries.change(*mount, path, |entry| core::mem::replace(&mut entry.ttl, ttl.map(Box::new)).is_some())
     }
 
-    fn ttl_key(&self, path: &NamespacePath) -> Option<Place> {
+    fn ttl_key(&self, path: &NamespacePath) -> Option<MountPath> {
         let (mount, store_path) = self.locate_in_mount(path).ok()?;
         Some((mount.id, store_path.to_owned()))
     }
 
     /// `None` if the path would be too long.
-    fn ttl_path(&self, (mount, path): &Place) -> Option<String> {
+    fn ttl_path(&self, (mount, path): &MountPath) -> Option<String> {
         self.path_in(*mount, path).map(NamespacePath::into_string)
     }
 }

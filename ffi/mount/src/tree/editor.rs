@@ -152,9 +152,7 @@ fn describe(open: &mut OpenFile, saved_as: Option<u64>, node: &mut Node) -> bool
     node.record.version = open.tracked().version();
     if let Some(draft) = open.draft_mut() {
         if draft.take_rebased() {
-            node.record.has_stale_pages = true;
-            // A program that uses locks expects the content to change between them.
-            node.moved_appends.note_rebase(node.record.handles > node.record.writers && !node.record.uses_locks);
+            node.note_rebase();
         }
         if let Err(error) = draft.check() {
             draft.revert();

@@ -100,7 +100,8 @@ pub struct Entry {
     pub metadata: Metadata,
     /// False once it is deleted, or replaced by another file.
     pub has_name: bool,
-    /// Whether its metadata may be cached. That of unpublished content may not, because the publication changes its time.
+    /// Whether its metadata may be cached. It may not while a publication is still to change its time, or while some
+    /// readers must be refused (`moved_appends`).
     pub is_cacheable: bool,
     /// How long its name and metadata may be cached unless they are recalled; zero without a lease.
     pub leased_for: Duration,

@@ -120,6 +120,13 @@ impl Node {
         }
     }
 
+    /// Notes that its draft has gone on top of another host's version.
+    pub(super) fn note_rebase(&mut self) {
+        self.record.has_stale_pages = true;
+        // A program that uses locks expects the content to change between them.
+        self.moved_appends.note_rebase(self.record.handles > self.record.writers && !self.record.uses_locks);
+    }
+
     /// Takes the cluster's metadata. An open file keeps the length of its own version.
     pub(super) fn observe(&mut self, info: &FileInfo, mut new: Metadata) {
         let (old, set) = (self.record.metadata, info.attributes.as_deref());
