@@ -2,7 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `prepare`, `intents`, `store_change` | mkdir, delete and rename: checked, logged as intents, carried out in the under-store |
+//! | `prepare`, `intents`, `store_change` | checks mkdir, delete and rename; logs them as intents; carries them out |
 //! | `hidden_versions` | the versions in an under-store that unpersisted files hide |
 //! | `objects` | conditional deletes, properties, uploads and keys |
 //! | `implied` | marks the directories that puts through S3 have made |

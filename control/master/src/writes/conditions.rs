@@ -1,5 +1,5 @@
-//! Conflicts of unpersisted files with what other programs have written at their paths. `conditions` in the state has the
-//! rules.
+//! Conflicts of unpersisted files with what other programs have written at their paths. `conditions` in the state has
+//! the rules.
 
 use citius_wire::{Failure, FileKey, NAME_BYTES_MAX, NamespacePath, Outcome, Status};
 

@@ -102,7 +102,7 @@ impl State {
         }
     }
 
-    /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the terms of its write.
+    /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the write's terms.
     pub(crate) fn content_changed(&mut self, file: WrittenFile, version: FileKey, now_ms: u64) {
         let terms = self.objects.take_terms(file.key);
         if terms.is_none() && !self.entries.has_mount(file.mount) {

@@ -4,8 +4,8 @@
 //! bytes move behind those. For a reader that has seen them, that is a replacement: going on at its offset would skip
 //! some bytes and repeat others. So its reads from there on get `ESTALE`.
 //!
-//! Other handles can bring the new bytes into the page cache, where a read needs no request. So the kernel may not cache
-//! the length meanwhile: it then asks for it, with the handle, before each read that reaches the end of the file.
+//! Other handles can bring the new bytes into the page cache, where a read needs no request. So the kernel may not
+//! cache the length meanwhile: it then asks for it, with the handle, before each read that reaches the end of the file.
 
 use super::Handle;
 use crate::error::{Error, Result};
