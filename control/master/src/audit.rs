@@ -66,7 +66,8 @@ impl AuditLog {
     /// # Errors
     /// If the file cannot be opened.
     pub fn open(path: PathBuf, has_opens: bool) -> io::Result<Self> {
-        let (file, queue) = (open_file(&path)?, Arc::<Queue>::default());
+        let file = open_file(&path)?;
+        let queue = Arc::<Queue>::default();
         let shared = Arc::clone(&queue);
         let writer =
             std::thread::Builder::new().name("citius-audit".to_owned()).spawn(move || shared.write_all(file, &path))?;
@@ -115,10 +116,12 @@ impl AuditDraft<'_> {
 
     /// Logs the operations with their failures. One that its client will repeat is left out.
     pub(crate) fn finish<'f>(self, failure_of: impl Fn(usize) -> Option<&'f Failure>) {
-        let (mut lines, mut start, mut count) = (Vec::new(), 0, 0);
+        let mut lines = Vec::new();
+        let mut start = 0;
+        let mut count = 0;
         for (number, end, needs_refusal) in self.entries {
-            let (text, status) =
-                (&self.text[std::mem::replace(&mut start, end)..end], failure_of(number).map(|it| it.status));
+            let text = &self.text[std::mem::replace(&mut start, end)..end];
+            let status = failure_of(number).map(|it| it.status);
             let is_refusal = matches!(status, Some(Status::PermissionDenied | Status::Unauthenticated));
             if is_refusal || !needs_refusal && !matches!(status, Some(Status::Busy | Status::NotLeader)) {
                 lines.extend_from_slice(&self.head);
@@ -146,7 +149,9 @@ impl Queue {
     }
 
     fn write_all(&self, mut file: File, path: &Path) {
-        let (mut lines, mut lost, mut has_failed) = (Vec::new(), 0, false);
+        let mut lines = Vec::new();
+        let mut lost = 0;
+        let mut has_failed = false;
         loop {
             let mut pending = self.pending.lock();
             self.changed.wait_while(&mut pending, |it| it.lines.is_empty() && !it.is_closed);
@@ -262,7 +267,8 @@ mod tests {
     #[test]
     fn no_name_forges_a_line() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, names) = (folder.path().join("audit.jsonl"), ["/a\"}\n{\"user\":\"admin", "/b\\\r\u{1b}"]);
+        let path = folder.path().join("audit.jsonl");
+        let names = ["/a\"}\n{\"user\":\"admin", "/b\\\r\u{1b}"];
         log_deletes(&path, &names);
         let text = fs::read_to_string(path).unwrap();
         let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();

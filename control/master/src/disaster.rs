@@ -116,7 +116,8 @@ impl RecoveredState {
     /// # Errors
     /// `Aborted` if the home cannot be written.
     pub fn install(&mut self, home: &Path) -> Result<Option<PathBuf>, Failure> {
-        let (current, next) = (home.join("raft"), home.join(format!("raft-until-{}", now_ms())));
+        let current = home.join("raft");
+        let next = home.join(format!("raft-until-{}", now_ms()));
         home::check_format(&next).map_err(failed)?;
         offline::bootstrap(&next, &mut self.machine, &self.coverage).map_err(failed)?;
         // Without this file, a call from an old master would be the sign of a lost home.

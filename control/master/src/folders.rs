@@ -40,7 +40,8 @@ pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool
         mount.and_then(id_of).is_none_or(|mount| ids_around(link).contains(&mount) && !ids_around(dir).contains(id))
     };
     let can_reach_target = mount.and_then(id_of).is_none_or(|mount| around_target.contains(&mount));
-    let (started, mut linked) = (Instant::now(), HashSet::from([source]));
+    let started = Instant::now();
+    let mut linked = HashSet::from([source]);
     // Each directory of the source, with its target if that exists.
     let mut pending = vec![(from.to_owned(), to.is_dir().then(|| to.to_owned()))];
     while let Some((dir, target)) = pending.pop().filter(|_| started.elapsed() < LINK_SEARCH_TIMEOUT) {
@@ -49,7 +50,8 @@ pub fn is_copy_into_source(from: &Path, to: &Path, mount: Option<&Path>) -> bool
         }
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let Some(kind) = entry.file_type().ok().filter(|kind| kind.is_dir() || kind.is_symlink()) else { continue };
-            let (path, target) = (entry.path(), target.as_ref().map(|target| target.join(entry.file_name())));
+            let path = entry.path();
+            let target = target.as_ref().map(|target| target.join(entry.file_name()));
             if kind.is_symlink() {
                 let Some(id) = id_of(&path).filter(|id| path.is_dir() && is_followed(&path, &dir, id)) else {
                     continue;

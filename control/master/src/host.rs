@@ -34,8 +34,8 @@ impl HostedMaster {
     /// If this master is to create the cluster, and cannot.
     pub fn start(config: MasterConfig, raft: Raft<StateMachine>) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
-            let (service_config, listen_file) =
-                (service_config(&config, String::new()), config.home.join(home::LISTEN_FILE));
+            let service_config = service_config(&config, String::new());
+            let listen_file = config.home.join(home::LISTEN_FILE);
             let member = Member::new(raft, service_config, Addresses::default(), listen_file, config.token.clone());
             let mut term = None;
             if let Some(service) = member.new_service() {
@@ -51,7 +51,8 @@ impl HostedMaster {
 
     /// Serves a connection of the metadata RPC until it ends.
     pub fn serve(&self, stream: impl Stream + 'static) -> BoxFuture<'static, io::Result<()>> {
-        let (shared, hello_slot) = (Arc::clone(&self.shared), HelloSlot::take(&self.hello_slots));
+        let shared = Arc::clone(&self.shared);
+        let hello_slot = HelloSlot::take(&self.hello_slots);
         Box::pin(async move { rpc::serve(stream, &shared, hello_slot).await })
     }
 

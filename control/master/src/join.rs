@@ -57,9 +57,11 @@ mod tests {
     #[tokio::test]
     async fn keeps_result_order_and_bounds_pending_futures() {
         const WAITING_MAX: usize = 4;
-        let (now, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let now = AtomicUsize::new(0);
+        let most = AtomicUsize::new(0);
         let one = |i: usize| {
-            let (now, most) = (&now, &most);
+            let now = &now;
+            let most = &most;
             async move {
                 most.fetch_max(now.fetch_add(1, Relaxed) + 1, Relaxed);
                 // Every third future completes at once. Of the others, later ones complete before earlier ones.

@@ -249,7 +249,8 @@ impl Master {
             .map_err(Error::listen("HTTP", http_address))?;
         let ephemeral = if config.ephemeral { vec![raft_dir, config.home.join("root")] } else { Vec::new() };
         let master = Self { member, addresses, stop, rpc, http, ephemeral };
-        let (member, seeds) = (Arc::clone(&master.member), config.join);
+        let member = Arc::clone(&master.member);
+        let seeds = config.join;
         match member.join(seeds.as_deref(), &advertised).await {
             Ok(true) => {}
             Ok(false) => spawn_until_stopped(&master.stop, async move {

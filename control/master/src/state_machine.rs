@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn restore_ends_its_second_thread_wherever_the_snapshot_is_cut() {
-        let (mut machine, mut bytes) = (StateMachine::default(), Vec::new());
+        let mut machine = StateMachine::default();
+        let mut bytes = Vec::new();
         machine.snapshot()(&mut bytes).unwrap();
         for length in 0..bytes.len() {
             assert_eq!(machine.restore(&mut &bytes[..length]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);

@@ -137,7 +137,8 @@ impl State {
         self.freeze()?.write_to(to)
     }
 
-    /// Takes a snapshot that can be written later, while commands go on. Does not visit names, files, entries or answers.
+    /// Takes a snapshot that can be written later, while commands go on. Does not visit names, files, entries or
+    /// answers.
     ///
     /// # Errors
     /// If a table cannot be serialised.

@@ -58,7 +58,8 @@ impl Access {
 
     async fn log_claims(&self, user: &User, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
         let NewName { mounted, path, kind, parents } = new;
-        let (mut names, mut top) = (vec![path.clone()], path.clone());
+        let mut names = vec![path.clone()];
+        let mut top = path.clone();
         while parents != Parents::Exist
             && let Err(failure) = self.resolver.check_parent(&top, None, batch_cache).await
         {
@@ -77,8 +78,8 @@ impl Access {
             let message = format!("another client or program is writing {path}: try again when it is done");
             return Err(Failure::new(Status::FileBusy, message));
         }
-        let (mut above, mut commands) =
-            (self.leader.rights(|rights| rights.permissions(&directory, true))?, Vec::new());
+        let mut above = self.leader.rights(|rights| rights.permissions(&directory, true))?;
+        let mut commands = Vec::new();
         if user.is_superuser()
             && above.default.0.is_empty()
             && self.leader.state(|state| state.has_user_as_owner(path))
@@ -113,7 +114,8 @@ impl Access {
     pub(super) async fn check_could_write(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
         self.leader.read_folders(&[path.as_str()]).await?;
         self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
-        let (mut existing, mut wanted) = (path.clone(), WRITE);
+        let mut existing = path.clone();
+        let mut wanted = WRITE;
         while matches!(self.resolver.resolve(&existing, self.leader.now_ms()).await?.entry, PathEntry::Missing)
             && let Some(parent) = existing.parent()
         {

@@ -22,7 +22,8 @@ impl Settings {
             PathEntry::MemoryFile(file) => file.modified_ms,
             PathEntry::StoredFile(file) => file.modified_ms,
         };
-        let (path, attributes) = (path.as_str().to_owned(), Box::new(attributes.clone()));
+        let path = path.as_str().to_owned();
+        let attributes = Box::new(attributes.clone());
         Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
     }
 

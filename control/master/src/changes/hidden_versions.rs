@@ -108,8 +108,8 @@ mod tests {
 
     #[tokio::test]
     async fn store_that_replaces_nothing_refuses_an_unpersisted_overwrite() {
-        let (path, able) =
-            (NamespacePath::parse("/f").unwrap(), citius_testbed::Bucket::default().mount("").capabilities());
+        let path = NamespacePath::parse("/f").unwrap();
+        let able = citius_testbed::Bucket::default().mount("").capabilities();
         assert_eq!(check_replaceable(&able, &path), Ok(()));
         let unable = Capabilities { replace: ConditionalWrite::Unsupported, ..able };
         assert_eq!(check_replaceable(&unable, &path).unwrap_err().status, Status::Unsupported);

@@ -86,7 +86,8 @@ impl Intents {
             Attempt::Retry(_) => None,
         });
         let mut logged = self.leader.propose_all(&finished.collect::<Vec<_>>()).await.into_iter();
-        let (mut results, mut retried) = (Vec::with_capacity(ids.len()), Vec::new());
+        let mut results = Vec::with_capacity(ids.len());
+        let mut retried = Vec::new();
         for ((id, fence), attempt) in ids.into_iter().zip(fences).zip(attempts) {
             results.push(match attempt {
                 // Success is reported only after the result is logged.
@@ -146,7 +147,8 @@ impl Intents {
 
     /// A fence for changes of under-stores that end with the term.
     fn fence(&self) -> Fence {
-        let (raft, term) = (self.leader.raft.clone(), self.leader.term);
+        let raft = self.leader.raft.clone();
+        let term = self.leader.term;
         Fence::new(move || match raft.read_lease() {
             Ok(()) => Lease::Held,
             Err(_) if raft.stopped_by().is_none() && *raft.leadership().borrow() == Some(term) => Lease::Lapsed,
@@ -196,8 +198,8 @@ impl Intents {
         // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing };
-        let (mut copied, began) =
-            (Vec::new(), RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count });
+        let mut copied = Vec::new();
+        let began = RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count };
         let attempt = async {
             match progress {
                 Progress::New => return change.act(&mut copied).await,
@@ -295,7 +297,8 @@ fn crash(count: usize, guard: LockGuard) -> Vec<Result<(), Failure>> {
 
 /// Converts a store's error to a failure that names the affected path in the namespace, as far as it is known.
 fn to_failure(error: &StoreError, mounted: &Mounted, intent: &Intent) -> Failure {
-    let (first, second) = (&intent.store_path, &intent.store_path_to);
+    let first = &intent.store_path;
+    let second = &intent.store_path_to;
     let about = match error {
         StoreError::AlreadyExists { .. } | StoreError::NotADirectory { .. } | StoreError::Conflict { .. }
             if !second.is_empty() =>
@@ -321,7 +324,8 @@ fn doing(intent: &Intent) -> &'static str {
 
 /// The failure of an intent that was interrupted and did not happen, or not completely.
 fn interrupted_failure(intent: &Intent) -> Failure {
-    let (doing, path) = (doing(intent), intent.action.paths().next().unwrap_or_default());
+    let doing = doing(intent);
+    let path = intent.action.paths().next().unwrap_or_default();
     let message = format!("{doing} {path} was interrupted, and is not continued: look at what is there, and try again");
     Failure::new(Status::Unavailable, message)
 }

@@ -133,7 +133,8 @@ impl Intents {
                 check_replaceable(&target.mounted.store()?.capabilities(), to)?;
             }
         }
-        let (from, to) = (from.as_str().to_owned(), to.as_str().to_owned());
+        let from = from.as_str().to_owned();
+        let to = to.as_str().to_owned();
         Ok(begin_intent(source.mounted.id, Action::Rename { from, to, overwrite }, versions))
     }
 

@@ -19,7 +19,8 @@ impl Settings {
                 if let Some(ttl) = job.spec.ttl.filter(|ttl| ttl.action != action)
                     && let Some(path) = ttl_paths(&job.spec).iter().find(|path| names.contains(path.as_str()))
                 {
-                    let (id, verb) = (job.id, verb(ttl.action));
+                    let id = job.id;
+                    let verb = verb(ttl.action);
                     return Err(conflict(format!(
                         "job {id} will give {path} a TTL that {verb}: wait for it with `citius job watch {id}`, or run \
                          `citius job cancel {id}`"

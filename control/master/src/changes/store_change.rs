@@ -218,7 +218,8 @@ mod tests {
 
     fn intent(action: Action, versions: PriorVersions) -> Intent {
         let mut paths = action.paths().map(|path| path[1..].to_owned());
-        let (store_path, store_path_to) = (paths.next().unwrap(), paths.next().unwrap_or_default());
+        let store_path = paths.next().unwrap();
+        let store_path_to = paths.next().unwrap_or_default();
         drop(paths);
         Intent {
             id: IntentId(std::num::NonZero::<u64>::MIN),
@@ -249,7 +250,8 @@ mod tests {
     /// A rename once reported success if another program deleted the source between the check and the rename.
     #[tokio::test]
     async fn rename_of_a_deleted_source_fails() {
-        let (store, intent) = (Bucket::default().mount(""), intent(rename_action(), PriorVersions::default()));
+        let store = Bucket::default().mount("");
+        let intent = intent(rename_action(), PriorVersions::default());
         let (at, to) = paths(&intent);
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
         assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::NotFound { .. })));
@@ -263,7 +265,8 @@ mod tests {
     #[tokio::test]
     async fn change_of_a_directory_spares_a_file_in_its_place() {
         for action in [Action::Delete { path: "/from".into(), recursive: true }, rename_action()] {
-            let (bucket, intent) = (Bucket::default(), intent(action, PriorVersions::default()));
+            let bucket = Bucket::default();
+            let intent = intent(action, PriorVersions::default());
             bucket.put_object("from", "theirs");
             let (store, (at, to)) = (bucket.mount(""), paths(&intent));
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true }
@@ -277,7 +280,8 @@ mod tests {
     /// With `overwrite`, which fsspec always sets, a directory was once copied over what others had just put at its target.
     #[tokio::test]
     async fn rename_of_a_directory_replaces_nothing() {
-        let (bucket, intent) = (Bucket::default(), intent(rename_action(), PriorVersions::default()));
+        let bucket = Bucket::default();
+        let intent = intent(rename_action(), PriorVersions::default());
         bucket.put_object("from/f", "ours");
         bucket.put_object("to/f", "theirs");
         let (store, (at, to)) = (bucket.mount(""), paths(&intent));

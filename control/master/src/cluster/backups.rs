@@ -35,7 +35,8 @@ impl Masters {
     /// Returns a piece of a backup. The backup has everything that was acknowledged before its first piece was requested.
     pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Outcome, Failure> {
         self.leader.check_read_lease()?;
-        let (backups, raft) = (Arc::clone(&self.backups), self.leader.raft.clone());
+        let backups = Arc::clone(&self.backups);
+        let raft = self.leader.raft.clone();
         let piece = tokio::task::spawn_blocking(move || backups.read(&raft, id, offset)).await;
         Ok(Outcome::Masters(Box::new(piece.map_err(|error| Failure::new(Status::Internal, error.to_string()))??)))
     }
@@ -69,7 +70,8 @@ impl Backups {
 
 impl Backup {
     fn read(&mut self, offset: u64) -> io::Result<MastersOutcome> {
-        let (total_bytes, mut bytes) = (self.file.seek(SeekFrom::End(0))?, Vec::new());
+        let total_bytes = self.file.seek(SeekFrom::End(0))?;
+        let mut bytes = Vec::new();
         self.file.seek(SeekFrom::Start(offset))?;
         (&mut self.file).take(PIECE_BYTES).read_to_end(&mut bytes)?;
         (self.read_at, self.is_read) = (Instant::now(), total_bytes.saturating_sub(offset) <= PIECE_BYTES);

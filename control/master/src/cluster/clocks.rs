@@ -84,8 +84,8 @@ fn median(mut values: Vec<i64>) -> i64 {
 }
 
 fn warning(name: &str, ahead_ms: i64, difference_ms_max: u64) -> Option<String> {
-    let (seconds, side) =
-        (ahead_ms.unsigned_abs().saturating_add(500) / 1000, if ahead_ms > 0 { "ahead of" } else { "behind" });
+    let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1000;
+    let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
     (ahead_ms.unsigned_abs() > difference_ms_max).then(|| {
         format!(
             "the clock of {name} is {seconds} s {side} the median of the masters' clocks; synchronize them with NTP"

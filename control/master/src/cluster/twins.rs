@@ -36,7 +36,8 @@ impl Cluster {
         let interval = Duration::from_millis(self.leader.config.heartbeat_ms.into());
         tokio::time::sleep(INTERVALS_WATCHED * interval).await;
         let Some(old) = find_other() else { return Ok(()) };
-        let (id, seen) = (old.worker, self.leader.registry.last_seen(old.worker, old.incarnation, Instant::now()));
+        let id = old.worker;
+        let seen = self.leader.registry.last_seen(old.worker, old.incarnation, Instant::now());
         let place = format!("{} on {}", old.data_address, old.host);
         if seen.is_some_and(|seen| seen.ago < (INTERVALS_WATCHED - 1) * interval) {
             tracing::warn!(worker = %id, twin = new.data_address, "refused a worker with the id of the one at {place}");
@@ -74,7 +75,8 @@ mod tests {
             shards: 1,
             weight: 1,
         };
-        let (here, there) = (Some([10, 0, 0, 1].into()), Some([10, 0, 0, 2].into()));
+        let here = Some([10, 0, 0, 1].into());
+        let there = Some([10, 0, 0, 2].into());
         let next = Member { incarnation: Incarnation(6), data_address: "node:2".into(), ..old.clone() };
         assert!(is_same_home((&old, here), (&next, here)) && is_same_home((&old, None), (&next, here)));
         assert!(!is_same_home((&old, here), (&next, there)), "an image has the same host name and settings");

@@ -17,7 +17,8 @@ impl Cluster {
     pub(crate) async fn register(&self, register: Register) -> Result<Registered, Failure> {
         self.leader.check_read_lease()?;
         let Register { member, backing, memory_bytes } = register;
-        let (worker, incarnation) = (member.worker, member.incarnation);
+        let worker = member.worker;
+        let incarnation = member.incarnation;
         if worker.0 == 0 {
             let message = "worker id 0 is reserved for masters: use another id";
             return Err(Failure::new(Status::InvalidArgument, message));

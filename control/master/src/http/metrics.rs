@@ -109,7 +109,8 @@ pub(super) fn text(member: &Member) -> String {
 }
 
 fn of_leader(metrics: &mut MetricsPage, service: &Service) {
-    let (cluster, masters) = (service.cluster.cluster_info(Viewer::SUPERUSER), masters::health(&service.leader.raft));
+    let cluster = service.cluster.cluster_info(Viewer::SUPERUSER);
+    let masters = masters::health(&service.leader.raft);
     let unreachable = masters.iter().filter(|master| master.info.is_reachable == Some(false)).count();
     metrics.gauge("citius_masters", "Masters of the cluster", masters.len() as u64);
     metrics.gauge("citius_masters_unreachable", "Masters that do not answer the leader", unreachable as u64);
@@ -185,7 +186,8 @@ impl MetricsPage {
     }
 
     fn events(&mut self, service: &Service) {
-        let (count, lag) = ("citius_mount_events_total", "citius_mount_event_lag_seconds");
+        let count = "citius_mount_events_total";
+        let lag = "citius_mount_event_lag_seconds";
         self.head(count, "Change events of the under-store", "counter");
         for mounted in service.leader.stores.all() {
             self.line(format_args!(
@@ -222,7 +224,8 @@ impl MetricsPage {
     }
 
     fn jobs(&mut self, state: &State) {
-        let (totals, running) = (state.job_totals(), state.active_jobs().flat_map(Job::attempts).count());
+        let totals = state.job_totals();
+        let running = state.active_jobs().flat_map(Job::attempts).count();
         self.gauge("citius_jobs_active", "Jobs that have not ended", state.active_jobs().count() as u64);
         self.gauge("citius_jobs_running_tasks", "Tasks that workers are running", running as u64);
         self.counter("citius_jobs_submitted_total", "Jobs submitted", totals.submitted);
@@ -282,7 +285,8 @@ impl MetricsPage {
             self.head(&name, help, kind);
             for worker in workers {
                 for device in &worker.devices {
-                    let (tier, path) = (escaped(&device.tier), escaped(&device.path));
+                    let tier = escaped(&device.tier);
+                    let path = escaped(&device.path);
                     let labels = format!("worker=\"{}\",tier=\"{tier}\",device=\"{path}\"", worker.worker);
                     self.line(format_args!("{name}{{{labels}}} {}", read(device)));
                 }

@@ -68,7 +68,8 @@ impl HttpServer {
         set_tcp_nodelay(&listener, true)?;
         let _entered = runtime.enter();
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let (tls, state) = (state.tls.clone(), Arc::new(state));
+        let tls = state.tls.clone();
+        let state = Arc::new(state);
         let limiter = ConnectionLimiter::new(Arc::clone(&state), router(state));
         let accepting = runtime.spawn(async move {
             tokio::select! {

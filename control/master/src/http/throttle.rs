@@ -116,7 +116,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_requests_without_a_pause_get_into_the_tarpit() {
-        let (streak, tarpit) = (Streak::new(), Tarpit::new());
+        let streak = Streak::new();
+        let tarpit = Tarpit::new();
         for _ in 0..STREAK_MAX + 3 {
             streak.extend(tarpit).await;
         }

@@ -42,7 +42,8 @@ impl Jobs {
         }
         self.resolver.check_no_overlap(spec).await?;
         for (from, to) in spec.paths.iter().zip(&spec.targets) {
-            let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
+            let from = NamespacePath::parse(from)?;
+            let to = NamespacePath::parse(to)?;
             if spec.kind == JobKind::Move {
                 self.check_move(&from, &to, spec.overwrite).await?;
             } else if deletes_later
@@ -92,7 +93,8 @@ impl Jobs {
         if let Some(at) = mount {
             return Err(invalid(format!("cannot move {from}: {at} is a mount; move the paths in it instead")));
         }
-        let (source, target) = (self.resolver.resolve_uncached(from).await?, self.resolver.resolve_uncached(to).await?);
+        let source = self.resolver.resolve_uncached(from).await?;
+        let target = self.resolver.resolve_uncached(to).await?;
         source.mounted.check_writable(from)?;
         target.mounted.check_writable(to)?;
         let is_directory = |entry: &PathEntry| matches!(entry, PathEntry::Directory { .. });

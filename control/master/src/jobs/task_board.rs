@@ -88,7 +88,8 @@ impl TaskBoard {
     pub(crate) fn sweep(&mut self, state: &State, now_ms: u64) -> Vec<(TaskId, ClientId)> {
         self.offers.retain(|_, (_, until_ms)| now_ms < *until_ms);
         self.abilities.retain(|worker, _| state.is_in_ring(*worker));
-        let (mut before, mut silent) = (std::mem::take(&mut self.reports), Vec::new());
+        let mut before = std::mem::take(&mut self.reports);
+        let mut silent = Vec::new();
         for (task, attempt) in state.active_jobs().flat_map(Job::attempts) {
             let (tally, reported_ms) = before.remove(&attempt.client).unwrap_or_else(|| (Tally::default(), now_ms));
             if now_ms >= reported_ms + SILENCE_MS_MAX {

@@ -141,7 +141,8 @@ impl Leader {
         let mut replies = Vec::with_capacity(commands.len());
         let mut commands = encode_all(commands).peekable();
         while commands.peek().is_some() {
-            let (mut entry, mut bytes) = (Vec::new(), 0);
+            let mut entry = Vec::new();
+            let mut bytes = 0;
             while let Some(command) =
                 commands.next_if(|next| entry.is_empty() || bytes + next.len() <= PROPOSAL_BYTES_MAX)
             {
@@ -257,7 +258,8 @@ fn encode_all(commands: &[Command]) -> impl Iterator<Item = Bytes> + use<> {
         bytes = command.append_to(bytes);
         ends.push(bytes.len());
     }
-    let (bytes, mut start) = (Bytes::from(bytes), 0);
+    let bytes = Bytes::from(bytes);
+    let mut start = 0;
     ends.into_iter().map(move |end| bytes.slice(std::mem::replace(&mut start, end)..end))
 }
 

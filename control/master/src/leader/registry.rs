@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn repeats_tasks_until_done_and_continues_the_worker_numbering() {
-        let (registry, now) = (WorkerRegistry::default(), Instant::now());
+        let registry = WorkerRegistry::default();
+        let now = Instant::now();
         // After a restart of the master, the worker has already done 57 tasks.
         let first = registry.heartbeat(&heartbeat(57), [drop_work(1), drop_work(2)].into_iter(), now);
         assert_eq!(numbers(&first), [58, 59]);
@@ -262,7 +263,9 @@ mod tests {
     /// A worker is entered before its registration is logged. Removing it in between would lose its first tasks.
     #[test]
     fn keeps_a_worker_whose_registration_is_not_logged_yet() {
-        let (registry, now, recent) = (WorkerRegistry::default(), Instant::now(), Duration::from_secs(10));
+        let registry = WorkerRegistry::default();
+        let now = Instant::now();
+        let recent = Duration::from_secs(10);
         registry.register(WorkerId(1), Incarnation(1), now);
         registry.retain(|_| false, now + recent, recent);
         assert!(registry.last_seen(WorkerId(1), Incarnation(1), now).is_some());
@@ -272,7 +275,8 @@ mod tests {
 
     #[test]
     fn queue_is_bounded_and_emptied_by_a_new_incarnation() {
-        let (registry, now) = (WorkerRegistry::default(), Instant::now());
+        let registry = WorkerRegistry::default();
+        let now = Instant::now();
         let many = (0..TASKS_MAX as u32 + 10).map(|i| {
             let mut key = [0; 16];
             key[..4].copy_from_slice(&i.to_le_bytes());

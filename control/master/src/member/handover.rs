@@ -30,7 +30,8 @@ const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(60);
 impl Member {
     /// Watches, in every term, whether another master would be a better leader.
     pub(crate) async fn hand_over_when_cut_off(&self) {
-        let (mut failing, mut last_handover) = (Targets::new(), None);
+        let mut failing = Targets::new();
+        let mut last_handover = None;
         loop {
             sleep(ROUND_INTERVAL).await;
             let Some(service) = self.service() else { continue };
@@ -61,7 +62,8 @@ impl Member {
         let own = self.unreached(all, LEADER_PROBE_TIMEOUT).await;
         let describe = |(master, theirs): &(MasterInfo, Targets)| {
             let target = own.difference(theirs).find(|target| failing.contains(target))?;
-            let (target, address) = (service.cluster.describe_target(target), &master.address);
+            let target = service.cluster.describe_target(target);
+            let address = &master.address;
             Some(format!("the leader cannot reach {target}, but the master at {address} can"))
         };
         let Some(successor) = choose(failing, &own, &answers) else {

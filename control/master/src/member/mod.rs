@@ -145,7 +145,8 @@ impl Member {
 
     /// Begins and ends terms as the log elects.
     pub(crate) async fn run(&self, mut term: Option<Term>) {
-        let (mut leadership, mut members) = (self.raft.leadership(), self.master_addresses());
+        let mut leadership = self.raft.leadership();
+        let mut members = self.master_addresses();
         while !self.is_usurper.load(Relaxed) {
             if self.is_retired.load(Relaxed) || term.as_ref().is_some_and(|term| term.service.masters.is_superseded()) {
                 drop(term);

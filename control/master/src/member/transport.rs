@@ -72,7 +72,8 @@ impl TcpTransport {
 
 impl Transport for TcpTransport {
     fn call(&self, address: &str, request: Bytes, progress: CallProgress) -> BoxFuture<'static, io::Result<Bytes>> {
-        let (this, address) = (self.clone(), address.to_owned());
+        let this = self.clone();
+        let address = address.to_owned();
         Box::pin(async move {
             let idle = this.idle.lock().get_mut(&address).and_then(Vec::pop);
             // The peer may have restarted since. That must not cost an election, and the log tolerates duplicates.
@@ -116,7 +117,8 @@ async fn receive(
 ) -> io::Result<Bytes> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a message of another master is damaged");
     let head = timeout(IDLE_TIMEOUT, stream.read_u64_le()).await??;
-    let (length, crc) = (head as u32 as usize, (head >> 32) as u32);
+    let length = head as u32 as usize;
+    let crc = (head >> 32) as u32;
     if length > MESSAGE_BYTES_MAX {
         return Err(damaged());
     }
@@ -141,6 +143,7 @@ fn dialer(token: &Token) -> Dialer {
 /// Connects to a master for anything but the log, whether it leads or not.
 pub(crate) async fn connect(address: &str, token: &Token, target: Target) -> Result<Channel, Failure> {
     // The dialer limits the time.
-    let (tcp, no_limit) = (Address::Tcp(address.to_owned()), Deadline::on(&Tokio, Duration::MAX));
+    let tcp = Address::Tcp(address.to_owned());
+    let no_limit = Deadline::on(&Tokio, Duration::MAX);
     dialer(token).connect(&tcp, target, no_limit).await.map_err(|fault| fault.into_unreachable(address))
 }

@@ -514,7 +514,8 @@ mod tests {
     /// At the end of the interval the store is asked again, but not a millisecond before. Callers pass the time.
     #[tokio::test]
     async fn entries_expire_after_their_interval() {
-        let (cache, requests) = (MetadataCache::new(1024), Arc::new(AtomicUsize::new(0)));
+        let cache = MetadataCache::new(1024);
+        let requests = Arc::new(AtomicUsize::new(0));
         assert_eq!(ask(&cache, "a", MINUTE, 1_000, &requests).await, directory(0));
         assert_eq!(ask(&cache, "a", MINUTE, 60_999, &requests).await, directory(0));
         assert_eq!(ask(&cache, "a", MINUTE, 61_000, &requests).await, directory(1));
@@ -547,10 +548,13 @@ mod tests {
     #[tokio::test]
     async fn concurrent_callers_share_one_fetch() {
         let cache = Arc::new(MetadataCache::new(1024));
-        let (requests, gate) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
+        let requests = Arc::new(AtomicUsize::new(0));
+        let gate = Arc::new(Notify::new());
         let mut callers = Vec::new();
         for _ in 0..100 {
-            let (cache, requests, gate) = (Arc::clone(&cache), Arc::clone(&requests), Arc::clone(&gate));
+            let cache = Arc::clone(&cache);
+            let requests = Arc::clone(&requests);
+            let gate = Arc::clone(&gate);
             callers.push(tokio::spawn(async move {
                 let store = async move {
                     requests.fetch_add(1, Relaxed);
@@ -585,7 +589,8 @@ mod tests {
         let cache = Arc::new(MetadataCache::new(1024));
         let gate = Arc::new(Notify::new());
         let slow = {
-            let (cache, gate) = (Arc::clone(&cache), Arc::clone(&gate));
+            let cache = Arc::clone(&cache);
+            let gate = Arc::clone(&gate);
             tokio::spawn(async move {
                 let store = async move {
                     gate.notified().await;

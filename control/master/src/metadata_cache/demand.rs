@@ -264,7 +264,8 @@ mod tests {
     #[test]
     fn a_burst_renews_its_listing_in_time_and_a_trickle_has_none() {
         for (pause_ms, pages) in [(20, 10), (BURST_TIMEOUT_MS + 1, 0)] {
-            let (mut bursts, mut listed) = (Bursts::default(), Vec::new());
+            let mut bursts = Bursts::default();
+            let mut listed = Vec::new();
             for now_ms in (0..1000).map(|file| file * pause_ms) {
                 listed.extend(bursts.on_create("/d", listed.last().copied(), now_ms).then_some(now_ms));
             }
@@ -275,8 +276,8 @@ mod tests {
     #[test]
     fn a_walk_in_any_order_lists_its_whole_tree_the_later_the_larger_that_is() {
         let misses = |pages| {
-            let (mut walks, size) =
-                (Walks::<()>::default(), || Some(TreeSize { first_subdirectory: "000".into(), pages }));
+            let mut walks = Walks::<()>::default();
+            let size = || Some(TreeSize { first_subdirectory: "000".into(), pages });
             (1..200).find(|miss| {
                 walks.on_miss(&format!("/top/{}", 999 - miss), 0..1, size).is_some_and(|it| it.first == "/top/000")
             })
@@ -287,7 +288,9 @@ mod tests {
     #[test]
     fn a_walk_gets_pages_only_while_they_save_listings() {
         let pages = |order: &mut dyn Iterator<Item = u32>, directories_per_page: u32| {
-            let (mut walks, mut cached, mut pages) = (Walks::<()>::default(), 0..0, 0);
+            let mut walks = Walks::<()>::default();
+            let mut cached = 0..0;
+            let mut pages = 0;
             for (number, path) in order.map(|number| (number, format!("/top/{number:03}"))) {
                 if !cached.contains(&number)
                     && walks.on_miss(&path, 0..1, || None).is_some_and(|step| walks.take_page(step.top))

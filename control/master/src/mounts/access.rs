@@ -177,7 +177,8 @@ impl Mounts {
 
     /// The place of a new file. If its writer waits for the under-store, the publisher is a worker that can use the store.
     pub(crate) fn place_of_new_file(&self, mount: MountId, store_path: &str, write_type: WriteType) -> Place {
-        let (place, faulty) = (Place::of_path(mount, store_path), self.store_access.faulty_workers(mount));
+        let place = Place::of_path(mount, store_path);
+        let faulty = self.store_access.faulty_workers(mount);
         if faulty.is_empty() || matches!(write_type, WriteType::MustCache | WriteType::AsyncThrough) {
             return place;
         }
@@ -199,7 +200,8 @@ impl Mounts {
 
     /// Names the workers that cannot use a mount, with the reason of the first.
     pub(crate) fn describe_faults(&self, mounted: &Mounted, viewer: Viewer<'_>) -> Option<String> {
-        let (ring, table) = (self.leader.current_ring(), self.store_access.table.lock());
+        let ring = self.leader.current_ring();
+        let table = self.store_access.table.lock();
         let fault_of = |(worker, entry): (_, &Entry)| Some((&*ring.member(worker)?.data_address, entry.fault.clone()?));
         let faults: Vec<(&str, String)> = table.of(mounted.id).filter_map(fault_of).collect();
         let reason = viewer.cause(&faults.first()?.1);

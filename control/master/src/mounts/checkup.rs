@@ -43,7 +43,8 @@ impl Mounts {
             self.describe_faults(&mounted, Viewer::SUPERUSER)
         };
         if let Some(words) = fault.filter(|_| checkup.failure().is_none()) {
-            let (name, status) = ("workers".to_owned(), Some(Status::UnderStore));
+            let name = "workers".to_owned();
+            let status = Some(Status::UnderStore);
             checkup.steps.push(CheckedStep { name, result: StepResult::Failed, words, status, took_us: 0 });
         }
         Ok(checkup)

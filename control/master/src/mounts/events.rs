@@ -50,7 +50,8 @@ impl Mounts {
             }
         }
         drop(join_all(paths.iter().map(|path| self.leader.recall_for_path(path))).await);
-        let (now_ms, oldest_ms) = (self.leader.time_of_day_ms(), events.iter().filter_map(|event| event.time_ms).min());
+        let now_ms = self.leader.time_of_day_ms();
+        let oldest_ms = events.iter().filter_map(|event| event.time_ms).min();
         let mut status = mounted.events.lock();
         status.lag_ms = oldest_ms.map_or(status.lag_ms, |time_ms| now_ms.saturating_sub(time_ms));
         Ok(())
@@ -86,7 +87,8 @@ impl Mounts {
         while self.leader.stores.get(mounted.id).is_some_and(|current| Arc::ptr_eq(&current, &mounted))
             && let Some(queue) = mounted.open().and_then(|store| store.event_queue())
         {
-            let (began, received) = (Instant::now(), queue.receive().await);
+            let began = Instant::now();
+            let received = queue.receive().await;
             mounted.events.lock().queue_error = received.as_ref().err().map(ToString::to_string);
             match received {
                 Err(_) => sleep(RETRY_INTERVAL).await,

@@ -27,7 +27,8 @@ impl Reader {
     ) -> Result<(), Failure> {
         let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
         let in_folders: Vec<_> = in_folders.map(|info| format!("{directory}/{}", info.path)).collect();
-        let (walks, directory) = (self.leader.read_folders(&in_folders).await, relative_to_mount(mounted, directory));
+        let walks = self.leader.read_folders(&in_folders).await;
+        let directory = relative_to_mount(mounted, directory);
         // A folder that is gone must not hide the directory that has its mount point.
         if mounted.folder_permissions.is_some()
             && let Some(walk) = walks?.get(&mounted.id)

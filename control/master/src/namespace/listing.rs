@@ -92,8 +92,8 @@ impl Reader {
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
         while remaining > 0 {
             if state_cursor.chunk.is_empty() && !state_cursor.is_finished {
-                let (rest, unnameable) =
-                    (List { after: state_cursor.after.clone(), ..list.clone() }, store_cursor.unnameable);
+                let rest = List { after: state_cursor.after.clone(), ..list.clone() };
+                let unnameable = store_cursor.unnameable;
                 self.refill_from_state(&path, &mut state_cursor);
                 // A file that was persisted since the store's page was read is in neither of them.
                 store_cursor = self.open_store_cursor(&mounted, &path, &rest, true).await?;

@@ -42,14 +42,16 @@ impl Resolver {
         };
         let mut known = KnownStores::new();
         for (from, to) in spec.paths.iter().zip(&spec.targets) {
-            let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
+            let from = NamespacePath::parse(from)?;
+            let to = NamespacePath::parse(to)?;
             if to.is_under(&from) {
                 return Err(into_itself(spec.kind, &from, &to));
             }
             if spec.overwrite {
                 self.check_target_spares_source(spec.kind, &from, &to).await?;
             }
-            let (mut sources, mut targets) = (below(&from), vec![to.clone()]);
+            let mut sources = below(&from);
+            let mut targets = vec![to.clone()];
             sources.push(from.clone());
             for mount in below(&to) {
                 // Nothing is written to a mount unless the source has a directory of its name.
@@ -135,13 +137,15 @@ impl Resolver {
         top: &NamespacePath,
         known: &mut KnownStores,
     ) -> Result<Option<bool>, Failure> {
-        let (inner, outer) = (self.side(path)?, self.side(top)?);
+        let inner = self.side(path)?;
+        let outer = self.side(top)?;
         match (folder_of_store(&*inner.store), folder_of_store(&*outer.store)) {
             (Some(inner_folder), Some(outer_folder)) => {
                 // The stores wait for a file system that does not answer, and name it in their error.
                 self.is_directory(path).await?;
                 self.is_directory(top).await?;
-                let (from, to) = (outer.below(&outer_folder), inner.below(&inner_folder));
+                let from = outer.below(&outer_folder);
+                let to = inner.below(&inner_folder);
                 let compared = compare_folders(move || is_copy_into_source(&from, &to, Some(&outer_folder))).await;
                 compared.map(Some).ok_or_else(|| {
                     let text =

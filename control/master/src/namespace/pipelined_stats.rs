@@ -53,7 +53,8 @@ impl Reader {
         if requests.buffered() == 0 || user.role < UserRole::Reader || self.leader.check_read_lease().is_err() {
             return 0;
         }
-        let (mut path, mut last_directory) = (NamespacePath::root(), None::<StoreDirectory>);
+        let mut path = NamespacePath::root();
+        let mut last_directory = None::<StoreDirectory>;
         let mut reachable = String::new();
         self.leader.state(|state| {
             let mut answer = |stat: SingleStat<'_>| {

@@ -35,7 +35,8 @@ impl Reader {
         now_ms: u64,
         results: &mut Vec<Result<Outcome, Failure>>,
     ) -> bool {
-        let (user, client) = (&*principal.user, principal.client);
+        let user = &*principal.user;
+        let client = principal.client;
         if batch.operations.len() > INLINE_OPERATIONS_MAX
             || user.role < UserRole::Reader
             || self.leader.check_read_lease().is_err()

@@ -89,7 +89,8 @@ impl RenamedFiles {
     /// Where a version may be now, the latest first; `None` if it is not known to have moved.
     fn last_successors(&self, version: FileKey) -> Option<Vec<Location>> {
         let successors = self.successors.lock();
-        let (mut open, mut last) = (Vec::from_iter(successors.peek(&version)?), Vec::new());
+        let mut open = Vec::from_iter(successors.peek(&version)?);
+        let mut last = Vec::new();
         for _ in 0..STEPS_MAX {
             let Some(location) = open.pop() else { break };
             match successors.peek(&location.0) {
@@ -104,7 +105,8 @@ impl RenamedFiles {
 impl Reader {
     /// The blocks of a version in an under-store.
     pub(super) fn blocks_of(&self, mount: MountId, store_path: &str, version: FileKey) -> Blocks {
-        let (blocks, by_path) = (&self.renamed.blocks, Blocks::by_path(mount, store_path, version));
+        let blocks = &self.renamed.blocks;
+        let by_path = Blocks::by_path(mount, store_path, version);
         let Some(kept) = blocks.read().peek(&version).copied() else { return by_path };
         if !self.is_pinned(mount, store_path) {
             return kept;
@@ -134,12 +136,13 @@ impl Reader {
         files: &[MovedFile],
         began: RenameStart,
     ) {
-        let (mount, renamed) = (mounted.id, &self.renamed);
+        let mount = mounted.id;
+        let renamed = &self.renamed;
         for MovedFile { suffix, source, copy } in files {
             let [from, to] = [&intent.store_path, &intent.store_path_to].map(|top| format!("{top}{suffix}"));
             let old = FileKey::of_version(mount, &from, source.as_bytes());
-            let (new, blocks) =
-                (FileKey::of_version(mount, &to, copy.token.as_bytes()), self.blocks_of(mount, &from, old));
+            let new = FileKey::of_version(mount, &to, copy.token.as_bytes());
+            let blocks = self.blocks_of(mount, &from, old);
             renamed.blocks.write().demote(&old);
             renamed.blocks.write().put(new, blocks);
             renamed.add_successor(mounted, old, (new, &to));
@@ -164,7 +167,8 @@ impl Reader {
 
     /// Records the version of a written file. Its blocks get that key, but keep the place of the path that it was created at.
     pub(crate) fn note_published_file(&self, file: WrittenFile, store_path: &str, version: FileKey) {
-        let (renamed, blocks) = (&self.renamed, Blocks { key: version, place: file.place });
+        let renamed = &self.renamed;
+        let blocks = Blocks { key: version, place: file.place };
         if file.write_type.is_persisted_at_close() || blocks == Blocks::by_path(file.mount, store_path, version) {
             renamed.blocks.write().pop(&version);
         } else if let Some(mounted) = self.leader.stores.get(file.mount) {
@@ -177,7 +181,8 @@ impl Reader {
 
     /// Answers [`citius_wire::Operation::OpenMoved`].
     pub(crate) async fn open_moved(&self, open: &OpenVersion) -> Result<Opened, Failure> {
-        let (renamed, opened_at) = (&self.renamed, NamespacePath::parse(&open.path)?);
+        let renamed = &self.renamed;
+        let opened_at = NamespacePath::parse(&open.path)?;
         let locate = || {
             self.leader
                 .state(|state| Some(vec![(open.version, state.path_of(state.file(open.version)?))]))
@@ -186,7 +191,8 @@ impl Reader {
                 .unwrap_or_else(|| vec![(open.version, opened_at.clone())])
         };
         for _ in 0..STEPS_MAX {
-            let (locations, now_ms) = (locate(), self.leader.now_ms());
+            let locations = locate();
+            let now_ms = self.leader.now_ms();
             for (version, path) in &locations {
                 let resolved = self.resolver.resolve(path, now_ms).await?;
                 // A rename may have begun meanwhile.

@@ -157,7 +157,8 @@ impl Resolver {
         if self.revalidations.bursts.lock().on_create(directory, listed_ms, self.leader.now_ms())
             && let Some(resolver) = self.weak.upgrade()
         {
-            let (mounted, path) = (Arc::clone(mounted), path.clone());
+            let mounted = Arc::clone(mounted);
+            let path = path.clone();
             self.leader.runtime.spawn(async move {
                 let Ok(_turn) = resolver.revalidations.pages.try_acquire() else { return };
                 drop(page_around(&resolver, &mounted, &path).await);

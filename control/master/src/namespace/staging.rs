@@ -24,7 +24,8 @@ impl Resolver {
 
     /// Whether a path in a staging directory is free. Lists its directory in place of a stat, which serves the next tasks too.
     pub(super) async fn is_free_in_staging(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> bool {
-        let (cache, store_path) = (&self.cache, relative_to_mount(mounted, path));
+        let cache = &self.cache;
+        let store_path = relative_to_mount(mounted, path);
         let is_listed_missing = || listed_as_missing(cache, mounted, path, mounted.interval, self.leader.now_ms());
         let Some(parent) = path.parent().filter(|_| is_staged(mounted, path) && self.is_only_in_store(path)) else {
             return false;

@@ -41,7 +41,9 @@ impl StoreListing {
         age_max: SyncInterval,
         trust: Trust,
     ) -> Self {
-        let (mounted, path, after) = (Arc::clone(mounted), path.clone(), after.to_owned());
+        let mounted = Arc::clone(mounted);
+        let path = path.clone();
+        let after = after.to_owned();
         Self { mounted, path, after, age_max, trust, request: None, unnameable: 0 }
     }
 

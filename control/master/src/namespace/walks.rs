@@ -38,7 +38,9 @@ impl Resolver {
         directory: &NamespacePath,
         cached_page: impl Fn() -> Option<ListedPage>,
     ) -> Option<ListedPage> {
-        let (walks, now_ms, mut page) = (&self.walks, self.leader.now_ms(), cached_page());
+        let walks = &self.walks;
+        let now_ms = self.leader.now_ms();
+        let mut page = cached_page();
         if page.is_none() && is_worth_listing(mounted) && *directory != mounted.path {
             let period_ms = now_ms..now_ms + WALK_MS_MAX.min(mounted.interval.as_ms() / 2);
             let size = || {

@@ -316,7 +316,8 @@ impl Service {
                 self.intents.prepare_delete(&lock_requests[0].path, *recursive).await
             }
             Operation::Rename { from, to, overwrite } => {
-                let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
+                let from = NamespacePath::parse(from)?;
+                let to = NamespacePath::parse(to)?;
                 let rename = self.intents.prepare_rename(&from, &to, *overwrite, batch_cache).await?;
                 self.resolver.check_rename_of_link(&from, &to, &rename)?;
                 self.settings.check_rename_keeps_settings(&from, &to).map(|()| rename)

@@ -42,7 +42,8 @@ impl<'a> Siblings<'a> {
         let first_path = NamespacePath::parse(path).ok()?;
         let directory = first_path.parent()?;
         let prefix = first_path.as_str().strip_suffix(first_path.name()?)?;
-        let (mut paths, mut names) = (Vec::with_capacity(operations.len()), Vec::with_capacity(operations.len()));
+        let mut paths = Vec::with_capacity(operations.len());
+        let mut names = Vec::with_capacity(operations.len());
         for operation in operations {
             let (path, _) = CreateOptions::of(operation).filter(|(_, other)| *other == options)?;
             let is_plain = |name: &&str| directory.can_join(name) && *name != SUCCESS_MARKER && !may_be_guarded(path);
@@ -132,7 +133,8 @@ impl Service {
         let mut files = Vec::with_capacity(names.len());
         for (name, store_path) in names.iter().zip(siblings.store_paths(mounted)) {
             self.resolver.drop_cached_unless(mounted, store_path, Some(&Found::Nothing));
-            let (key, place) = (batch_cache.new_file_key().ok()?, Place::of_path(mount, store_path));
+            let key = batch_cache.new_file_key().ok()?;
+            let place = Place::of_path(mount, store_path);
             files.push(NewFile { key, place, name_bytes: name.len() as u8 });
         }
         (!files.is_empty()).then(|| CreateMany {

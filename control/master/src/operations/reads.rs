@@ -42,7 +42,8 @@ impl Service {
 
     /// Answers a read-only operation. It may wait for an under-store.
     async fn read(&self, principal: &Principal, caller: Caller, operation: &Operation) -> Result<Outcome, Failure> {
-        let (now_ms, viewer) = (self.leader.now_ms(), Viewer::of(&principal.user));
+        let now_ms = self.leader.now_ms();
+        let viewer = Viewer::of(&principal.user);
         match operation {
             Operation::Stat { path } => self.reader.stat(caller.client, path, now_ms).await,
             // It never waits, so it precedes the later reads of its group.

@@ -28,7 +28,8 @@ pub(super) async fn serve(
             }
             continue;
         };
-        let (kind, request_id) = (head.prelude.kind, head.prelude.request_id);
+        let kind = head.prelude.kind;
+        let request_id = head.prelude.request_id;
         let batch = (kind == Kind::Batch).then(|| head.read::<Batch>()).transpose();
         let answered = match batch {
             Ok(batch) => answer(&batch.map(|batch| batch.operations).unwrap_or_default(), role, member).await,

@@ -110,7 +110,8 @@ impl RpcServer {
     pub(crate) fn start(listener: TcpListener, thread_count: usize, shared: Shared) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let shared = Arc::new(shared);
-        let (mut threads, mut runtimes) = (Vec::new(), Vec::new());
+        let mut threads = Vec::new();
+        let mut runtimes = Vec::new();
         for i in 0..thread_count.clamp(1, THREADS_MAX) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtimes.push(runtime.handle().clone());

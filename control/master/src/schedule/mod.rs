@@ -108,7 +108,8 @@ async fn keep_time(service: Arc<Service>) {
 }
 
 async fn run_recovery(service: Arc<Service>) {
-    let (mut swept_epoch, mut uploads) = (None, write_recovery::UploadAges::default());
+    let mut swept_epoch = None;
+    let mut uploads = write_recovery::UploadAges::default();
     loop {
         if service.leader.check_read_lease().is_ok() {
             write_recovery::settle_publications(&service).await;

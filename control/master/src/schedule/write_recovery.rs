@@ -45,7 +45,8 @@ impl UploadAges {
     /// Notes an upload that a sweep has found, and returns whether it is old.
     fn observe(&self, mount: MountId, upload_id: &str, now_ms: u64) -> bool {
         let key = (mount, upload_id.to_owned());
-        let (found_ms, mut found) = (self.known.get(&key).copied().unwrap_or(now_ms), self.found.lock());
+        let found_ms = self.known.get(&key).copied().unwrap_or(now_ms);
+        let mut found = self.found.lock();
         if !is_old(found_ms, now_ms) && found.len() < UPLOADS_WATCHED_MAX {
             found.insert(key, found_ms);
         }

@@ -59,7 +59,8 @@ struct Names {
 
 impl FolderPermissions {
     pub(crate) fn new(folder: &str) -> Arc<Self> {
-        let (by_path, readers) = (LruCache::sparse(PATHS_MAX).into(), Semaphore::new(READERS_MAX).into());
+        let by_path = LruCache::sparse(PATHS_MAX).into();
+        let readers = Semaphore::new(READERS_MAX).into();
         Arc::new(Self { folder: folder.into(), by_path, readers })
     }
 
@@ -82,8 +83,10 @@ impl FolderPermissions {
     }
 
     fn walk(&self, store_paths: &BTreeSet<String>) -> io::Result<Walk> {
-        let (began, flags) = (Instant::now(), OFlags::PATH | OFlags::CLOEXEC);
-        let (mut names, mut walk) = (Names::default(), Walk::new());
+        let began = Instant::now();
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let mut names = Names::default();
+        let mut walk = Walk::new();
         // Each directory is followed by all that is below it, so only the descriptors of one path are open.
         let mut ordered: Vec<_> = store_paths.iter().collect();
         ordered.sort_by(|one, other| one.split('/').cmp(other.split('/')));
@@ -108,7 +111,8 @@ impl FolderPermissions {
                 Err(errno) => return Err((*errno).into()),
             };
             above.push(file);
-            let (permissions, mut by_path) = (Arc::new(permissions), self.by_path.lock());
+            let permissions = Arc::new(permissions);
+            let mut by_path = self.by_path.lock();
             if by_path.get(store_path).is_none_or(|(at, _)| *at <= began) {
                 by_path.put(store_path.clone(), (began, Arc::clone(&permissions)));
             }

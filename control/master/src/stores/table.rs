@@ -250,7 +250,8 @@ impl Mounted {
         let message = if self.read_only {
             format!("{path} lies in the mount at {}, which is read-only", self.path)
         } else if self.open().is_some_and(|store| !store.capabilities().writes) {
-            let (at, uri) = (&self.path, &self.uri_shown);
+            let at = &self.path;
+            let uri = &self.uri_shown;
             format!("{path} lies in the mount at {at}, whose under-store {uri} takes no writes: write to another mount")
         } else {
             return Ok(());

@@ -193,7 +193,8 @@ impl Writes {
     async fn begin_attempts(&self, publisher: WorkerIncarnation) -> Result<Vec<PersistJob>, Failure> {
         let now_ms = self.leader.now_ms();
         let files = {
-            let (excluded, mut plan) = (self.mounts.excluded_from_persisting(), self.persisting.plan.lock());
+            let excluded = self.mounts.excluded_from_persisting();
+            let mut plan = self.persisting.plan.lock();
             self.leader.state(|state| {
                 plan.next_files(state, publisher.worker, &excluded, self.leader.config.backlog_bytes_max, now_ms)
             })
@@ -324,7 +325,8 @@ fn is_obstructed(failure: &Failure) -> bool {
 
 /// Why a file stays in the backlog. `cause` is the file whose attempts fail: itself, or one that it waits for.
 fn backlog_failure(state: &State, file: WrittenFile, cause: WrittenFile, failures: &Failures) -> Failure {
-    let (path, last) = (state.path_of(cause), &failures.last);
+    let path = state.path_of(cause);
+    let last = &failures.last;
     let mut message = format!("cannot persist {path}: {last}");
     if is_obstructed(last) {
         message +=

@@ -110,7 +110,8 @@ impl Writes {
             };
             members.filter(|member| only.is_none_or(|only| only == member.worker)).filter_map(describe).collect()
         });
-        let (survey, mut journals) = (self.survey().await, self.unsynced_journals());
+        let survey = self.survey().await;
+        let mut journals = self.unsynced_journals();
         let status = |(member, state, writes): (Member, _, _)| WorkerStatus {
             journal: journals.remove(&member.worker).unwrap_or_default(),
             holdings: survey.holdings.get(&member.worker).cloned().unwrap_or_default(),
@@ -140,7 +141,9 @@ impl Writes {
         if let Some(survey) = began.filter(|at| *at > asked).map(|_| Arc::clone(&self.copying.last_survey.lock())) {
             return survey;
         }
-        let (now, mut survey, mut cursor) = (Instant::now(), Survey::default(), None);
+        let now = Instant::now();
+        let mut survey = Survey::default();
+        let mut cursor = None;
         while let Some(last) = self.survey_step(&mut survey, cursor) {
             cursor = Some(last);
             tokio::task::yield_now().await;
@@ -151,7 +154,8 @@ impl Writes {
 
     /// Adds the next files after a key. Returns the last of them.
     fn survey_step(&self, survey: &mut Survey, after: Option<FileKey>) -> Option<FileKey> {
-        let (persists, copies) = (self.persisting.plan.lock(), self.copying.plan.lock());
+        let persists = self.persisting.plan.lock();
+        let copies = self.copying.plan.lock();
         self.leader.state(|state| {
             let mut last = None;
             for key in state.backlog().keys_after(after).take(SURVEY_STEP_FILES) {
@@ -181,7 +185,8 @@ impl Writes {
 
     /// Warnings about missing copies, failing journals and draining workers.
     pub(crate) fn copy_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
-        let (survey, mut warnings) = (Arc::clone(&self.copying.last_survey.lock()), Vec::new());
+        let survey = Arc::clone(&self.copying.last_survey.lock());
+        let mut warnings = Vec::new();
         if survey.one_copy_files > 0 {
             let advice = match self.copying.plan.lock().any_failure() {
                 Some(failure) => format!(", and copying fails: {}", viewer.cause(&failure)),

@@ -135,7 +135,8 @@ mod tests {
 
     #[test]
     fn copy_is_complete_when_all_workers_have_confirmed_the_same_epoch() {
-        let (mut plan, done) = (CopyPlan::default(), |epoch| (FILES[0], Epoch(epoch), Ok(())));
+        let mut plan = CopyPlan::default();
+        let done = |epoch| (FILES[0], Epoch(epoch), Ok(()));
         plan.update(targets(1));
         assert!(!plan.record(A, &done(1)));
         plan.update(targets(2));

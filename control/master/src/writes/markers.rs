@@ -63,7 +63,8 @@ impl Writes {
                 Some(state.path_of(marker))
             }),
             Change::IntentBegin { action: Action::Rename { from, to, .. }, versions, .. } => {
-                let (to, from) = (marker(to)?, NamespacePath::parse(from).ok()?);
+                let to = marker(to)?;
+                let from = NamespacePath::parse(from).ok()?;
                 let is_stored_file =
                     versions.source.is_some() && self.leader.state(|state| state.condition_at(&from).is_none());
                 is_stored_file.then_some(to)

@@ -132,7 +132,8 @@ impl PersistPlan {
         backlog_bytes_max: u64,
         now_ms: u64,
     ) -> Vec<FileKey> {
-        let (backlog, ring) = (state.backlog(), state.persisting_ring());
+        let backlog = state.backlog();
+        let ring = state.persisting_ring();
         self.failures.retain(|file, _| backlog.get(*file).is_some());
         self.hastened.retain(|file| backlog.get(*file).is_some());
         let is_draining = state.ring().member(worker).is_none();

@@ -256,7 +256,8 @@ impl WriteGrantor {
             user: CAPABILITY_USER.to_owned(),
             expires_ms: self.now_ms + WRITE_MS_MAX,
         };
-        let (capability, lease_ms) = (right.sign(&self.key), self.lease_ms);
+        let capability = right.sign(&self.key);
+        let lease_ms = self.lease_ms;
         let created =
             Created { file, place, epoch, block_bytes, write_type, capability, lease_ms, is_upload_overdue: false };
         Outcome::Created(Box::new(created))

@@ -7,7 +7,8 @@ use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 
 fn sample() -> Attributes {
-    let (owner, group) = (Some("ada".to_owned()), Some("staff".to_owned()));
+    let owner = Some("ada".to_owned());
+    let group = Some("staff".to_owned());
     Attributes { owner, group, mode: Some(0o640), modified_ms: Some(1_000), accessed_ms: Some(2_000) }
 }
 
@@ -19,7 +20,8 @@ fn set(client: &mut Client, path: &str) -> Result<(), Failure> {
 fn attributes_survive_a_rename_and_a_crash() {
     // With and without the metadata cache.
     for sync_interval_ms in [-1, 0] {
-        let (mut rig, folder) = (Rig::new(), tempfile::tempdir().unwrap());
+        let mut rig = Rig::new();
+        let folder = tempfile::tempdir().unwrap();
         let mut client = rig.client();
         client.mount("/m", folder.path().to_str().unwrap(), Some(sync_interval_ms)).unwrap();
         client.mkdir("/m/d", false).unwrap();

@@ -237,7 +237,8 @@ fn pipelined_stats_have_the_results_of_a_batch() {
     let stats = names.map(|name| Operation::Stat { path: format!("/mount/{name}") });
     let check = |client: &mut Client| {
         for pair in stats.iter().flat_map(|first| stats.iter().map(|second| vec![first.clone(), second.clone()])) {
-            let (expected, mut frames) = (client.batch(pair.clone()), Vec::new());
+            let expected = client.batch(pair.clone());
+            let mut frames = Vec::new();
             for stat in pair {
                 Encoder::default().request(&mut frames, 0, &Batch { first: Serial(1), operations: vec![stat] }, 0);
             }

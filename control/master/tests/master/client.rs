@@ -46,7 +46,8 @@ impl Client {
         stream.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         let serial = SERIALS.fetch_add(SERIALS_PER_CLIENT, Ordering::Relaxed);
-        let (buffer, encoder) = (FrameBuffer::new(64 << 10), Encoder::default());
+        let buffer = FrameBuffer::new(64 << 10);
+        let encoder = Encoder::default();
         Self { stream, buffer, encoder, request_id: 0, serial, waits_for_lease: false }
     }
 
@@ -179,7 +180,8 @@ impl Client {
     }
 
     pub(crate) fn mount(&mut self, path: &str, uri: &str, sync_interval_ms: Option<i64>) -> Result<(), Failure> {
-        let (path, uri) = (path.to_owned(), uri.to_owned());
+        let path = path.to_owned();
+        let uri = uri.to_owned();
         let operation = Operation::MountAdd { path, uri, options: vec![], read_only: false, sync_interval_ms };
         self.one(operation).map(|outcome| assert!(matches!(outcome, Outcome::Mount(_)), "{outcome:?}"))
     }

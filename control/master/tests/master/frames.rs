@@ -132,7 +132,9 @@ fn requests_of_a_later_release_keep_the_connection_open() {
         pattern: String,
     }
     let rig = Rig::new();
-    let (mut client, mut encoder, mut frames) = (rig.client(), Encoder::default(), Vec::new());
+    let mut client = rig.client();
+    let mut encoder = Encoder::default();
+    let mut frames = Vec::new();
     // One operation with a tag that no release has yet, a serial, and the vector that points back to the operation.
     let mut batch = [0; size_of::<rkyv::Archived<Operation>>() + 16];
     let vector_at = batch.len() - 8;
@@ -205,7 +207,8 @@ fn idle_connections_are_closed() {
         config.rpc_idle_ms = 2_000;
     });
     let mut without_hello = Client::connect_raw(rig.master().rpc_address());
-    let (mut active, mut idle) = (rig.client_as(1), rig.client_as(2));
+    let mut active = rig.client_as(1);
+    let mut idle = rig.client_as(2);
     let closed = std::thread::spawn(move || idle.receive::<Batch>().is_none());
     while !closed.is_finished() {
         assert!(active.exists("/"));

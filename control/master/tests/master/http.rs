@@ -72,7 +72,8 @@ fn ask(stream: &mut TcpStream, path: &str, token: Option<&str>) -> u16 {
     let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     // In one piece: a server that refuses the first line does not read later ones, so its close would be a reset.
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{token}\r\n").as_bytes()).unwrap();
-    let (mut answer, mut byte) = (Vec::new(), [0]);
+    let mut answer = Vec::new();
+    let mut byte = [0];
     while !answer.ends_with(b"\r\n\r\n") {
         stream.read_exact(&mut byte).unwrap();
         answer.push(byte[0]);

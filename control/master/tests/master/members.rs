@@ -26,7 +26,8 @@ fn a_newcomer_gets_a_snapshot_and_then_holds_the_same_state() {
     };
     churn(&mut client, "before", 600);
 
-    let (home, runtime) = (tempfile::tempdir().unwrap(), rig.runtime.as_ref().unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let runtime = rig.runtime.as_ref().unwrap();
     let mut config = MasterConfig::new(home.path(), TOKEN);
     config.join = Some(rig.master().rpc_address().to_string());
     let newcomer = runtime.block_on(Master::start(config)).unwrap();

@@ -48,7 +48,8 @@ fn invalid_mounts_are_refused_with_the_store_error() {
 fn mounts_can_be_nested_hide_the_store_below_and_be_removed() {
     let rig = Rig::new();
     let mut client = rig.client();
-    let (outer, inner) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let outer = tempfile::tempdir().unwrap();
+    let inner = tempfile::tempdir().unwrap();
     fs::create_dir(rig.root().join("m")).unwrap();
     fs::write(rig.root().join("m/hidden"), "").unwrap();
     fs::write(inner.path().join("f"), "").unwrap();
@@ -147,7 +148,8 @@ fn web_server() -> (String, Arc<Mutex<Vec<String>>>) {
     let recorded = Arc::clone(&methods);
     let endpoint = scripted(usize::MAX, move |head| {
         let mut words = head.split(' ');
-        let (method, path) = (words.next().unwrap(), words.next().unwrap_or_default());
+        let method = words.next().unwrap();
+        let path = words.next().unwrap_or_default();
         recorded.lock().unwrap().push(method.to_owned());
         let status = match (method, path) {
             ("HEAD", "/folder/f") => "200 OK\r\ncontent-length: 10\r\netag: \"one\"",

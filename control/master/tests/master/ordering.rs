@@ -118,7 +118,8 @@ fn a_batch_that_waits_for_one_path_changes_the_others() {
     });
     let rig = Rig::with(|config| config.fault = Some(hook));
     let mkdir = |name: &str| Operation::Mkdir { path: format!("/{name}"), parents: true };
-    let (mut first, mut second) = (rig.client_as(2), rig.client_as(3));
+    let mut first = rig.client_as(2);
+    let mut second = rig.client_as(3);
     std::thread::scope(|scope| {
         let _release = release;
         scope.spawn(|| first.one(mkdir("b")).unwrap());
@@ -144,7 +145,8 @@ fn mount_cached(client: &mut Client) -> tempfile::TempDir {
 }
 
 fn log_intent(client: &mut Client, file: FileKey, length: u64) {
-    let (worker, incarnation) = (WorkerId(1), Incarnation(1));
+    let worker = WorkerId(1);
+    let incarnation = Incarnation(1);
     client.one(Operation::PublishIntent { file, length, record: Vec::new(), worker, incarnation }).unwrap();
 }
 
@@ -165,7 +167,8 @@ fn cached_metadata_is_not_used_during_a_publication() {
 fn readers_never_go_back_while_write_types_overwrite_each_other() {
     let (rig, mut client) = rig_with_worker();
     let folder = mount_cached(&mut client);
-    let (acknowledged, is_done) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let acknowledged = &AtomicU64::new(0);
+    let is_done = &AtomicBool::new(false);
     let mut reader = rig.client_as(2);
     std::thread::scope(|scope| {
         let reading = scope.spawn(move || {

@@ -57,7 +57,8 @@ impl Rig {
 
     /// Shuts the master down as SIGTERM does.
     pub(crate) fn stop(&mut self) {
-        let (runtime, master) = (self.runtime.take().unwrap(), self.master.take().unwrap());
+        let runtime = self.runtime.take().unwrap();
+        let master = self.master.take().unwrap();
         runtime.block_on(master.shutdown());
     }
 

@@ -255,7 +255,8 @@ fn memory_only_files_of_a_gone_worker_are_lost() {
 #[test]
 fn a_late_create_of_a_dead_client_does_not_keep_its_path() {
     let rig = Rig::new();
-    let (mut dead, mut next) = (rig.client_as(8), rig.client_as(9));
+    let mut dead = rig.client_as(8);
+    let mut next = rig.client_as(9);
     register(&mut next, 1, 1);
     next.done(Operation::AbortWrites(ClientId([8; 16]))).unwrap();
     dead.create("/f", WriteType::Through).unwrap();

@@ -2,9 +2,9 @@
 //!
 //! A rule covers its path and all below it in the same mount. Rules are few, so queries look at all of them.
 
+use crate::State;
 use crate::command::{Effect, Reply};
 use crate::write::claimed_failure;
-use crate::{State, not_initialized};
 use citius_wire::{
     CACHE_RULES_MAX, CacheRule, Failure, MountId, NamespacePath, PATH_BYTES_MAX, Status, is_at_or_below,
 };
@@ -86,9 +86,9 @@ impl State {
 
     /// The mount of a path, and its rule, which may be empty.
     fn rule_at(&self, path: &NamespacePath) -> Result<(MountId, Rule), Failure> {
-        let mount = self.mount_of(path).ok_or_else(not_initialized)?.id;
-        let rule = self.entry_at(path).and_then(|entry| entry.rule.as_deref());
-        Ok((mount, rule.copied().unwrap_or_default()))
+        let (mount, store_path) = self.locate_in_mount(path)?;
+        let rule = self.entries.get(mount.id, store_path).and_then(|entry| entry.rule.as_deref());
+        Ok((mount.id, rule.copied().unwrap_or_default()))
     }
 
     /// Makes a new view even if the rule is the same. A client that waits for the view then also waits for the tasks that

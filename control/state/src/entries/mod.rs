@@ -85,8 +85,13 @@ impl Entry {
         Self { rule: self.rule.or(replaced.rule), ttl: ttl.or(replaced.ttl), ..self }
     }
 
-    /// Drops the fields that nobody could remove at a path that cannot be named.
-    fn put_out_of_reach(&mut self) {
+    /// Whether it has a field that users list by its path: a pin, a quota, a TTL or a conflict.
+    fn has_listed_fields(&self) -> bool {
+        self.rule.is_some() || self.ttl.is_some() || self.conflict.is_some()
+    }
+
+    /// For a path that cannot be named any more, where nobody could remove these fields.
+    fn drop_listed_fields(&mut self) {
         self.rule = None;
         self.ttl = None;
         self.conflict = None;
@@ -118,7 +123,7 @@ impl State {
     /// Updates the entries at and below a path that a new mount hides.
     pub(crate) fn hide_entries(&mut self, mount: MountId, top: &str, effects: &mut Vec<Effect>) {
         for (path, mut entry) in self.take_entries(mount, top, Extent::Tree, effects) {
-            entry.put_out_of_reach();
+            entry.drop_listed_fields();
             self.entries.insert(mount, path, entry);
         }
     }
@@ -153,9 +158,8 @@ impl State {
             // A rename of the file itself resolves its conflict.
             entry.conflict.take_if(|_| path == *from);
             let path = format!("{to}{}", &path[from.len()..]);
-            let is_indexed = entry.rule.is_some() || entry.ttl.is_some() || entry.conflict.is_some();
-            if is_indexed && self.path_in(mount, &path).is_none() {
-                entry.put_out_of_reach();
+            if entry.has_listed_fields() && self.path_in(mount, &path).is_none() {
+                entry.drop_listed_fields();
             }
             self.entries.change(mount, &path, |kept| *kept = entry.moved_onto(core::mem::take(kept)));
         }

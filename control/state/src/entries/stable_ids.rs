@@ -2,6 +2,7 @@
 
 use crate::State;
 use crate::command::Reply;
+use crate::mounts::Mount;
 use citius_wire::{Failure, NamespacePath, StableId};
 
 const IDS_MAX: usize = if cfg!(test) { 4 } else { StableId::COUNT_MAX };
@@ -21,8 +22,8 @@ impl State {
     /// Gives a path an id, unless it has one. If there are too many, the oldest ends.
     pub(crate) fn identify(&mut self, path: &str) -> Result<Reply, Failure> {
         let path = NamespacePath::parse(path)?;
-        let mount = self.locate_in_mount(&path)?.0.id;
-        if let Some(id) = self.stable_id(&path) {
+        let (&Mount { id: mount, .. }, store_path) = self.locate_in_mount(&path)?;
+        if let Some(id) = self.entries.get(mount, store_path).and_then(|entry| entry.id) {
             return Ok(Reply::Identified(id));
         }
         let ids = &self.entries.indexes().ids;
@@ -31,7 +32,7 @@ impl State {
         }
         self.entries.last_id.0 += 1;
         let id = self.entries.last_id;
-        self.entries.change(mount, self.store_path(mount, &path), |entry| entry.id = Some(id));
+        self.entries.change(mount, store_path, |entry| entry.id = Some(id));
         Ok(Reply::Identified(id))
     }
 

@@ -51,7 +51,7 @@ impl Indexes {
         if let Some(id) = entry.id {
             self.ids.remove(&id);
         }
-        if entry.rule.is_some() || entry.ttl.is_some() || entry.conflict.is_some() {
+        if entry.has_listed_fields() {
             let key = (mount, path.to_owned());
             self.rules.remove(&key);
             self.ttls.remove(&key);

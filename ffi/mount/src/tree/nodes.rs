@@ -235,6 +235,11 @@ impl Nodes {
         self.by_id.get_mut(&id).map(|node| &mut node.kernel_pages)
     }
 
+    /// As cheap as [`Nodes::kernel_pages`].
+    pub(super) fn moved_appends(&mut self, id: NodeId) -> Option<&mut MovedAppends> {
+        self.by_id.get_mut(&id).map(|node| &mut node.moved_appends)
+    }
+
     pub(super) fn child(&self, parent: NodeId, name: &str) -> Option<&Node> {
         self.by_id.get(self.by_id.get(&parent)?.children.get(name)?)
     }

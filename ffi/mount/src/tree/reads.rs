@@ -100,13 +100,13 @@ impl Vfs {
 
     /// Refuses a read of appends that have moved, and notes a read of appends that may yet move.
     fn check_read(&self, id: NodeId, handle: Option<Handle>, open: &OpenFile, end: u64) -> Result<()> {
-        let Some(handle) = handle else { return Ok(()) };
         let mut nodes = self.nodes.lock();
-        nodes.get(id)?.moved_appends.check_read(handle, end)?;
-        match open.appended_from().filter(|base_length| end > *base_length) {
-            Some(base_length) => nodes.update(id, |node| node.moved_appends.note_shown(base_length)),
-            None => Ok(()),
+        let Some((handle, appends)) = handle.zip(nodes.moved_appends(id)) else { return Ok(()) };
+        appends.check_read(handle, end)?;
+        if let Some(base_length) = open.appended_from().filter(|base_length| end > *base_length) {
+            appends.note_shown(base_length);
         }
+        Ok(())
     }
 
     /// Whether the master answers for a mount without asking its under-store.

@@ -80,7 +80,8 @@ impl Leases {
     }
 
     fn begin_change(&self, path: &NamespacePath) -> Vec<PendingRecall> {
-        let (mut table, mut held_polls) = (self.table.lock(), self.held_polls.lock());
+        let mut table = self.table.lock();
+        let mut held_polls = self.held_polls.lock();
         let pending = table.begin_change(path.as_str(), Instant::now());
         pending.iter().for_each(|recall| drop(held_polls.remove(&recall.client)));
         pending
@@ -132,7 +133,8 @@ impl Leader {
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let directory = path.parent().filter(|_| !is_listing).unwrap_or_else(|| path.clone());
-        let (now_ms, mut table) = (self.now_ms(), self.leases.table.lock());
+        let now_ms = self.now_ms();
+        let mut table = self.leases.table.lock();
         self.state(|state| {
             let resolution = state.resolve(&path)?;
             let interval = SyncInterval::from_ms(resolution.mount.sync_interval_ms)?;
@@ -144,7 +146,8 @@ impl Leader {
             let fresh_ms = interval.as_ms().saturating_sub(age_ms);
             let valid_ms = fresh_ms.min(LEASE_MS_MAX).min(self.config.capability_ms / 2);
             // The clock of the client may be slower.
-            let (now, term) = (Instant::now(), Duration::from_millis(valid_ms) * 5 / 4);
+            let now = Instant::now();
+            let term = Duration::from_millis(valid_ms) * 5 / 4;
             let session = table.grant(client, directory.as_str(), now..now + term, || is_unsettled(state, &directory));
             Ok(Outcome::Lease(session.map(|session| LeaseGrant { session, valid_ms: valid_ms as u32 })))
         })

@@ -111,7 +111,8 @@ impl LeaseTable {
         *held_until = end.max(*held_until);
         let session = self.sessions.entry(client).or_insert_with(|| {
             self.last_session = self.last_session.wrapping_add(1);
-            let (id, recalled) = (SessionId(self.last_session), VecDeque::new());
+            let id = SessionId(self.last_session);
+            let recalled = VecDeque::new();
             Session { id, live_until: now, leased_until: now, recall_count: 0, acknowledged: 0, recalled }
         });
         session.leased_until = end.max(session.leased_until);
@@ -218,7 +219,8 @@ mod tests {
 
     /// A table in which a live session holds leases.
     fn holding(paths: &[&str]) -> (LeaseTable, Instant) {
-        let (mut table, now) = (LeaseTable::new(0), Instant::now());
+        let mut table = LeaseTable::new(0);
+        let now = Instant::now();
         paths.iter().for_each(|path| assert_eq!(grant(&mut table, path, now), Some(SessionId(1))));
         renew(&mut table, 0, now).unwrap();
         (table, now)
