@@ -1,9 +1,10 @@
 //! Indirect ways to what a user may not read: copies, warnings, and the files of a worker.
 
+use crate::bucket::Prefix;
 use crate::http_api::Api;
 use crate::support::{Process, citius, poll, put};
-use crate::users::{Team, mode};
-use citius_client::{Client, CreateOptions, LineageSpec, Operation, WriteType};
+use crate::users::{Team, mode, write};
+use citius_client::{Client, CreateOptions, JobKind, JobSpec, LineageSpec, Operation, Status, WriteType};
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -112,4 +113,49 @@ fn a_lineage_command_is_not_root_and_sees_no_secret_among_the_programs() {
     eve.mkdir("/rotated", false).unwrap();
     eve.lineage_wait(record.id).unwrap();
     assert_eq!(team.local.text(&["cat", "/out"]), "certificate\ncitius\nlink\n");
+}
+
+#[test]
+fn the_escaped_name_of_a_hidden_directory_passes_no_permissions_and_takes_no_files() {
+    let bucket = Prefix::new("hidden");
+    let local = Process::local(&[]);
+    bucket.mount_at(&local, "/data", "0s");
+    let team = Team::on(local, tempfile::tempdir().unwrap());
+    let eve = team.client("eve");
+    write(&team.client("ada"), "/data/team/private").unwrap();
+    for key in ["open/x", "open/y", "open", "team"] {
+        bucket.put(key, key.into());
+    }
+    let names: Vec<_> = eve.list("/data").unwrap().map(|entry| entry.unwrap().path).collect();
+    assert_eq!(names, ["open", "open\t", "team", "team\t"]);
+
+    let closed = [
+        eve.read_file("/data/team\t/private").map(drop),
+        eve.list("/data/team\t").and_then(|mut listing| listing.try_for_each(|entry| entry.map(drop))),
+        team.admin.rename("/data/team\t", "/data/exposed", false),
+    ];
+    assert_eq!(closed.map(|result| result.unwrap_err().status()), [Status::PermissionDenied; 3]);
+
+    bucket.put("above/open", b"x".into());
+    team.client("ada").mkdir("/data/above/private", false).unwrap();
+    team.admin.set_attributes("/data/above/private", mode(0o700)).unwrap();
+    ["above/private/x", "above/private"].iter().for_each(|key| bucket.put(key, b"x".into()));
+    assert_eq!(eve.delete("/data/above", true).unwrap_err().status(), Status::PermissionDenied);
+    let onto_itself = JobSpec {
+        targets: vec!["/data/open/x".into()],
+        overwrite: true,
+        ..JobSpec::new(JobKind::Move, vec!["/data/open\t/x".into()])
+    };
+    assert_eq!(eve.submit_job(onto_itself).unwrap_err().status(), Status::InvalidArgument);
+
+    let later = CreateOptions { write_type: WriteType::AsyncThrough, ..CreateOptions::default() };
+    let mut writes = team.admin.write_files(&[("/data/open\t/a", b"a"), ("/data/open\t/b", b"b")], later);
+    writes.push(team.admin.write_file("/data/open\t/x", b"x", CreateOptions { overwrite: true, ..later }));
+    assert!(writes.into_iter().all(|result| result.unwrap_err().status() == Status::ReadOnly));
+    assert_eq!(team.admin.set_attributes("/data/open\t/x", mode(0o600)).unwrap_err().status(), Status::ReadOnly);
+
+    assert_eq!(eve.read_file("/data/open\t/x").unwrap(), b"open/x");
+    eve.delete("/data/open\t/x", false).unwrap();
+    eve.rename("/data/open\t/y", "/data/y", false).unwrap();
+    assert_eq!((bucket.get("open").unwrap(), bucket.get("y").unwrap()), (b"open".into(), b"open/y".into()));
 }

@@ -304,8 +304,8 @@ mod more {
     use super::*;
     use crate::support::citius;
     use citius_testbed::servers::{
-        Azurite, CephFs, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, HdfsPair, Keystone, Minio,
-        NameNode, Protection, Rclone, S3Proxy, Sftp, Swift, Tokens, Webdav, run_with_kerberos,
+        Azurite, CephFs, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs, HdfsPair, Keystone, Minio, NameNode,
+        Protection, S3Server, Sftp, Swift, Tokens, Webdav, run_with_kerberos,
     };
 
     #[test]
@@ -327,22 +327,24 @@ mod more {
         system.run_lifecycle("minio", &format!("MinIO {}", server.version()), true);
     }
 
+    fn run_lifecycle_on(start: impl Future<Output = std::io::Result<S3Server>>) {
+        let (server, system) = System::start(start, |server| server.s3().mount("day"));
+        system.run_lifecycle(server.system(), &server.release(), true);
+    }
+
     #[test]
     fn lifecycle_on_garage() {
-        let (server, system) = System::start(Garage::start(), |server| server.s3().mount("day"));
-        system.run_lifecycle("garage", &format!("Garage {}", server.version()), true);
+        run_lifecycle_on(S3Server::garage());
     }
 
     #[test]
     fn lifecycle_on_s3proxy() {
-        let (server, system) = System::start(S3Proxy::start(), |server| server.s3().mount("day"));
-        system.run_lifecycle("s3proxy", &format!("S3Proxy {}", server.version()), true);
+        run_lifecycle_on(S3Server::s3proxy());
     }
 
     #[test]
     fn lifecycle_on_rclone() {
-        let (server, system) = System::start(Rclone::start(), |server| server.s3().mount("day"));
-        system.run_lifecycle("rclone", &format!("rclone {}", server.version()), true);
+        run_lifecycle_on(S3Server::rclone(&[]));
     }
 
     #[test]

@@ -31,8 +31,8 @@ fn check_report(system: &str, server: &str, report: &Report, skips: &[&str]) {
 }
 
 /// Checks the conditions that `mount check --write` finds the server itself to check, and that it leaves no object.
-/// `expected` has a `y` or a `-` for each of `ConditionalRequest::ALL`.
-async fn check_conditions(bucket: &S3Bucket, expected: &str) {
+/// `expected` has a `y` or a `-` for each of `ConditionalRequest::ALL`. Returns what it says about replacements.
+async fn check_conditions(bucket: &S3Bucket, expected: &str) -> String {
     let store = citius_testbed::open(&bucket.mount("probed")).unwrap();
     check_patiently(&*store).await.unwrap();
     let diagnosis = diagnose_open(&store, false, Probe::Write).await;
@@ -44,6 +44,7 @@ async fn check_conditions(bucket: &S3Bucket, expected: &str) {
     assert_eq!(is_atomic, expected.starts_with('y'), "{diagnosis:?}");
     let left = bucket.send(http::Method::GET, "?list-type=2&prefix=probed%2F.", &[], "".into()).await.unwrap();
     assert!(!String::from_utf8_lossy(left.body()).contains("<Key>"), "{left:?}");
+    diagnosis.abilities[1].answer.to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +94,7 @@ async fn s3_bucket_and_prefix() {
         check_patiently(&*store).await.unwrap();
         check_contract("s3", &name, store, &["backslashes_in_names", "descriptors_show_one_version"]).await;
     }
-    check_conditions(server.s3(), "yyyyyyyy").await;
+    assert_eq!(check_conditions(server.s3(), "yyyyyyyy").await, "yes, in one step");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,9 +118,10 @@ mod more {
     use bytes::Bytes;
     use citius_testbed::{
         SplitStore, conformance_except,
-        servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Garage, Gluster, Hdfs, Rclone, S3Proxy},
+        servers::{Azurite, CephGateway, CephStore, Dialect, Emulator, Gluster, Hdfs, S3Server},
     };
-    use citius_understore::{Condition, Error, FileId, VersionToken};
+    use citius_understore::{Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, VersionToken, declared};
+    use futures::StreamExt;
 
     use super::*;
 
@@ -185,35 +187,34 @@ mod more {
     }
 
     /// Mounts a prefix, which is the harder case.
-    async fn run_on_prefix(bucket: &S3Bucket, faults: &[(&str, &'static str)]) -> Report {
-        let store = citius_testbed::open(&bucket.mount("deep/pre fix%")).unwrap();
+    async fn open_prefix(server: &S3Server) -> Arc<dyn UnderStore> {
+        let store = citius_testbed::open(&server.s3().mount("deep/pre fix%")).unwrap();
         check_patiently(&*store).await.unwrap();
-        conformance_except(store, faults).await
+        store
+    }
+
+    fn check_and_stop(server: S3Server, report: &Report, skips: &[&str]) {
+        check_report(server.system(), &server.release(), report, skips);
+        server.stop().unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_garage() {
-        let server = Garage::start().await.unwrap();
+        let server = S3Server::garage().await.unwrap();
         check_conditions(server.s3(), "------y-").await;
-        let faults = [(
+        let fault = (
             "writes_of_one_path_leave_one_whole_body",
             "of two large writes of one file at once, the server can end one; its writer is told to write again",
-        )];
-        let report = run_on_prefix(server.s3(), &faults).await;
-        let skips = [
-            "one_creator_wins",
-            "one_replacer_wins",
-            "writes_of_one_path_leave_one_whole_body",
-            "descriptors_show_one_version",
-        ];
-        check_report("garage", &format!("Garage {}", server.version()), &report, &skips);
-        server.stop().unwrap();
+        );
+        let report = conformance_except(open_prefix(&server).await, &[fault]).await;
+        let skips = ["one_creator_wins", "one_replacer_wins", fault.0, "descriptors_show_one_version"];
+        check_and_stop(server, &report, &skips);
     }
 
     /// Like Amazon, Garage keeps any key as it is.
     #[tokio::test(flavor = "multi_thread")]
     async fn odd_keys_of_garage() {
-        let server = Garage::start().await.unwrap();
+        let server = S3Server::garage().await.unwrap();
         for key in escaped::odd_keys() {
             let target = format!("/p%2F{}", percent_encoding::utf8_percent_encode(&key, citius_store_http::STRICT));
             server.s3().send(http::Method::PUT, &target, &[], key.into()).await.unwrap();
@@ -225,38 +226,63 @@ mod more {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_s3proxy() {
-        let server = S3Proxy::start().await.unwrap();
-        check_conditions(server.s3(), "yyyy--yy").await;
+        let server = S3Server::s3proxy().await.unwrap();
+        let replacements = check_conditions(server.s3(), "yyyy--yy").await;
+        assert!(replacements.starts_with("not safely"), "{replacements}");
         let faults = [
             ("missing_paths", "the server answers 500 for a path below a file"),
             ("names_of_the_greatest_length", "the server answers 500 for a file with so long a name"),
             ("one_replacer_wins", "the server compares the version only when a write begins"),
         ];
-        let report = run_on_prefix(server.s3(), &faults).await;
-        let skips =
-            ["missing_paths", "names_of_the_greatest_length", "one_replacer_wins", "descriptors_show_one_version"];
-        check_report("s3proxy", &format!("S3Proxy {}", server.version()), &report, &skips);
-        server.stop().unwrap();
+        let store = open_prefix(&server).await;
+        let mut report = conformance_except(Arc::clone(&store), &faults).await;
+        // The adapter's probes send one request at a time, and cannot see the last fault.
+        report.abilities = declared(Capabilities { replace: ConditionalWrite::Racy, ..store.capabilities() });
+        check_and_stop(server, &report, &[faults[0].0, faults[1].0, faults[2].0, "descriptors_show_one_version"]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn s3_of_rclone() {
-        let server = Rclone::start().await.unwrap();
+        let server = S3Server::rclone(&[]).await.unwrap();
         check_conditions(server.s3(), "--------").await;
-        let faults = [(
+        let fault = (
             "writes_of_one_path_leave_one_whole_body",
             "the server writes files in place, so two writers at once can mix their content",
-        )];
-        let report = run_on_prefix(server.s3(), &faults).await;
+        );
+        let report = conformance_except(open_prefix(&server).await, &[fault]).await;
         let skips = [
             "listing_begins_where_it_is_asked",
             "copy_within_the_store",
             "one_creator_wins",
             "one_replacer_wins",
-            "writes_of_one_path_leave_one_whole_body",
+            fault.0,
             "descriptors_show_one_version",
         ];
-        check_report("rclone", &format!("rclone {}", server.version()), &report, &skips);
+        check_and_stop(server, &report, &skips);
+    }
+
+    /// The bucket has no object by which the server could be recognized.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn empty_folders_of_rclone() {
+        let folders = ["p/empty", "p/moved", "p/tree/a/b", "p/tree/c", "p/tree-2/d"];
+        let server = S3Server::rclone(&folders).await.unwrap();
+        let store = citius_testbed::open(&server.s3().mount("p")).unwrap();
+        let path = |text| StorePath::parse(text).unwrap();
+        for dir in ["empty", "tree", "tree/a/b"] {
+            assert!(!store.stat_by_listing(&path(dir)).await.unwrap().is_file());
+        }
+        assert!(store.stat(&path("tre")).await.unwrap_err().is_not_found());
+        assert!(matches!(store.delete_dir(&path("tree"), Depth::Empty).await, Err(Error::NotEmpty { .. })));
+
+        store.delete_dir(&path("empty"), Depth::Empty).await.unwrap();
+        store.rename(&path("moved"), &path("there"), &Condition::MustNotExist).await.unwrap();
+        store.rename(&path("tree"), &path("wood"), &Condition::MustNotExist).await.unwrap();
+        store.delete_dir(&path("tree-2"), Depth::Recursive).await.unwrap();
+        for dir in ["there", "wood/a/b", "wood/c"] {
+            assert!(!store.stat(&path(dir)).await.unwrap().is_file());
+        }
+        let top = store.list(&StorePath::root(), "").next().await.unwrap().unwrap();
+        assert_eq!(top.entries.iter().map(|entry| &entry.name).collect::<Vec<_>>(), ["there", "wood"]);
         server.stop().unwrap();
     }
 

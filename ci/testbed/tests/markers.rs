@@ -11,7 +11,7 @@ use std::sync::{
 };
 
 use citius_testbed::{Bucket, EmulatedStore, Request, RequestFault};
-use citius_understore::{Condition, Depth, Error, FileId, StorePath, UnderStore};
+use citius_understore::{Condition, Depth, Error, FileId, Seen, StorePath, UnderStore};
 use futures::{TryStreamExt, future::try_join_all};
 
 fn path(text: &str) -> StorePath {
@@ -173,7 +173,7 @@ async fn rmdir_deletes_no_object_with_content() {
 #[tokio::test]
 async fn escaped_names_exist_only_where_they_are_listed() {
     let bucket = Bucket::default();
-    for (key, content) in [("d/", ""), ("d/f", "x"), ("d/f/hidden", "x"), ("odd//f", "x")] {
+    for (key, content) in [("d/", ""), ("d/f", "x"), ("odd//f", "x")] {
         bucket.put_object(key, content);
     }
     let store = bucket.mount("");
@@ -191,7 +191,22 @@ async fn escaped_names_exist_only_where_they_are_listed() {
         );
     }
     store.rename(&path("d/f"), &path("odd/\t/g"), &Condition::MustNotExist).await.unwrap();
-    assert_eq!(bucket.all_keys(), ["d/", "d/f/hidden", "odd//f", "odd//g"]);
+    assert_eq!(bucket.all_keys(), ["d/", "odd//f", "odd//g"]);
+}
+
+#[tokio::test]
+async fn no_hidden_object_is_renamed_onto_itself() {
+    let bucket = Bucket::default();
+    ["a", "a/d/x"].iter().for_each(|key| bucket.put_object(key, "x"));
+    let store = bucket.mount("");
+    let version = store.stat(&path("a/d/x")).await.unwrap().token;
+    let seen = Seen { source: Some(version.clone()), target: Some(version) };
+    for (from, to) in [("a\t/d/x", "a/d/x"), ("a/d/x", "a\t/d/x"), ("a\t/d", "a/d"), ("a\t", "a")] {
+        store.rename(&path(from), &path(to), &Condition::Any).await.unwrap_err();
+        store.rename_seen(&path(from), &path(to), &seen, &Condition::Any).await.unwrap_err();
+        store.finish_rename(&path(from), &path(to), 0).await.unwrap_err();
+    }
+    assert_eq!(bucket.all_keys(), ["a", "a/d/x"]);
 }
 
 /// The directory with the empty name comes first, although its keys come behind all of these.
@@ -199,8 +214,8 @@ async fn escaped_names_exist_only_where_they_are_listed() {
 async fn escaped_names_keep_their_places_in_long_listings() {
     let bucket = Bucket::default();
     (0..2500).for_each(|number| bucket.put_object(&format!("d/.part-{number:04}"), "x"));
-    ["d//f", "d/./f", "d/.part/f"].iter().for_each(|key| bucket.put_object(key, "x"));
+    ["d//f", "d/./f", "d/.part", "d/.part/f"].iter().for_each(|key| bucket.put_object(key, "x"));
     let listed = names(&*bucket.mount(""), "d").await;
-    assert_eq!(listed[..4], ["\t/", ".\t/", ".part/", ".part-0000"]);
-    assert_eq!(listed.len(), 2503);
+    assert_eq!(listed[..5], ["\t/", ".\t/", ".part", ".part\t/", ".part-0000"]);
+    assert_eq!(listed.len(), 2504);
 }

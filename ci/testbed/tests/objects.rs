@@ -78,7 +78,8 @@ async fn object_cannot_be_mounted_as_a_directory() {
 async fn diagnosis_reports_names_that_a_listing_leaves_out() {
     let bucket = Bucket::default();
     bucket.put_object("d/fine", "content");
-    for key in (0..9).map(|number| format!("d/{number}")) {
+    // These names leave no room for the escape of a hidden directory.
+    for key in (0..9).map(|number| format!("d/{}", number.to_string().repeat(255))) {
         bucket.put_object(&format!("{key}/hidden"), "content");
         bucket.put_object(&key, "content");
     }
@@ -90,7 +91,7 @@ async fn diagnosis_reports_names_that_a_listing_leaves_out() {
     };
     let words = reported("d").await;
     assert!(words.starts_with("10 names on the first page; 9 cannot be shown: ") && words.ends_with(", …"), "{words}");
-    assert_eq!(words.matches("hides this directory").count(), 8, "{words}");
+    assert_eq!(words.matches("longer than 255 bytes").count(), 8, "{words}");
     assert!(reported("e").await.contains("nothing is below it yet"));
 }
 

@@ -55,6 +55,23 @@ async fn on_one_server() {
     check_large_rename(&server).await;
     check_longest_keys(&server).await;
     check_emptied_prefix_gets_a_marker(&server).await;
+    check_hiding_object_outlasts_its_directory(&server).await;
+}
+
+/// Regression: the marker that was to keep the directory `a` made SeaweedFS discard the object `a`.
+async fn check_hiding_object_outlasts_its_directory(server: &SeaweedFs) {
+    let store = open(&server.s3().mount("hiding")).unwrap();
+    for key in ["a/x", "a/y", "a", "b/x", "b", "c/d/x", "c"] {
+        put(&store, key, b"content", 1).await;
+    }
+    store.delete_file(&path("a/x")).await.unwrap();
+    store.rename(&path("a\t/y"), &path("y"), &Condition::MustNotExist).await.unwrap();
+    store.delete_dir(&path("a\t"), Depth::Empty).await.unwrap();
+    store.rename(&path("b\t"), &path("moved"), &Condition::MustNotExist).await.unwrap();
+    store.delete_dir(&path("c\t"), Depth::Recursive).await.unwrap();
+    for file in ["a", "b", "c", "y", "moved/x"] {
+        assert_eq!(store.stat(&path(file)).await.unwrap().len, 7, "{file}");
+    }
 }
 
 /// This server takes a prefix for a directory until it cleans up, so only the key shows that the directory stays.

@@ -291,6 +291,17 @@ impl State {
         Ok((mount, path.relative_to(&mount.path).expect("it is in its mount")))
     }
 
+    /// Whether the log has permissions of a path, attributes below it, or a file or a mount at or below it.
+    pub fn has_records_of_directory(&self, path: &NamespacePath) -> bool {
+        let Ok(found) = self.resolve(path) else { return false };
+        let has_permissions = |AttributeEntry { attributes, .. }: &AttributeEntry| {
+            attributes.mode.is_some() || attributes.owner.is_some() || attributes.group.is_some()
+        };
+        !matches!(found.overlay, super::Overlay::None)
+            || self.entries.attributes(found.mount.id, found.store_path).is_some_and(has_permissions)
+            || self.entries.has_attributes_below(found.mount.id, found.store_path)
+    }
+
     /// Whether a user is the owner of a path by an entry of its own. That outlasts a deletion by another program.
     pub fn has_user_as_owner(&self, path: &NamespacePath) -> bool {
         let own = self

@@ -207,12 +207,7 @@ pub async fn conformance_except(store: Arc<dyn UnderStore>, faults: &[(&str, &'s
         points.push(Point { name, outcome });
     }
     // Read at the end: some stores learn what their server supports from their first requests.
-    let mut capabilities = store.capabilities();
-    if faults.iter().any(|(point, _)| *point == "one_replacer_wins") {
-        // The adapter's probes send one request at a time, and cannot see this.
-        capabilities.replace = ConditionalWrite::Racy;
-    }
-    Report { store: uri, points, abilities: declared(capabilities) }
+    Report { store: uri, points, abilities: declared(store.capabilities()) }
 }
 
 /// A store and the directory of one point.

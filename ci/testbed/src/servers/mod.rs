@@ -9,15 +9,15 @@
 //! | `azurite.rs` | [`Azurite`] | Azure Blob |
 //! | `ceph.rs` | [`CephGateway`] | S3, Swift |
 //! | `cephfs.rs` | [`CephFs`] | a mounted folder |
-//! | `garage.rs` | [`Garage`] | S3 |
+//! | `garage.rs` | [`S3Server::garage`] | S3 |
 //! | `gluster.rs` | [`Gluster`] | a mounted folder |
 //! | `hdfs.rs` | [`Hdfs`] | HDFS and WebHDFS, also with Kerberos |
 //! | `hdfs_pair.rs` | [`HdfsPair`] | HDFS with two name nodes |
 //! | `kdc.rs` | [`Kdc`] | Kerberos |
 //! | `keystone.rs` | [`Keystone`] | Keystone, and Swift with its tokens |
 //! | `minio.rs` | [`Minio`] | S3 |
-//! | `rclone.rs` | [`Rclone`] | S3 |
-//! | `s3proxy.rs` | [`S3Proxy`] | S3 |
+//! | `rclone.rs` | [`S3Server::rclone`] | S3 |
+//! | `s3proxy.rs` | [`S3Server::s3proxy`] | S3 |
 //! | `seaweedfs.rs` | [`SeaweedFs`] | S3, WebDAV |
 //! | `sftp.rs` | [`Sftp`] | SFTP |
 //! | `swift.rs` | [`Swift`] | Swift |
@@ -40,8 +40,9 @@
 //! | `tls_proxy.rs` | [`TlsProxy`] | adds TLS |
 //!
 //! Shared code: `server_process.rs` runs a server, `server.rs` is the trait for pausing it, `install.rs`, `setup.rs` and
-//! `ports.rs` prepare it. `http.rs` is a client and `http_server.rs` a server for HTTP. `s3_bucket.rs` is common to the S3
-//! servers and `hadoop.rs` to the Hadoop servers. `account.rs` is a Google service account.
+//! `ports.rs` prepare it. `http.rs` is a client and `http_server.rs` a server for HTTP. `s3_bucket.rs` and
+//! `s3_server.rs` are common to the S3 servers, and `hadoop.rs` to the Hadoop servers. `account.rs` is a Google service
+//! account.
 
 mod account;
 mod auth_proxy;
@@ -69,6 +70,7 @@ mod minio;
 mod ports;
 mod rclone;
 mod s3_bucket;
+mod s3_server;
 mod s3proxy;
 mod scripted;
 mod seaweedfs;
@@ -91,7 +93,6 @@ pub use counting_bucket::CountingBucket;
 pub use counting_proxy::CountingProxy;
 pub use emulator::{Dialect, Emulator};
 pub use fault_proxy::{FaultProxy, HttpFault};
-pub use garage::Garage;
 pub use generated_bucket::GeneratedBucket;
 pub use gluster::Gluster;
 pub use hdfs::{Hdfs, Protection, run_with_kerberos};
@@ -101,9 +102,8 @@ pub use kdc::Kdc;
 pub use keystone::{Keystone, Login, Tokens};
 pub use minio::Minio;
 pub use ports::Ports;
-pub use rclone::Rclone;
 pub use s3_bucket::S3Bucket;
-pub use s3proxy::S3Proxy;
+pub use s3_server::S3Server;
 pub use scripted::scripted;
 pub use seaweedfs::SeaweedFs;
 pub use server::{Processes, Server};

@@ -8,18 +8,21 @@ pub(crate) fn odd_keys() -> Vec<String> {
     let short = [
         "/top",
         "../up",
+        "d/",
         "d//x",
         "d///y",
         "d/-",
+        "d/.",
         "d/./x",
         "d/.-",
+        "d/..",
         "d/../../x",
         "d/a",
+        "d/a/hidden",
         "d/a-b",
         "d/a\nb",
         "d/a\tb/x",
         "d/a\x7f",
-        "d/e/",
         "d/e/.",
         "d/e/..",
         "d/z\0",
@@ -82,6 +85,7 @@ pub(crate) async fn check_odd_keys(store: &dyn UnderStore, reader: &dyn UnderSto
         assert!(matches!(refused, Err(Error::NotEmpty { .. })), "{dir:?}: {refused:?}");
     }
 
+    // Deeper files go first: a hidden directory has its escaped name only while the object that hides it exists.
     let mut dirs = dirs[1..].to_vec();
     for (number, (file, _)) in files.iter().enumerate().rev() {
         store.rename(file, &path(&format!("plain-{number}")), &Condition::MustNotExist).await.unwrap();

@@ -9,12 +9,14 @@ use citius_wire::{
 };
 
 use super::Access;
+use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
 use crate::state::{Rights, State};
 
 impl Access {
     /// Checks that a user may list a directory.
     pub(crate) async fn authorize_listing(&self, user: &User, path: &str) -> Result<(), Failure> {
+        self.check_hidden_directory(path, PathUse::ReadOrRemove)?;
         self.leader.read_folders(&[path]).await?;
         self.check_rule(user, &Rule::of_listing(path))
     }
@@ -32,6 +34,7 @@ impl Access {
     /// they are found to be new: see [`Self::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         Parts::of(principal).check(operation)?;
+        self.check_hidden_directories(operation)?;
         if self.leader.stores.has_folder_permissions() {
             self.leader.read_folders(&operation.rule().paths.into_iter().flatten().collect::<Vec<_>>()).await?;
         }
@@ -171,6 +174,7 @@ impl Access {
 
     /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first check.
     pub(crate) async fn check_opened(&self, user: &User, opened: &Opened) -> Result<(), Failure> {
+        self.check_hidden_directory(&opened.info.path, PathUse::ReadOrRemove)?;
         let (walks, path) =
             (self.leader.read_folders(&[&opened.info.path]).await?, NamespacePath::parse(&opened.info.path)?);
         self.leader.state(|state| {

@@ -11,10 +11,12 @@
 //! |---|---|
 //! | `checks` | the rights that each operation needs, and what its result may show |
 //! | `names` | the rights to create, delete and rename, and the permissions of new names |
+//! | `hidden_directories` | guards the second path of objects that another object hides |
 //! | `accounts` | the operations on users, tokens and ACLs |
 
 mod accounts;
 mod checks;
+mod hidden_directories;
 pub(crate) mod names;
 
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use citius_wire::{EntryKind, Failure, List, ListPage, NamespacePath, Permissions, READ, SEARCH, Status, User, WRITE};
 
 use super::Access;
+use super::hidden_directories::PathUse;
 use crate::callers::Parts;
 use crate::leader::Leader;
 use crate::metadata_cache::Found;
@@ -145,6 +146,7 @@ impl Access {
         // The log does not know which paths are directories, nor those without permissions of their own.
         let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
         while let Some(directory) = tree.pending.pop() {
+            self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
             let list = List { path: directory.to_string(), after: String::new(), limit: 0, may_be_cached: false };
             tree.directory = directory;
             match self.reader.list(list, Parts::Shown, &mut tree).await {

@@ -16,12 +16,20 @@ pub(crate) use viewer::Viewer;
 
 use citius_wire::{Failure, Status, UPLOAD_FILE_PREFIX};
 
-/// A quick test of a path that need not be normalized: whether it may name a part of an upload. Shortcuts leave such
-/// a path to the general way, which checks it.
+/// The end of the escaped name of a directory that an object hides.
+pub(crate) const ESCAPE: char = '\t';
+
+/// A quick test of a path that need not be normalized: whether it may name a part or a hidden directory. Shortcuts
+/// leave such a path to the general way, which checks it.
 pub(crate) fn may_be_guarded(path: &str) -> bool {
-    path.contains(UPLOAD_FILE_PREFIX)
+    path.contains(UPLOAD_FILE_PREFIX) || path.contains(ESCAPE)
 }
 
 pub(crate) fn denied(message: String) -> Failure {
     Failure::new(Status::PermissionDenied, message)
+}
+
+/// The name of the object that hides a directory; `None` if `name` is not that of a hidden directory.
+pub(crate) fn hiding_name(name: &str) -> Option<&str> {
+    name.strip_suffix(ESCAPE).filter(|name| !matches!(*name, "" | "." | ".."))
 }

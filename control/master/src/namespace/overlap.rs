@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::Resolver;
 use super::resolve::{PathEntry, relative_to_mount};
+use crate::callers::hiding_name;
 use crate::folders::{LINK_SEARCH_TIMEOUT, folder_of_store, is_copy_into_source};
 use crate::state::{Change, PriorVersions};
 use crate::stores::table::{CHECK_TIMEOUT, Mounted};
@@ -153,7 +154,7 @@ impl Resolver {
                     Failure::new(Status::TimedOut, text)
                 })
             }
-            (None, None) if inner.below(inner.root()).starts_with(outer.below(outer.root())) => {
+            (None, None) if inner.key().starts_with(outer.key()) => {
                 let mounts = (inner.mounted.id, outer.mounted.id);
                 if self.is_one_kind([inner.scheme(), outer.scheme()]) && !known.contains_key(&mounts) {
                     known.insert(mounts, is_same_store(&inner, &outer).await);
@@ -188,6 +189,12 @@ impl Side<'_> {
     /// The path, if its mount shows `root`.
     fn below(&self, root: &Path) -> PathBuf {
         root.components().chain(Path::new(relative_to_mount(&self.mounted, self.path)).components()).collect()
+    }
+
+    /// The path in the whole bucket or server. Both names of a hidden directory lead to the same one.
+    fn key(&self) -> PathBuf {
+        let names = relative_to_mount(&self.mounted, self.path).split('/');
+        self.root().join(names.map(|name| hiding_name(name).unwrap_or(name)).collect::<PathBuf>())
     }
 
     fn scheme(&self) -> &str {

@@ -12,12 +12,18 @@
 use citius_wire::Status;
 use std::{
     borrow::Cow,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, future::try_join_all};
+use futures::{
+    StreamExt,
+    future::{join_all, try_join_all},
+};
 
 use crate::{
     Capabilities, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Depth, Entry, Error, FileId,
@@ -32,6 +38,10 @@ const READ_BYTES: u64 = 4096;
 const LARGE_BYTES: usize = 9 << 20;
 /// Length of one piece of the large write in bytes.
 const PIECE_BYTES: usize = 1 << 20;
+/// Writes that try at once to replace one version, their length in bytes, and how often they do it.
+const RACING_WRITES: u8 = 8;
+const RACING_BYTES: usize = 256 << 10;
+const RACES: u8 = 6;
 
 /// Maximum number of unservable names in the report.
 const REFUSALS_SHOWN_MAX: usize = 8;
@@ -40,6 +50,7 @@ const CREATE_ONLY: &str = "create a file only where none is";
 const REPLACE: &str = "replace only the version that was read";
 const ATOMIC: &str = "yes, in one step";
 const RACY: &str = "checked just before the write; another program can write in between";
+const SEVERAL_WINNERS: &str = "not safely: of several writes at once, more than one has replaced the same version";
 
 /// Whether the check may change the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -301,7 +312,7 @@ async fn write_all(store: &Arc<dyn UnderStore>, log: &mut StepLog, abilities: &m
         Ok(dir) => dir,
         Err(error) => return log.failed("write", &error),
     };
-    let mut probe = WriteProbe { store, dir: &dir, log, abilities, serial: 0 };
+    let mut probe = WriteProbe { store, dir: &dir, log, abilities, serial: AtomicU8::new(0) };
     probe.run().await;
     let deleting = with_timeout(dir.as_str(), store.delete_dir(&dir, Depth::Recursive)).await;
     match deleting {
@@ -320,7 +331,7 @@ struct WriteProbe<'a> {
     dir: &'a StorePath,
     log: &'a mut StepLog,
     abilities: &'a mut Vec<Ability>,
-    serial: u8,
+    serial: AtomicU8,
 }
 
 impl WriteProbe<'_> {
@@ -352,6 +363,9 @@ impl WriteProbe<'_> {
         self.log.record("rename", renamed, |_| String::new());
         if self.store.needs_probes() {
             self.probe_server().await;
+            if self.store.capabilities().replace == ConditionalWrite::Atomic && self.has_several_winners(&large).await {
+                self.seen(REPLACE, Some(SEVERAL_WINNERS));
+            }
         }
     }
 
@@ -368,13 +382,29 @@ impl WriteProbe<'_> {
         }
     }
 
-    fn file_id(&mut self) -> FileId {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.serial += 1;
-        FileId((now.as_nanos() << 8 | u128::from(self.serial)).to_be_bytes())
+    /// Whether simultaneous writes were seen to replace the same version. A store that compares the version only when
+    /// a request begins passes every test with one request at a time.
+    async fn has_several_winners(&self, path: &StorePath) -> bool {
+        for race in 0..RACES {
+            let Ok(stat) = with_timeout(path.as_str(), self.store.stat(path)).await else { return false };
+            let condition = &Condition::Replaces(stat.token);
+            let writes = (0..RACING_WRITES).map(|writer| async move {
+                let content = Bytes::from(vec![race * RACING_WRITES + writer; RACING_BYTES]);
+                self.put(path, &[content], condition).await
+            });
+            if join_all(writes).await.iter().flatten().count() > 1 {
+                return true;
+            }
+        }
+        false
     }
 
-    async fn put(&mut self, path: &StorePath, pieces: &[Bytes], condition: &Condition) -> Result<()> {
+    fn file_id(&self) -> FileId {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        FileId((now.as_nanos() << 8 | u128::from(self.serial.fetch_add(1, Relaxed))).to_be_bytes())
+    }
+
+    async fn put(&self, path: &StorePath, pieces: &[Bytes], condition: &Condition) -> Result<()> {
         let len = pieces.iter().map(|piece| piece.len() as u64).sum();
         let file_id = self.file_id();
         with_timeout(path.as_str(), async {

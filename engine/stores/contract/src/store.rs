@@ -1,7 +1,7 @@
 //! The contract of an under-store: what every adapter guarantees, whatever system is behind it.
 //!
 //! - Paths are [`StorePath`]s relative to the mount. A path names a file or a directory. Where a store allows both
-//!   under one name, the file wins unless it is empty, and the listing reports the hidden directory as a [`Refusal`].
+//!   under one name, the file wins unless it is empty, and the hidden directory is listed under an escaped name.
 //! - A directory stays until it is removed, also if the store has only keys and its last entry is deleted or renamed.
 //! - A [`VersionToken`] is opaque, and equal only for equal content. Every read carries one, and fails with
 //!   [`Error::VersionChanged`](crate::Error::VersionChanged) rather than return bytes of another version.

@@ -8,9 +8,7 @@
 //! | with a character below the space | that character as `→` and two hexadecimal digits: `a→0Ab` |
 //! | with DEL | unchanged |
 //! | too long for a name | its head of about 224 bytes, `→~`, and a digest of the whole segment |
-//!
-//! A directory that an object of the same name hides gets no such name. Its keys are paths already, so each would have
-//! two, with different rights and caches, and one of them would end with the object.
+//! | a directory that an object of the same name hides | the name of the object, and `→` |
 //!
 //! Escaping keeps the order of segments, except among those with the same head. A listing can therefore still be
 //! streamed, and continued at any name.
@@ -60,6 +58,16 @@ pub(super) fn escape(segment: &str) -> Cow<'_, str> {
         write!(name, "{byte:02x}").expect("writing to a String cannot fail");
     }
     name.into()
+}
+
+/// The name of a directory that the object of the same segment hides.
+pub(super) fn escape_hidden(segment: &str) -> String {
+    format!("{}{ESCAPE}", escape(segment))
+}
+
+/// The name of the object that hides a directory; `None` if `name` is not that of a hidden directory.
+pub(super) fn hiding_name(name: &str) -> Option<&str> {
+    name.strip_suffix(ESCAPE).filter(|rest| !is_empty_or_dots(rest))
 }
 
 /// The segment of a name that [`escape`] returns; `None` for any other name.
@@ -138,6 +146,8 @@ mod tests {
                 Some(Segment::Head(head)) => prop_assert_eq!(head_of(&segment), Some(head.as_str())),
                 other => prop_assert_eq!(other, Some(Segment::Whole(segment.clone()))),
             }
+            let hidden = escape_hidden(&segment);
+            prop_assert_eq!((hiding_name(&name), hiding_name(&hidden)), (None, Some(&*name)));
         }
 
         #[test]
@@ -150,7 +160,7 @@ mod tests {
         #[test]
         fn order_is_kept_except_within_a_head(first in SEGMENT, second in SEGMENT) {
             if first < second && (head_of(&first).is_none() || head_of(&first) != head_of(&second)) {
-                prop_assert!(escape(&first) < escape(&second));
+                prop_assert!(escape_hidden(&first).as_str() < &*escape(&second));
             }
             if escape(&first) < escape(&second) {
                 let name = escape(&first);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::{
     Inner,
-    escape::{Segment, escape, is_escaped, unescape},
+    escape::{Segment, escape, hiding_name, is_escaped, unescape},
     flat_list::STAT_KEYS_MAX,
     list::{KEYS_MAX, name_of},
     protocol::ListStart,
@@ -35,9 +35,12 @@ impl Default for LongSegments {
 impl Inner {
     /// The part of a path's key behind the mounted prefix. Its long segments must have been found.
     pub(super) fn unescape_path(&self, path: &StorePath) -> Result<String> {
-        let segments = path.as_str().split('/').map(|name| match unescape(name)? {
-            Segment::Whole(segment) => Some(segment),
-            Segment::Head(_) => self.long_segments.0.lock().get(name).cloned(),
+        let segments = path.as_str().split('/').map(|name| {
+            let name = hiding_name(name).unwrap_or(name);
+            match unescape(name)? {
+                Segment::Whole(segment) => Some(segment),
+                Segment::Head(_) => self.long_segments.0.lock().get(name).cloned(),
+            }
         });
         segments.collect::<Option<Vec<_>>>().map(|segments| segments.join("/")).ok_or_else(|| unlisted_name(path))
     }
@@ -76,19 +79,20 @@ impl Inner {
         let (keys, _) = self.keys(&key, false, STAT_KEYS_MAX, &ListStart::First).await?;
         let object = keys.iter().find(|found| found.name.as_ref() == Ok(&key)).and_then(|found| found.object.as_ref());
         let has_content = object.is_some_and(|object| object.len > 0);
-        if !has_content
+        let is_hidden = hiding_name(path.name()).is_some();
+        if has_content == is_hidden
             && (keys.iter().any(|found| name_of(found).starts_with(&dir_key)) || self.has_keys(&dir_key).await?)
         {
             return Ok(Some(Stat::dir(0)));
         }
         // An empty object whose key ends in a slash is the marker of the directory above.
-        let file = object.filter(|_| has_content || !key.ends_with('/'));
+        let file = object.filter(|_| !is_hidden && (has_content || !key.ends_with('/')));
         file.map(|object| to_stat(path.as_str(), object)).transpose()
     }
 
     /// Returns `false` if the last name of a path is that of a long segment which its directory does not have.
     async fn find_long_segment(&self, path: &StorePath) -> Result<bool> {
-        let name = path.name();
+        let name = hiding_name(path.name()).unwrap_or(path.name());
         let (Some(Segment::Head(head)), Some(dir)) = (unescape(name), path.parent()) else { return Ok(true) };
         if self.long_segments.0.lock().get(name).is_some() {
             return Ok(true);

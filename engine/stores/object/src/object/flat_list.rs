@@ -45,6 +45,7 @@ impl Inner {
         match keys.iter().find(|it| it.name.as_ref() == Ok(&key)).and_then(|it| it.object.as_ref()) {
             Some(object) if object.len > 0 => to_stat(path.as_str(), object),
             _ if keys.iter().any(|it| name_of(it).starts_with(&dir_key)) => Ok(Stat::dir(0)),
+            None if self.protocol.has_empty_folders() => self.stat(path).await,
             None if more.is_none() || is_past && self.protocol.lists_in_order() => {
                 Err(Error::NotFound { path: path.to_string() })
             }

@@ -1,11 +1,11 @@
 //! Listings: pages of keys and prefixes, sorted by name, without directory markers.
 //!
 //! A directory is a prefix with keys under it, or a marker: an empty object whose key ends in a slash, or one whose key
-//! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those of
-//! other tools (`markers.rs`).
+//! has no slash ([`DirectoryMarker`]). The marker of the listed directory itself is not an entry, and neither are those
+//! of other tools (`markers.rs`).
 //!
 //! ```text
-//!  keys ──▶ segments in their order (NameOrder) ──▶ escaped names, sorted again within a head (escape.rs) ──▶ pages
+//!  keys ──▶ segments, sorted (NameOrder) ──▶ escaped names, sorted within a head (escape.rs) ──▶ pages
 //! ```
 
 use std::{
@@ -17,7 +17,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
     Inner,
-    escape::{escape, head_of, is_empty_or_dots, segment_before},
+    escape::{escape, escape_hidden, head_of, is_empty_or_dots, segment_before},
     markers::is_folder_marker,
     protocol::{DirectoryMarker, Key, Keys, ListQuery, ListStart, Object},
     to_stat,
@@ -88,7 +88,7 @@ impl Inner {
     }
 
     /// All keys and common prefixes of a directory in order, from a store that lists in no order and may repeat them.
-    async fn sorted_keys(&self, dir_key: &str) -> Result<Vec<Key>> {
+    pub(super) async fn sorted_keys(&self, dir_key: &str) -> Result<Vec<Key>> {
         let mut sorted = BTreeMap::new();
         let mut tokens = HashSet::new();
         let mut from = ListStart::First;
@@ -188,7 +188,7 @@ impl Listing {
     /// The next full page, or the last entries.
     async fn page(&mut self) -> Result<Option<Page>> {
         loop {
-            self.name_ordered()?;
+            self.name_ordered().await?;
             if self.entries.len() >= PAGE_ENTRIES_MAX || self.refused.len() >= REFUSALS_BUFFERED_MAX {
                 break;
             }
@@ -210,20 +210,16 @@ impl Listing {
     }
 
     /// Names the segments whose places in the order are certain.
-    fn name_ordered(&mut self) -> Result<()> {
+    async fn name_ordered(&mut self) -> Result<()> {
         while let Some((segment, entry)) = self.order.pop() {
-            let name = escape(&segment).into_owned();
-            let stat = match entry {
+            let (name, stat) = match entry {
                 name_order::Entry::Object(object) | name_order::Entry::Empty(object) => {
-                    to_stat(&segment, &object).map_err(|_| "the store sent no version for it")
+                    (escape(&segment).into_owned(), to_stat(&segment, &object))
                 }
-                name_order::Entry::Dir => Ok(Stat::dir(0)),
-                name_order::Entry::HiddenDir => {
-                    if name > self.after {
-                        self.refuse(name + "/", "an object of the same name hides this directory");
-                    }
-                    continue;
+                name_order::Entry::Dir if !self.is_hidden_at_start(&segment).await? => {
+                    (escape(&segment).into_owned(), Ok(Stat::dir(0)))
                 }
+                name_order::Entry::Dir | name_order::Entry::HiddenDir => (escape_hidden(&segment), Ok(Stat::dir(0))),
             };
             let head = head_of(&segment);
             if head != self.head.as_deref() {
@@ -232,7 +228,8 @@ impl Listing {
             }
             match (check_component(&name), stat) {
                 _ if name <= self.after => {}
-                (Err(reason), _) | (_, Err(reason)) => self.refuse(name, reason),
+                (Err(reason), _) => self.refuse(name, reason),
+                (_, Err(_)) => self.refuse(name, "the store sent no version for it"),
                 (_, Ok(stat)) if head.is_none() => self.entries.push_back(Entry { name, stat }),
                 (_, Ok(stat)) if self.same_head.len() < SAME_HEAD_NAMES_MAX => drop(self.same_head.insert(name, stat)),
                 _ => return Err(Error::store(&self.prefix, "too many long names begin alike to sort them")),
@@ -243,6 +240,18 @@ impl Listing {
 
     fn end_head(&mut self) {
         self.entries.extend(std::mem::take(&mut self.same_head).into_iter().map(|(name, stat)| Entry { name, stat }));
+    }
+
+    /// Whether a directory is hidden by the object behind which the listing has begun.
+    async fn is_hidden_at_start(&self, segment: &str) -> Result<bool> {
+        if self.start.is_empty() || segment != self.start {
+            return Ok(false);
+        }
+        match self.inner.protocol.head(&format!("{}{segment}", self.prefix)).await {
+            Ok(head) => Ok(head.object.len > 0),
+            Err(error) if error.is_transient() => Err(error),
+            Err(_) => Ok(false),
+        }
     }
 
     async fn fetch(&mut self, from: &ListStart) -> Result<()> {

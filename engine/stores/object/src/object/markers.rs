@@ -9,7 +9,7 @@
 //! | `dir`, with metadata | Citius and Azure's tools, on Azure | the same |
 //! | `dir`, empty | older tools that mount buckets | is no file while there are keys under `dir/` |
 //! | `dir_$folder$`, empty | EMR, S3N | is not listed, as in S3A |
-//! | `dir/_$folder$`, empty | Citius, where `dir/` would become a file | makes `dir` a directory, and is not listed |
+//! | `dir/_$folder$`, empty | Citius, where `dir/` would become or replace a file | makes `dir` a directory, and is not listed |
 //!
 //! All of them go when their directory is deleted or renamed.
 
@@ -25,10 +25,11 @@ use tokio::{
 };
 
 use super::{
-    Inner,
+    Inner, NewObject, Properties,
     protocol::{DirectoryMarker, ListStart, Object},
+    random_file_id,
 };
-use citius_understore::{Error, Result, StorePath};
+use citius_understore::{Condition, Error, Result, StorePath};
 
 /// The end of the key of an empty object that listings leave out.
 pub(crate) const FOLDER_SUFFIX: &str = "_$folder$";
@@ -75,7 +76,7 @@ pub(super) fn is_folder_marker(key: &str, object: &Object) -> bool {
     object.len == 0 && key.ends_with(FOLDER_SUFFIX)
 }
 
-/// Whether the last segment of a key is empty. No marker can be beside such a directory: it would be that of the parent.
+/// Whether the last segment of a key is empty. A marker beside such a directory would be that of its parent.
 fn has_empty_name(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
@@ -107,7 +108,8 @@ impl Inner {
         if dir.is_root() || self.has_marker(dir).await? {
             return Ok(false);
         }
-        let (key, dir_key) = (self.key(dir)?, self.dir_key(dir)?);
+        let key = self.key(dir)?;
+        let dir_key = self.dir_key(dir)?;
         let mut other_kinds = vec![format!("{dir_key}{FOLDER_SUFFIX}"), format!("{key}{FOLDER_SUFFIX}"), key];
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
             other_kinds.push(dir_key);
@@ -121,16 +123,36 @@ impl Inner {
         if deleted_key.ends_with('/') { self.protocol.put_marker(deleted_key).await } else { Ok(()) }
     }
 
+    /// Whether the marker of a directory might replace an object that hides it. SeaweedFS 4.48 keeps `a` beside `a/x`,
+    /// but a PUT of `a/` discards `a`. Budget: one request, for compatible servers only.
+    async fn may_lose_object(&self, dir: &StorePath) -> Result<bool> {
+        let key = self.key(dir)?;
+        if !self.protocol.needs_probes() || has_empty_name(&key) {
+            return Ok(false);
+        }
+        Ok(self.find_object(&key).await?.is_some_and(|object| object.len > 0))
+    }
+
     /// Keys that may delete but not write do without.
     async fn add_marker(&self, dir: &StorePath) -> Result<()> {
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
             self.delete_if_empty(&self.key(dir)?).await?;
         }
-        match self.put_marker(&self.dir_key(dir)?, dir).await {
+        let dir_key = self.dir_key(dir)?;
+        let put = match self.may_lose_object(dir).await? {
+            true => self.put_inner_marker(&dir_key).await,
+            false => self.put_marker(&dir_key, dir).await,
+        };
+        match put {
             // A file of the same name hides the directory anyway, or the store has no room for the name of a marker.
             Err(Error::PermissionDenied { .. } | Error::AlreadyExists { .. } | Error::InvalidName { .. }) => Ok(()),
             put => put,
         }
+    }
+
+    async fn put_inner_marker(&self, dir_key: &str) -> Result<()> {
+        let new = NewObject { file_id: random_file_id(), properties: Properties::default() };
+        self.protocol.put(&format!("{dir_key}{FOLDER_SUFFIX}"), Vec::new(), &new, &Condition::Any).await.map(drop)
     }
 
     /// The caller holds the directory's lock.
@@ -179,11 +201,15 @@ impl Inner {
     }
 
     async fn find_empty_object(&self, key: &str) -> Result<Option<Object>> {
+        Ok(self.find_object(key).await?.filter(|object| object.len == 0))
+    }
+
+    async fn find_object(&self, key: &str) -> Result<Option<Object>> {
         if self.check_length(key, key).is_err() || self.protocol.check_key(key).is_err() {
             return Ok(None);
         }
         match self.protocol.head(key).await {
-            Ok(head) => Ok(Some(head.object).filter(|object| object.len == 0)),
+            Ok(head) => Ok(Some(head.object)),
             Err(Error::NotFound { .. } | Error::IsADirectory { .. } | Error::PermissionDenied { .. }) => Ok(None),
             Err(other) => Err(other),
         }

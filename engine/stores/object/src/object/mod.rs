@@ -1,12 +1,13 @@
 //! Files and directories on top of the keys of an object store.
 //!
 //! ```text
-//!  UnderStore (paths, stats, staged writes) ── this module ──▶ Protocol (keys, objects, uploads) ── s3/, … ──▶ requests
+//!  UnderStore (paths, staged writes) ── this module ──▶ Protocol (keys, uploads) ── s3/, … ──▶ requests
 //! ```
 //! Each object has a version, such as an ETag or a generation. Reads send it as a precondition, so that no byte of
 //! another version is returned. The version in the answer is compared as well, because some servers ignore the
 //! precondition. A directory is a prefix with keys under it, or a marker object ([`DirectoryMarker`]). If an object and
-//! a prefix have the same name, the object has that name, unless it is empty. Keys that are no paths have escaped names.
+//! a prefix have the same name, the object has that name, unless it is empty. Keys that are no paths have escaped
+//! names.
 //!
 //! | file | contents |
 //! |---|---|
@@ -16,6 +17,7 @@
 //! | `escape.rs`, `escaped_paths.rs` | names for keys that are no paths; finds the keys of such names |
 //! | `flat_list.rs` | listings without a delimiter: of many directories at once, and in place of a stat |
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
+//! | `empty_folders.rs` | directories without any key |
 //! | `properties.rs` | what an object has besides its content |
 //! | `tree.rs` | renames and deletions |
 //! | `conditional_copy.rs` | copies that replace nothing, also where only writes are checked |
@@ -25,6 +27,7 @@
 
 mod conditional_copy;
 mod digest;
+mod empty_folders;
 mod escape;
 mod escaped_paths;
 mod flat_list;
@@ -168,6 +171,14 @@ impl Inner {
         }
         let reason = format!("the key, with the mounted prefix, is longer than {bytes_max} bytes");
         Err(Error::InvalidName { path: shown.to_owned(), reason })
+    }
+
+    /// Refuses a rename between the two paths of a hidden object. It would delete the object as its own source.
+    fn check_other_key(&self, from: &StorePath, to: &StorePath) -> Result<()> {
+        if self.key(from)? != self.key(to)? {
+            return Ok(());
+        }
+        Err(Error::InvalidName { path: to.to_string(), reason: "it is another path of the same key".to_owned() })
     }
 
     /// The prefix of all keys of this mount.
@@ -337,9 +348,11 @@ impl Inner {
             Err(Error::NotFound { .. }) => None,
             Err(other) => return Err(other),
         };
-        match (self.has_keys(&self.dir_key(path)?).await, empty) {
+        let dir_key = self.dir_key(path)?;
+        match (self.has_keys(&dir_key).await, empty) {
             (Ok(true), _) => Ok(Stat::dir(0)),
             (Ok(false) | Err(Error::PermissionDenied { .. }), Some(empty)) => to_stat(path.as_str(), &empty),
+            (Ok(false), None) if self.is_empty_folder(&dir_key).await? => Ok(Stat::dir(0)),
             (Ok(false), None) => Err(Error::NotFound { path: path.to_string() }),
             (Err(error), _) => Err(error),
         }
@@ -469,7 +482,9 @@ impl UnderStore for ObjectStore {
         }
         check_outside(from, to)?;
         self.inner.check_escaped(to).await?;
-        if self.inner.stat(from).await?.is_file() {
+        let source = self.inner.stat(from).await?;
+        self.inner.check_other_key(from, to)?;
+        if source.is_file() {
             return self.inner.rename_file(from, to, condition).await;
         }
         self.inner.rename_dir(from, to, condition).await
@@ -485,13 +500,16 @@ impl UnderStore for ObjectStore {
         check_outside(from, to)?;
         self.inner.find_long_segments(from).await?;
         self.inner.check_escaped(to).await?;
+        self.inner.check_other_key(from, to)?;
         self.inner.rename_seen(from, to, seen, condition).await
     }
 
     async fn finish_rename(&self, from: &StorePath, to: &StorePath, began_ms: u64) -> Result<Stat> {
         let (source, target) = (self.inner.stat(from).await?, self.inner.stat(to).await);
         match target.map(|target| (source.kind, target.kind)) {
-            Ok((Kind::File, Kind::File)) if from != to => self.inner.finish_rename_file(from, to).await,
+            Ok((Kind::File, Kind::File)) if self.inner.key(from)? != self.inner.key(to)? => {
+                self.inner.finish_rename_file(from, to).await
+            }
             Ok((Kind::Dir, Kind::Dir)) if !from.contains(to) => self.inner.finish_rename_dir(from, to, began_ms).await,
             _ => self.rename(from, to, &Condition::MustNotExist).await,
         }

@@ -247,6 +247,12 @@ pub trait Protocol: Send + Sync {
         true
     }
 
+    /// Whether a directory can exist without any key, as far as the answers so far show. [`Protocol::delete`] of the
+    /// key of its marker removes such a directory.
+    fn has_empty_folders(&self) -> bool {
+        false
+    }
+
     /// Lists a page of keys.
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys>;
 

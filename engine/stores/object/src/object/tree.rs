@@ -133,8 +133,10 @@ impl Inner {
         let is_entry = |key: &str| key.strip_prefix(dir_key).is_some_and(|name| !name.contains('/'));
         let (mut hidden, mut next) = (Vec::new(), Some(ListStart::First));
         while let Some(from) = next {
-            // With a delimiter, SeaweedFS lists directories that are gone until it has cleaned up.
-            let (keys, more) = self.keys(dir_key, false, KEYS_MAX, &from).await?;
+            // Only a delimiter shows empty folders. Other stores get none, because SeaweedFS would then list
+            // directories that are gone, until it has cleaned up.
+            let is_delimited = self.protocol.has_empty_folders();
+            let (keys, more) = self.keys(dir_key, is_delimited, KEYS_MAX, &from).await?;
             for Key { name, object } in keys {
                 match (name, object) {
                     (Ok(key), Some(object)) if key == dir_key && object.len == 0 => {}
@@ -245,6 +247,10 @@ impl Inner {
         begun: &MoveBegun,
     ) -> Result<Vec<MovedFile>> {
         let (from_key, to_key) = (self.dir_key(from)?, self.dir_key(to)?);
+        if to_key.starts_with(&from_key) {
+            // The source is a hidden directory, and the target is below the object that hides it.
+            return Err(Error::NotADirectory { path: to.to_string() });
+        }
         let mut next = ListStart::First;
         let (mut deletions, mut moved) = (Vec::new(), Vec::new());
         // Readers take these for the sign that the directory is complete.
@@ -252,6 +258,9 @@ impl Inner {
         let mut is_emptied = true;
         loop {
             let (mut keys, more) = self.keys(&from_key, false, KEYS_MAX, &next).await?;
+            if let ListStart::First = next {
+                keys.extend(self.empty_folders(&from_key).await?);
+            }
             let listed = keys.len();
             keys.retain(|found| !found.object.as_ref().is_some_and(|object| begun.is_later(object)));
             is_emptied &= keys.len() == listed;
@@ -398,6 +407,7 @@ impl Inner {
     /// that are written meanwhile stay. A failed call can simply be repeated.
     async fn delete_tree(&self, dir_key: &str) -> Result<()> {
         let mut listed = ListedTree::default();
+        listed.add(self.empty_folders(dir_key).await?)?;
         let mut next = Some(ListStart::First);
         while let Some(from) = next {
             if listed.objects.len() + listed.markers.len() >= LISTED_KEYS_MAX {

@@ -276,8 +276,8 @@ impl Client {
     }
 }
 
-/// Whether the store may have refused the signature because of encoded slashes. Most stores decode them before they check
-/// it, but Garage does not.
+/// Whether the store may have refused the signature because of encoded slashes. Most stores decode them before they
+/// check it, but Garage does not.
 fn may_refuse_slashes(request: &Request<'_>, answer: &BufferedResponse) -> bool {
     answer.status == 403 && has_dot_segments(request.key)
 }

@@ -29,8 +29,7 @@ pub(super) enum VersionCheck {
 impl S3 {
     pub(super) async fn delete_object(&self, key: &str, version: Option<&str>, check: VersionCheck) -> Result<()> {
         if key.ends_with('/') && self.is_rclone() {
-            // It has no such keys, and would delete a file with the name of the directory.
-            return Ok(());
+            return self.delete_empty_folder(key).await;
         }
         loop {
             let name = self.client.dialect.delete_condition.filter(|_| !self.has_no_conditional_delete.load(Relaxed));
@@ -62,7 +61,7 @@ impl S3 {
         }
     }
 
-    async fn send_delete(&self, key: &str, condition: Option<(&str, &str)>) -> Result<Option<Failure>> {
+    pub(super) async fn send_delete(&self, key: &str, condition: Option<(&str, &str)>) -> Result<Option<Failure>> {
         let delete = Request { headers: condition.as_slice(), ..Request::new(Operation::Change, Method::DELETE, key) };
         Ok(Failure::of(&self.client.send(&delete).await?))
     }

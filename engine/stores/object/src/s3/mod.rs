@@ -322,7 +322,7 @@ impl Protocol for S3 {
         match Failure::of(&answer) {
             None => {
                 // A server that gets a request without a bucket name answers with a list of buckets.
-                self.examine_listing(&answer.document(&self.client.bucket)?);
+                self.examine_listing(&answer, &answer.document(&self.client.bucket)?);
                 if self.client.dialect.has_versioned_overwrites { self.detect_versioning().await } else { Ok(()) }
             }
             Some(failure) if failure.status == 404 => Err(self.client.missing_bucket()),
@@ -390,6 +390,10 @@ impl Protocol for S3 {
         !self.is_rclone()
     }
 
+    fn has_empty_folders(&self) -> bool {
+        self.is_rclone()
+    }
+
     async fn keys(&self, listing: &ListQuery<'_>) -> Result<Keys> {
         let count_max = listing.count_max.to_string();
         let mut query =
@@ -402,8 +406,9 @@ impl Protocol for S3 {
             ListStart::After(key) => query.push(("start-after", key)),
             ListStart::Token(token) => query.push(("continuation-token", token)),
         }
-        let page: ListAnswer = self.query_bucket(listing.prefix, &query).await?.document(listing.prefix)?;
-        self.examine_listing(&page);
+        let answer = self.query_bucket(listing.prefix, &query).await?;
+        let page: ListAnswer = answer.document(listing.prefix)?;
+        self.examine_listing(&answer, &page);
         if page.lacks_token() && listing.count_max > 1 {
             let operation = "continue a listing, because it sends no token (ListObjectsV2)";
             return Err(Error::NotSupported { store: self.endpoint().to_owned(), operation });

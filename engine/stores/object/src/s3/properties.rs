@@ -99,8 +99,10 @@ impl S3 {
         }
         let answer = self.subresource("", "ownershipControls").await.ok().flatten();
         // A server that ignores the query lists the bucket.
-        if let Some(page) = answer.as_ref().and_then(|answer| answer.document("").ok()) {
-            self.examine_listing(&page);
+        if let Some(answer) = &answer
+            && let Ok(page) = answer.document("")
+        {
+            self.examine_listing(answer, &page);
         }
         let ownership = answer.and_then(|answer| answer.document("").ok());
         known.insert((ownership.is_none_or(OwnershipAnswer::has_acls), Instant::now())).0

@@ -3,12 +3,14 @@
 //! | the server (1.73) | Citius |
 //! |---|---|
 //! | stores the key `d/` as a file `d` | marks a directory with the hidden object `d/_$folder$` |
+//! | lists empty folders only as common prefixes | looks for them there (`empty_folders.rs`) |
 //! | lists objects by age, and continues only behind a key that exists | reads a whole directory, and sorts it |
 //! | answers `?acl` and `?tagging` with the content of the object | does not ask |
 //! | takes the copy of a part for an empty part | reads and sends the parts |
 //!
-//! The server calls itself Amazon S3. It is recognized by listings whose ETags have no quotes, or by what has become of
-//! the first marker. Another server that is taken for it is only served more slowly.
+//! The server calls itself Amazon S3. It is recognized by listings whose ETags have no quotes, by empty listings that
+//! lack Amazon's count of keys, or by what has become of the first marker. Another server that is taken for it gets the
+//! other kind of marker, and its renames keep no ACLs or tags.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -17,6 +19,7 @@ use tokio::sync::Mutex;
 
 use super::{S3, client::Request, xml::ListAnswer};
 use crate::object::{FOLDER_SUFFIX, ListQuery, ListStart, Protocol};
+use citius_store_http::{BufferedResponse, header_of};
 use citius_understore::{Error, Operation, Result};
 
 /// The signs of this server that a mount has seen.
@@ -32,8 +35,9 @@ impl S3 {
         self.rclone.is_recognized.load(Relaxed)
     }
 
-    pub(super) fn examine_listing(&self, page: &ListAnswer) {
-        if self.needs_probes() && page.has_unquoted_etags() {
+    pub(super) fn examine_listing(&self, answer: &BufferedResponse, page: &ListAnswer) {
+        let poses_as_amazon = header_of(&answer.headers, "server") == Some("AmazonS3") && page.lacks_key_count();
+        if self.needs_probes() && (poses_as_amazon || page.has_unquoted_etags()) {
             self.rclone.is_recognized.store(true, Relaxed);
         }
     }
@@ -56,6 +60,15 @@ impl S3 {
             true => self.send_marker(&format!("{dir_key}{FOLDER_SUFFIX}")).await,
             false => self.send_marker(dir_key).await,
         }
+    }
+
+    /// The server removes a folder with its last object. A DELETE of `dir_key` would remove it too, but also a file that
+    /// has taken its name meanwhile.
+    pub(super) async fn delete_empty_folder(&self, dir_key: &str) -> Result<()> {
+        let marker = format!("{dir_key}{FOLDER_SUFFIX}");
+        self.send_marker(&marker).await?;
+        let failure = self.send_delete(&marker, None).await?;
+        failure.map_or(Ok(()), |failure| Err(self.client.to_error(dir_key, &failure)))
     }
 
     async fn has_become_file(&self, dir_key: &str) -> Result<bool> {

@@ -24,6 +24,7 @@ pub(super) struct ListAnswer {
     contents: Vec<Contents>,
     #[serde(default)]
     common_prefixes: Vec<CommonPrefix>,
+    key_count: Option<String>,
     next_continuation_token: Option<String>,
     /// If it is missing, a continuation token means that more pages follow.
     is_truncated: Option<bool>,
@@ -52,6 +53,10 @@ struct CommonPrefix {
 }
 
 impl ListAnswer {
+    pub(super) fn lacks_key_count(&self) -> bool {
+        self.key_count.is_none()
+    }
+
     pub(super) fn has_unquoted_etags(&self) -> bool {
         self.contents.iter().any(|found| !found.etag.is_empty() && !found.etag.contains('"'))
     }

@@ -1,0 +1,82 @@
+//! Guards the escaped name of a directory that an object hides: `a→/x` for the key `a/x`, beside an object `a`.
+//!
+//! Unlike other escaped names, it is a second path to its objects, and it ends with the object `a`. Two rules follow:
+//! - It would pass the permissions of the usual paths, so it is closed while the log has any.
+//! - A new file would be stranded there, so its files can only be read, deleted, and moved out.
+
+use citius_wire::UserRole::Writer;
+use citius_wire::{Callers, Failure, JobOperation, NamespacePath, ObjectOperation, Operation, Status};
+
+use super::Access;
+use crate::callers::{ESCAPE, denied, hiding_name};
+
+/// The use that an operation makes of a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PathUse {
+    ReadOrRemove,
+    Write,
+}
+
+impl PathUse {
+    /// The use of the first path of an operation's rule, or of the sources of a job. Other paths are always written.
+    fn of(operation: &Operation) -> Self {
+        let is_written = match operation {
+            Operation::Delete { .. } | Operation::Rename { .. } | Operation::Persist { .. } => false,
+            Operation::Object(object) => matches!(**object, ObjectOperation::Change(_)),
+            Operation::Job(job) => match &**job {
+                JobOperation::Submit(spec) => spec.ttl.is_some() && spec.targets.is_empty(),
+                other => !matches!(other, JobOperation::DeleteMoved(_)),
+            },
+            _ => !matches!(operation.rule().callers, Callers::Users(role) if role < Writer),
+        };
+        if is_written { Self::Write } else { Self::ReadOrRemove }
+    }
+}
+
+impl Access {
+    pub(super) fn check_hidden_directories(&self, operation: &Operation) -> Result<(), Failure> {
+        let source_use = PathUse::of(operation);
+        if let Operation::Job(job) = operation
+            && let JobOperation::Submit(spec) = &**job
+        {
+            spec.paths.iter().try_for_each(|path| self.check_hidden_directory(path, source_use))?;
+            return spec.targets.iter().try_for_each(|path| self.check_hidden_directory(path, PathUse::Write));
+        }
+        let mut paths = operation.rule().paths.into_iter().flatten().zip([source_use, PathUse::Write]);
+        paths.try_for_each(|(path, path_use)| self.check_hidden_directory(path, path_use))
+    }
+
+    pub(super) fn check_hidden_directory(&self, path: &str, path_use: PathUse) -> Result<(), Failure> {
+        if !path.contains(ESCAPE) {
+            return Ok(());
+        }
+        let path = NamespacePath::parse(path)?;
+        for directory in std::iter::successors(Some(path.clone()), NamespacePath::parent) {
+            let Some(object) = self.hiding_object(&directory)? else { continue };
+            if path_use == PathUse::Write {
+                let rule = "a name that ends in a tab is kept for a hidden directory, which takes no writes";
+                return Err(Failure::new(Status::ReadOnly, format!("cannot write {:?}: {rule}", path.as_str())));
+            }
+            if self.leader.state(|state| state.has_records_of_directory(&object)) {
+                return Err(denied(format!(
+                    "{:?} is closed, because {object} or a path below it has permissions or is not persisted: name its \
+                     files without the tab",
+                    directory.as_str()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` unless `directory` has such an escaped name.
+    fn hiding_object(&self, directory: &NamespacePath) -> Result<Option<NamespacePath>, Failure> {
+        if directory.name().and_then(hiding_name).is_none() {
+            return Ok(None);
+        }
+        let mount = self.leader.state(|state| state.resolve(directory).map(|resolution| resolution.mount.id))?;
+        if self.leader.stores.find(mount)?.store()?.capabilities().control_characters {
+            return Ok(None);
+        }
+        directory.as_str().strip_suffix(ESCAPE).map(NamespacePath::parse).transpose()
+    }
+}
