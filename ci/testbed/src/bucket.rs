@@ -446,7 +446,7 @@ impl Protocol for Bucket {
         if fault == RequestFault::OtherVersion {
             object.version = to_etag(u64::MAX);
         }
-        unless_lost(fault, key, Head { object, file_id: stored.file_id })
+        unless_lost(fault, key, Head { object, file_id: stored.file_id, metadata: Vec::new() })
     }
 
     async fn get(&self, _call: &Call, key: &str, version: &str, wanted: ReadRange) -> Result<Content> {

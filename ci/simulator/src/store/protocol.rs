@@ -110,7 +110,7 @@ impl Protocol for StoreClient {
 
     async fn head(&self, key: &str) -> Result<Head> {
         let stored = self.request(Request::Head, key, |bucket, key| bucket.get(key, None)).await?;
-        Ok(Head { object: stored.object, file_id: stored.file_id })
+        Ok(Head { object: stored.object, file_id: stored.file_id, metadata: Vec::new() })
     }
 
     async fn get(&self, _: &Call, key: &str, version: &str, ReadRange { range, .. }: ReadRange) -> Result<Content> {

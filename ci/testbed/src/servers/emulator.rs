@@ -9,6 +9,7 @@
 //! | `x-goog-if-generation-match: 0` | `x-oss-forbid-overwrite: true` | `If-None-Match: *` |
 //! | `x-goog-if-generation-match: N` | | `If-Match`, with the etag of generation N |
 //! | `x-goog-meta-…` | `x-oss-meta-…` | `x-amz-meta-…` |
+//! | | `x-oss-tagging` | `x-amz-tagging` |
 //! | `x-goog-generation`, in responses; `<Generation>`, in listings | | `ETag` |
 //! | 412 | 409 `FileAlreadyExists`, after `x-oss-forbid-overwrite` | 412 |
 //! | `x-goog-hash` of a put or a part, verified | `content-md5`, the same | |
@@ -309,6 +310,7 @@ impl Translator {
             match (self.dialect, rest) {
                 (_, "copy-source") => rename(headers, &name, "x-amz-copy-source"),
                 (_, meta) if meta.starts_with("meta-") => rename(headers, &name, &format!("x-amz-{meta}")),
+                (Dialect::Oss, "tagging") => rename(headers, &name, "x-amz-tagging"),
                 (Dialect::Gcs, "if-generation-match") if !completes => {
                     headers.remove(&name);
                     if value == "0" {

@@ -138,7 +138,7 @@ impl Reader {
     ) {
         let mount = mounted.id;
         let renamed = &self.renamed;
-        for MovedFile { suffix, source, copy } in files {
+        for MovedFile { suffix, source, copy, .. } in files {
             let [from, to] = [&intent.store_path, &intent.store_path_to].map(|top| format!("{top}{suffix}"));
             let old = FileKey::of_version(mount, &from, source.as_bytes());
             let new = FileKey::of_version(mount, &to, copy.token.as_bytes());

@@ -11,6 +11,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `store.rs` | [`UnderStore`]: the contract |
+//! | `bucket.rs` | [`Bucket`]: the metadata of objects, and the attributes of their directories |
 //! | `staged.rs` | [`Staged`], [`StagedRecord`]: staged writes, and how they are settled after a crash |
 //! | `fence.rs` | [`Fence`]: keeps a change from outliving the right to make it |
 //! | `mount.rs` | [`MountSpec`]: a URI and its options |
@@ -29,6 +30,7 @@
 
 pub mod alias;
 mod bridge;
+mod bucket;
 mod diagnose;
 mod error;
 mod fence;
@@ -46,7 +48,11 @@ mod store;
 mod traffic;
 
 pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
-pub use citius_wire::{SUCCESS_MARKER, Secret};
+pub use bucket::{
+    ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
+    CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX,
+};
+pub use citius_wire::{SUCCESS_MARKER, Secret, Status};
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use error::{Advice, Error, Result, Source};
 pub use fence::{Fence, Lease, catch_up_time, report_progress};

@@ -5,7 +5,7 @@ use std::{ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 
 use crate::{
-    Capabilities, Condition, Depth, Error, EventQueue, FileId, LocalReads, LocalVersion, OrphanedWrite, Pages,
+    Bucket, Capabilities, Condition, Depth, Error, EventQueue, FileId, LocalReads, LocalVersion, OrphanedWrite, Pages,
     ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore,
     VersionToken,
 };
@@ -128,6 +128,11 @@ impl UnderStore for ReadOnly {
 
     fn key_prefix(&self) -> Option<&str> {
         self.inner.key_prefix()
+    }
+
+    /// The master, which alone changes tags and attributes, refuses that for a read-only mount.
+    fn bucket(&self) -> Option<&dyn Bucket> {
+        self.inner.bucket()
     }
 
     fn event_queue(&self) -> Option<&dyn EventQueue> {

@@ -32,7 +32,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::{Condition, Error, Result, STAGING, StorePath, VersionToken};
+use crate::{Condition, Error, ObjectMetadata, Result, STAGING, StorePath, VersionToken};
 
 /// Maximum number of parts of an upload, as in S3.
 pub const PARTS_MAX: usize = 10_000;
@@ -171,6 +171,13 @@ pub trait Staged: Send + Sync {
     /// The record of the write as far as it is known. If it is logged early, a crash before the seal can be cleaned up
     /// exactly.
     fn record(&self) -> StagedRecord;
+
+    /// Gives the new object metadata, in the request that creates it. A copy gets it instead of that of its source.
+    /// Call this before the first byte. What the store cannot hold is left out; a store that is no [`crate::Bucket`]
+    /// holds none.
+    fn set_metadata(&mut self, metadata: &ObjectMetadata) {
+        let _ = metadata;
+    }
 
     /// Appends bytes. When this returns they may be buffered, uploaded or written.
     async fn write(&mut self, bytes: Bytes) -> Result<()>;

@@ -20,8 +20,8 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
 use crate::{
-    Error, FileId, LocalDirectory, LocalVersion, OrphanedWrite, Result, Settled, Staged, StagedRecord, StorePath,
-    SweepReport, Traffic,
+    Bucket, Error, FileId, LocalDirectory, LocalVersion, OrphanedWrite, Result, Settled, Staged, StagedRecord,
+    StorePath, SweepReport, Traffic,
 };
 
 /// Maximum number of entries and refusals in one page of a listing, together.
@@ -305,6 +305,8 @@ pub struct MovedFile {
     pub suffix: String,
     /// Its version before the rename.
     pub source: VersionToken,
+    /// Its modification time before the rename, in milliseconds since 1970.
+    pub source_mtime_ms: i64,
     /// Its metadata now. The time may be a second off.
     pub copy: Stat,
 }
@@ -505,6 +507,11 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// The mounted prefix, without slashes at its ends, if this is an object store. Its change events name whole keys.
     fn key_prefix(&self) -> Option<&str> {
+        None
+    }
+
+    /// The further calls of an object store.
+    fn bucket(&self) -> Option<&dyn Bucket> {
         None
     }
 

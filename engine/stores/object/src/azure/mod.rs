@@ -83,8 +83,9 @@ use self::{
     xml::{FOLDER_METADATA, ListAnswer, block_list, is_directory},
 };
 use crate::object::{
-    Content, Digest, DigestKind, DirectoryMarker, Head, Keys, ListQuery, ListStart, MD5_READ_BYTES_MAX, NewObject,
-    Object, Properties, Protocol, ReadRange, Rules, UploadFencing, Uploads, UploadsStart, replaced_copy, version_text,
+    Content, Digest, DigestKind, DirectoryMarker, Head, Keys, ListQuery, ListStart, MD5_READ_BYTES_MAX,
+    MetadataHeaders, NewObject, Object, Properties, Protocol, ReadRange, Rules, TagHeaders, TagSet, UploadFencing,
+    Uploads, UploadsStart, UserNames, replaced_copy, version_text,
 };
 use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result, report_progress};
@@ -99,6 +100,17 @@ const CONTENT_TYPE: &str = "x-ms-blob-content-type";
 const METADATA_PREFIX: &str = "x-ms-meta-";
 const FOLDER_HEADER: &str = "x-ms-meta-hdi_isfolder";
 const _: () = assert!(FOLDER_HEADER.len() == METADATA_PREFIX.len() + FOLDER_METADATA.len());
+/// Azure keeps no time of expiry, and ignores its header.
+pub(crate) static METADATA_HEADERS: MetadataHeaders = MetadataHeaders {
+    content_prefix: "x-ms-blob-",
+    user_prefix: METADATA_PREFIX,
+    reserved: &[FILE_ID_HEADER, FOLDER_HEADER],
+    names: UserNames::Identifiers,
+    name_bytes_max: usize::MAX,
+    value_bytes_max: usize::MAX,
+    user_bytes_max: 8000,
+    tags: Some(TagHeaders { request: "x-ms-tags", count: "x-ms-tag-count" }),
+};
 
 /// Time limit for a copy that Azure makes in the background.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -270,7 +282,8 @@ impl Protocol for Azure {
             return Err(Error::IsADirectory { path: key.to_owned() });
         }
         let object = parse_object(key, &answer)?;
-        Ok(Head { object, file_id: answer.header(FILE_ID_HEADER).and_then(FileId::from_hex) })
+        let file_id = answer.header(FILE_ID_HEADER).and_then(FileId::from_hex);
+        Ok(Head { object, file_id, metadata: METADATA_HEADERS.read(&answer.headers) })
     }
 
     async fn get(&self, call: &Call, key: &str, version: &str, wanted: ReadRange) -> Result<Content> {
@@ -296,6 +309,22 @@ impl Protocol for Azure {
                 None => Error::store(key, "the store sent neither content nor an error"),
             }),
         }
+    }
+
+    fn metadata_headers(&self) -> Option<&'static MetadataHeaders> {
+        Some(&METADATA_HEADERS)
+    }
+
+    async fn tags(&self, key: &str) -> Result<Option<TagSet>> {
+        match self.read_tags(key).await {
+            // Accounts with a hierarchical namespace answer 400.
+            Err(Error::PermissionDenied { .. } | Error::Store { .. }) => Ok(None),
+            tags => tags.map(Some),
+        }
+    }
+
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
+        self.write_tags(key, tags).await
     }
 
     async fn properties(&self, key: &str, version: &str) -> Result<Properties> {

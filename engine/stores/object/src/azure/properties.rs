@@ -5,9 +5,9 @@
 use http::Method;
 
 use super::{Azure, FILE_ID_HEADER, METADATA_PREFIX, client::Request, xml::TagsAnswer};
-use crate::object::{CONTENT_HEADERS, Properties};
-use citius_store_http::BufferedResponse;
-use citius_understore::{Error, Operation, Result};
+use crate::object::{Properties, TagSet};
+use citius_store_http::{BufferedResponse, Document};
+use citius_understore::{CONTENT_HEADERS, Error, Operation, Result};
 
 pub(super) const ENCRYPTION_SCOPE: &str = "x-ms-encryption-scope";
 const TIER: &str = "x-ms-access-tier";
@@ -50,10 +50,23 @@ impl Azure {
         let has_own_tier = head.header("x-ms-access-tier-inferred") != Some("true");
         let mut properties = Properties::select(&head.headers, |name| name == TIER && has_own_tier);
         if head.header("x-ms-tag-count").is_some_and(|count| count != "0") {
-            let request = Request { query: &[("comp", "tags")], ..Request::new(Operation::Stat, Method::GET, key) };
-            let answer: TagsAnswer = self.client.send_checked(&request).await?.document(key)?;
-            properties.push_tags("x-ms-tags", &answer.tag_set);
+            properties.push_tags("x-ms-tags", &self.read_tags(key).await?);
         }
         Ok(properties)
+    }
+
+    pub(super) async fn read_tags(&self, key: &str) -> Result<TagSet> {
+        let request = Request { query: &[("comp", "tags")], ..Request::new(Operation::Stat, Method::GET, key) };
+        Ok(self.client.send_checked(&request).await?.document::<TagsAnswer>(key)?.tag_set)
+    }
+
+    pub(super) async fn write_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
+        let request = Request {
+            query: &[("comp", "tags")],
+            headers: &[("content-type", "application/xml")],
+            content: vec![tags.to_xml(TagsAnswer::ROOT).into()],
+            ..Request::new(Operation::Change, Method::PUT, key)
+        };
+        self.client.send_checked(&request).await.map(drop)
     }
 }

@@ -23,7 +23,7 @@ use super::{
     to_stat,
 };
 use citius_understore::{
-    Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, Stat, StorePath, check_component,
+    ATTRIBUTES_TREE, Entry, Error, PAGE_ENTRIES_MAX, Page, Pages, Refusal, Result, Stat, StorePath, check_component,
     name_order::{self, NameOrder},
     report_progress,
 };
@@ -310,7 +310,7 @@ impl Listing {
             return self.refuse(name, "the store listed a key outside the requested prefix");
         };
         let segment = name.strip_suffix('/').unwrap_or(name).to_owned();
-        if segment < self.start {
+        if segment < self.start || segment.starts_with(ATTRIBUTES_TREE) {
             return;
         }
         let has_marker_without_slash = self.inner.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash;

@@ -19,12 +19,15 @@
 //! | `markers.rs` | keeps directories, and knows the markers of other tools |
 //! | `empty_folders.rs` | directories without any key |
 //! | `properties.rs` | what an object has besides its content |
+//! | `metadata.rs` | the headers of that metadata in each store |
+//! | `bucket.rs` | reads metadata and sets tags; keeps the attribute objects of directories |
 //! | `tree.rs` | renames and deletions |
 //! | `conditional_copy.rs` | copies that replace nothing, also where only writes are checked |
 //! | `rename_recovery.rs` | finishes interrupted renames |
 //! | `write.rs` | stages, publishes and settles writes, and removes orphaned uploads |
 //! | `parts.rs` | part sizes |
 
+mod bucket;
 mod conditional_copy;
 mod digest;
 mod empty_folders;
@@ -33,6 +36,7 @@ mod escaped_paths;
 mod flat_list;
 mod list;
 mod markers;
+mod metadata;
 mod parts;
 mod properties;
 mod protocol;
@@ -40,12 +44,18 @@ mod rename_recovery;
 mod tree;
 mod write;
 
-use std::{fmt, num::NonZeroUsize, ops::Range, sync::Arc};
+use std::{
+    fmt,
+    num::NonZeroUsize,
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use async_trait::async_trait;
 use futures::StreamExt;
 use lru::LruCache;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use self::{
     conditional_copy::CopyMemory, digest::DigestCheck, escape::is_escaped, escaped_paths::LongSegments,
@@ -54,11 +64,13 @@ use self::{
 pub(crate) use self::{
     conditional_copy::random_file_id,
     markers::FOLDER_SUFFIX,
-    properties::{CONTENT_HEADERS, TagSet},
+    metadata::{TagHeaders, UserNames},
+    protocol::no_tags,
 };
 pub use self::{
     digest::{Digest, Kind as DigestKind, MD5_READ_BYTES_MAX},
-    properties::{NewObject, Properties},
+    metadata::MetadataHeaders,
+    properties::{NewObject, Properties, TagSet},
     protocol::{
         Content, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, Object, Protocol, ReadRange, Rules, Upload,
         UploadFencing, Uploads, UploadsStart,
@@ -66,12 +78,12 @@ pub use self::{
     write::retry_while_unavailable,
 };
 use citius_understore::{
-    Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Error, EventQueue, Failure, FileId,
-    Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink, Result, Seen, Settled, Staged,
-    StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore, VersionToken,
+    ATTRIBUTES_TREE, Bucket, Call, Capabilities, Condition, ConditionCheck, ConditionalRequest, Depth, Error,
+    EventQueue, Failure, FileId, Idempotency, Kind, MovedFile, Operation, OrphanedWrite, Pages, ReadSink, Result, Seen,
+    Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic, TreePages, UnderStore, VersionToken,
 };
 
-/// Objects whose last HEAD answer is kept for a rename that follows.
+/// Objects whose last HEAD answer is kept for a rename, or a question about their metadata, that follows.
 const SEEN_OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 
 /// A bucket, or a prefix of one, as an under-store.
@@ -92,8 +104,10 @@ struct Inner {
     copy_memory: CopyMemory,
     markers: KnownMarkers,
     long_segments: LongSegments,
-    /// By path.
-    seen_objects: Mutex<LruCache<String, Object>>,
+    /// By path, with the time of the answer.
+    seen_objects: Mutex<LruCache<String, (Head, Instant)>>,
+    /// The length of the prefix that has the tree of attributes, once one was found.
+    tree_top_bytes: OnceLock<usize>,
 }
 
 /// Written by hand, because the derived output of the clients would contain key ids, proxies and more.
@@ -121,6 +135,7 @@ impl ObjectStore {
             markers: KnownMarkers::default(),
             long_segments: LongSegments::default(),
             seen_objects: Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX)),
+            tree_top_bytes: OnceLock::new(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -154,6 +169,10 @@ impl Inner {
 
     /// The key of a path.
     fn key(&self, path: &StorePath) -> Result<String> {
+        if path.as_str().split('/').any(|name| name.starts_with(ATTRIBUTES_TREE)) {
+            let reason = format!("names that begin with {ATTRIBUTES_TREE} are kept for the attributes of files");
+            return Err(Error::InvalidName { path: path.to_string(), reason });
+        }
         let key = match path.as_str() {
             "" => self.prefix.clone(),
             escaped if is_escaped(escaped) => self.prefix_key() + &self.unescape_path(path)?,
@@ -203,13 +222,13 @@ impl Inner {
 
     async fn head(&self, path: &StorePath) -> Result<Head> {
         let head = self.protocol.head(&self.object_key(path)?).await?;
-        self.seen_objects.lock().put(path.as_str().to_owned(), head.object.clone());
+        self.seen_objects.lock().put(path.as_str().to_owned(), (head.clone(), Instant::now()));
         Ok(head)
     }
 
     /// The object that a stat has just found at a path, mostly without a request.
     async fn seen_object(&self, path: &StorePath, token: &VersionToken) -> Result<Object> {
-        let seen = self.seen_objects.lock().pop(path.as_str());
+        let seen = self.seen_objects.lock().pop(path.as_str()).map(|(head, _)| head.object);
         match seen.filter(|object| Some(&*object.version) == version_text(token)) {
             Some(object) => Ok(object),
             None => Ok(self.head(path).await?.object),
@@ -537,6 +556,10 @@ impl UnderStore for ObjectStore {
 
     fn key_prefix(&self) -> Option<&str> {
         Some(&self.inner.prefix)
+    }
+
+    fn bucket(&self) -> Option<&dyn Bucket> {
+        Some(&*self.inner)
     }
 
     fn event_queue(&self) -> Option<&dyn EventQueue> {

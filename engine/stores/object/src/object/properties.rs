@@ -2,14 +2,12 @@
 
 use http::HeaderMap;
 use percent_encoding::utf8_percent_encode;
+use quick_xml::escape::escape;
 use serde::Deserialize;
+use url::form_urlencoded;
 
 use citius_store_http::STRICT;
-use citius_understore::FileId;
-
-/// The standard headers that stores keep with an object.
-pub(crate) const CONTENT_HEADERS: [&str; 6] =
-    ["content-type", "content-encoding", "content-language", "content-disposition", "cache-control", "expires"];
+use citius_understore::{CONTENT_TYPE_DEFAULT, FileId};
 
 /// Content type, metadata, tags, encryption, storage class and the like, as headers of a request that creates an object. Only
 /// the [`Protocol`](super::Protocol) that has read them understands them.
@@ -21,7 +19,7 @@ pub struct Properties(Vec<(String, String)>);
 pub struct NewObject {
     /// The id of the write, which is stored in the object's metadata.
     pub file_id: FileId,
-    /// Those of the source, if the object is a copy; otherwise none.
+    /// Its metadata, and for a copy how its source is stored.
     pub properties: Properties,
 }
 
@@ -45,12 +43,15 @@ impl Properties {
     }
 
     /// Adds the header with the tags, unless there are none.
-    pub(crate) fn push_tags(&mut self, name: &str, TagSet { tags }: &TagSet) {
-        let encode = |text| utf8_percent_encode(text, STRICT);
-        let pairs: Vec<_> = tags.iter().map(|tag| format!("{}={}", encode(&tag.key), encode(&tag.value))).collect();
-        if !pairs.is_empty() {
-            self.push(name, pairs.join("&"));
+    pub(crate) fn push_tags(&mut self, name: &str, tag_set: &TagSet) {
+        if !tag_set.tags.is_empty() {
+            self.push(name, tag_set.to_query());
         }
+    }
+
+    /// These properties without the headers that `is_left_out` selects by name.
+    pub(crate) fn without(&self, is_left_out: impl Fn(&str) -> bool) -> Self {
+        Self(self.0.iter().filter(|(name, _)| !is_left_out(name)).cloned().collect())
     }
 
     /// The headers.
@@ -61,15 +62,37 @@ impl Properties {
     /// The headers, with a default for the content type, whose header is `type_header`.
     pub(crate) fn headers_with_type<'a>(&'a self, type_header: &'a str) -> Vec<(&'a str, &'a str)> {
         let has_type = self.headers().any(|(name, _)| name == type_header);
-        self.headers().chain((!has_type).then_some((type_header, "application/octet-stream"))).collect()
+        self.headers().chain((!has_type).then_some((type_header, CONTENT_TYPE_DEFAULT))).collect()
     }
 }
 
 /// The tags of an object, as the XML of Amazon, Alibaba and Azure has them.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct TagSet {
+pub struct TagSet {
     #[serde(default, rename = "Tag")]
     tags: Vec<Tag>,
+}
+
+impl TagSet {
+    pub(crate) fn from_query(query: &str) -> Self {
+        let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
+        Self { tags: pairs.map(|(key, value)| Tag { key, value }).collect() }
+    }
+
+    pub(crate) fn to_query(&self) -> String {
+        let encode = |text| utf8_percent_encode(text, STRICT);
+        let pairs: Vec<_> =
+            self.tags.iter().map(|tag| format!("{}={}", encode(&tag.key), encode(&tag.value))).collect();
+        pairs.join("&")
+    }
+
+    /// The document of a request that sets these tags, with this root element.
+    pub(crate) fn to_xml(&self, root: &str) -> String {
+        let element =
+            |tag: &Tag| format!("<Tag><Key>{}</Key><Value>{}</Value></Tag>", escape(&tag.key), escape(&tag.value));
+        let tags: String = self.tags.iter().map(element).collect();
+        format!(r#"<?xml version="1.0" encoding="UTF-8"?><{root}><TagSet>{tags}</TagSet></{root}>"#)
+    }
 }
 
 #[derive(Debug, Deserialize)]

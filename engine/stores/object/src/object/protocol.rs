@@ -13,12 +13,13 @@ use futures::stream::BoxStream;
 
 use super::{
     digest::Digest,
-    properties::{NewObject, Properties},
+    metadata::MetadataHeaders,
+    properties::{NewObject, Properties, TagSet},
 };
 use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
 use citius_understore::{
-    COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Part,
-    Result,
+    COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId,
+    ObjectMetadata, Part, Result,
 };
 
 /// Length, version and time of an object.
@@ -35,12 +36,14 @@ pub struct Object {
 }
 
 /// The answer to a HEAD request: an object, and the id of the Citius write that created it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Head {
     /// Length, version and time.
     pub object: Object,
     /// The id in the object's metadata; `None` if another program wrote the object.
     pub file_id: Option<FileId>,
+    /// Its metadata, without the values of tags.
+    pub metadata: ObjectMetadata,
 }
 
 /// A range of an object to read.
@@ -191,6 +194,11 @@ pub struct Rules {
     pub is_consistent: bool,
 }
 
+/// The error of [`Protocol::set_tags`] for a store without tags.
+pub(crate) fn no_tags(endpoint: &str) -> Error {
+    Error::NotSupported { store: endpoint.to_owned(), operation: "keep the tags of objects" }
+}
+
 /// The requests of an object store. They are retried inside, so errors are final.
 #[async_trait]
 pub trait Protocol: Send + Sync {
@@ -241,6 +249,26 @@ pub trait Protocol: Send + Sync {
     /// # Errors
     /// `VersionChanged` if the object has another version.
     async fn properties(&self, key: &str, version: &str) -> Result<Properties>;
+
+    /// The headers of the metadata of objects; `None` if the store keeps none.
+    fn metadata_headers(&self) -> Option<&'static MetadataHeaders> {
+        None
+    }
+
+    /// The tags of an object; `None` if the store has no tags, or does not show them to these keys.
+    async fn tags(&self, key: &str) -> Result<Option<TagSet>> {
+        let _ = key;
+        Ok(None)
+    }
+
+    /// Replaces the tags of an object.
+    ///
+    /// # Errors
+    /// `NotSupported` if the store has no tags.
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
+        let _ = (key, tags);
+        Err(no_tags(self.endpoint()))
+    }
 
     /// Whether each page of a listing continues the order of the one before it, as far as the answers so far show.
     fn lists_in_order(&self) -> bool {

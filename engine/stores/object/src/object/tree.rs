@@ -88,10 +88,13 @@ impl Inner {
 
     /// Describes a copy, unless the store may have shown another object for it.
     fn moved_file(&self, suffix: &str, source: &Object, copy: &Object) -> Option<MovedFile> {
-        let (source, copy) = (token_of(suffix, &source.version).ok()?, to_stat(suffix, copy).ok()?);
+        let source_mtime_ms = source.mtime_ms;
+        let source = token_of(suffix, &source.version).ok()?;
+        let copy = to_stat(suffix, copy).ok()?;
         (self.protocol.rules().is_consistent || source == copy.token).then(|| MovedFile {
             suffix: suffix.to_owned(),
             source,
+            source_mtime_ms,
             copy,
         })
     }

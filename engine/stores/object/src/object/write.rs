@@ -34,8 +34,9 @@ use super::{
     to_stat, token_of, version_text,
 };
 use citius_understore::{
-    Condition, ConditionalWrite, Error, FileId, OrphanedWrite, PARTS_MAX, Part, Result, Settled, Staged, StagedBody,
-    StagedRecord, StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
+    Condition, ConditionalWrite, Error, FileId, ObjectMetadata, OrphanedWrite, PARTS_MAX, Part, Result, Settled,
+    Staged, StagedBody, StagedRecord, Status, StorePath, SweepReport, VersionToken, catch_up_time, ordered_parts,
+    steady_now_ms, time_to_send,
 };
 
 /// A publication that is fenced only by a deadline must be answered within this time after its seal, plus the time to
@@ -56,6 +57,8 @@ pub(super) struct StagedObject {
     path: StorePath,
     key: String,
     new: Arc<NewObject>,
+    /// Whether the caller has set the metadata in `new`.
+    has_own_metadata: bool,
     part_sizes: PartSizes,
     buffered: Vec<Bytes>,
     buffered_bytes: u64,
@@ -80,6 +83,7 @@ impl StagedObject {
             path,
             key,
             new: Arc::new(NewObject { file_id, properties: Properties::default() }),
+            has_own_metadata: false,
             part_sizes: PartSizes::new(rules.part_bytes..=rules.part_bytes_max, len_hint),
             buffered: Vec::new(),
             buffered_bytes: 0,
@@ -98,11 +102,32 @@ impl StagedObject {
     }
 
     async fn upload_id(&mut self) -> Result<String> {
-        if self.upload_id.is_none() {
+        while self.upload_id.is_none() {
             let begin = || self.inner.protocol.begin_upload(&self.key, &self.new);
-            self.upload_id = Some(retry_while_unavailable(begin).await?);
+            match retry_while_unavailable(begin).await {
+                Err(error) if self.drop_tags_after(&error) => {}
+                begun => self.upload_id = Some(begun?),
+            }
         }
         Ok(self.upload_id.clone().expect("the upload was just started"))
+    }
+
+    fn set_properties(&mut self, properties: Properties) {
+        self.new = Arc::new(NewObject { file_id: self.new.file_id, properties });
+    }
+
+    /// Drops the caller's tags if they may be why a request was refused, and returns whether it did. Some servers have
+    /// no tags, and some keys may not set them; that must not keep the content out of the store.
+    fn drop_tags_after(&mut self, error: &Error) -> bool {
+        let tags = self.inner.protocol.metadata_headers().and_then(|headers| headers.tags);
+        let rest = self.new.properties.without(|name| tags.is_some_and(|tags| tags.request == name));
+        let is_refusal = matches!(error.status(), Status::PermissionDenied | Status::UnderStore);
+        if !self.has_own_metadata || !is_refusal || rest == self.new.properties {
+            return false;
+        }
+        tracing::warn!(key = self.key, %error, "the store refuses an object with tags; sending it without them");
+        self.set_properties(rest);
+        true
     }
 
     /// Sends the buffered bytes as one part, after waiting until few enough parts are in flight.
@@ -167,6 +192,14 @@ impl Staged for StagedObject {
         }
     }
 
+    fn set_metadata(&mut self, metadata: &ObjectMetadata) {
+        assert!(self.len == 0 && self.upload_id.is_none(), "an upload gets its metadata when it begins");
+        if let Some(headers) = self.inner.protocol.metadata_headers() {
+            self.set_properties(headers.write(metadata));
+            self.has_own_metadata = true;
+        }
+    }
+
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
         assert!(self.sealed.is_none(), "a sealed write takes no bytes");
         let mut bytes = bytes;
@@ -194,8 +227,12 @@ impl Staged for StagedObject {
         self.inner.find_long_segments(from).await?;
         let changed = || Error::VersionChanged { path: from.to_string() };
         let (from_key, version) = (self.inner.object_key(from)?, version_text(token).ok_or_else(changed)?.to_owned());
-        let properties = self.inner.protocol.properties(&from_key, &version).await?;
-        self.new = Arc::new(NewObject { file_id: self.new.file_id, properties });
+        let mut properties = self.inner.protocol.properties(&from_key, &version).await?;
+        if let Some(headers) = self.inner.protocol.metadata_headers().filter(|_| self.has_own_metadata) {
+            properties = properties.without(|name| headers.is_metadata(name));
+            properties.append(self.new.properties.clone());
+        }
+        self.set_properties(properties);
         let object = Object { len, version, mtime_ms: 0, properties: None };
         if len == 0 {
             return Ok(());
@@ -246,13 +283,16 @@ impl Staged for StagedObject {
             }
             _ => self.inner.publish_upload(&record, &self.new, condition).await,
         };
-        if let Err(error) = &published
-            && (error.refuses_publication() || matches!(error, Error::Expired { .. }))
-        {
+        let Err(error) = published else { return published };
+        if error.refuses_publication() || matches!(error, Error::Expired { .. }) {
             // This attempt failed for certain, but an earlier one may still succeed.
             self.may_be_published = was_tried;
         }
-        published
+        if !self.drop_tags_after(&error) {
+            return Err(error);
+        }
+        // The second refusal proves nothing about the first request.
+        self.publish(condition).await.map_err(|second| if error.refuses_publication() { second } else { error })
     }
 
     async fn abandon(&mut self) -> Result<()> {

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use http::HeaderMap;
 
 use super::client::Failure;
-use crate::object::{Digest, DigestKind, DirectoryMarker, Rules, UploadFencing, version_text};
+use crate::object::{
+    Digest, DigestKind, DirectoryMarker, MetadataHeaders, Rules, TagHeaders, UploadFencing, UserNames, version_text,
+};
 use citius_store_http::header_of;
 use citius_understore::{Condition, ConditionalWrite};
 
@@ -19,14 +21,12 @@ pub(super) type Header = (&'static str, &'static str);
 pub(super) struct Dialect {
     /// The version of an object: its ETag or its generation.
     pub(super) version: Version,
-    /// Prefix of metadata headers.
-    pub(super) metadata: &'static str,
+    /// The headers of metadata and tags.
+    pub(super) metadata: MetadataHeaders,
     /// Header with the id of the Citius write that created the object.
     pub(super) file_id: &'static str,
     /// Headers that tell how an object is stored, and that make its copy be stored so.
     pub(super) storage_headers: &'static [&'static str],
-    /// Header with the tags of a new object, if the store has tags.
-    pub(super) tagging: Option<&'static str>,
     /// Whether objects can have access control lists in Amazon's format.
     pub(super) has_grants: bool,
     /// Header with the source of a copy: `copy_root`, the bucket and the key.
@@ -106,7 +106,17 @@ impl Version {
 /// so `complete` is raised only for Amazon's own endpoints.
 pub(super) static S3: Dialect = Dialect {
     version: Version::Etag,
-    metadata: "x-amz-meta-",
+    metadata: MetadataHeaders {
+        content_prefix: "",
+        user_prefix: "x-amz-meta-",
+        reserved: &["x-amz-meta-citius-file"],
+        names: UserNames::Headers,
+        name_bytes_max: usize::MAX,
+        value_bytes_max: usize::MAX,
+        // Of 2 KiB, the id of the write takes the rest.
+        user_bytes_max: 2000,
+        tags: Some(TagHeaders { request: "x-amz-tagging", count: "x-amz-tagging-count" }),
+    },
     file_id: "x-amz-meta-citius-file",
     storage_headers: &[
         "x-amz-storage-class",
@@ -115,7 +125,6 @@ pub(super) static S3: Dialect = Dialect {
         "x-amz-server-side-encryption-bucket-key-enabled",
         "x-amz-website-redirect-location",
     ],
-    tagging: Some("x-amz-tagging"),
     has_grants: true,
     copy_source: "x-amz-copy-source",
     copy_range: "x-amz-copy-source-range",
@@ -161,10 +170,14 @@ pub(super) static S3: Dialect = Dialect {
 /// and without ranges, unless the request accepts gzip.
 pub(super) static GCS: Dialect = Dialect {
     version: Version::Generation,
-    metadata: "x-goog-meta-",
+    metadata: MetadataHeaders {
+        user_prefix: "x-goog-meta-",
+        reserved: &["x-goog-meta-citius-file"],
+        tags: None,
+        ..S3.metadata
+    },
     file_id: "x-goog-meta-citius-file",
     storage_headers: &["x-goog-storage-class", "x-goog-custom-time"],
-    tagging: None,
     has_grants: false,
     copy_source: "x-goog-copy-source",
     copy_range: "x-goog-copy-source-range",
@@ -195,7 +208,12 @@ pub(super) static GCS: Dialect = Dialect {
 /// objects that were uploaded with a PUT.
 pub(super) static OSS: Dialect = Dialect {
     version: Version::Etag,
-    metadata: "x-oss-meta-",
+    metadata: MetadataHeaders {
+        user_prefix: "x-oss-meta-",
+        reserved: &["x-oss-meta-citius-file"],
+        tags: Some(TagHeaders { request: "x-oss-tagging", count: "x-oss-tagging-count" }),
+        ..S3.metadata
+    },
     file_id: "x-oss-meta-citius-file",
     storage_headers: &[
         "x-oss-storage-class",
@@ -203,7 +221,6 @@ pub(super) static OSS: Dialect = Dialect {
         "x-oss-server-side-encryption-key-id",
         "x-oss-server-side-data-encryption",
     ],
-    tagging: Some("x-oss-tagging"),
     has_grants: false,
     copy_source: "x-oss-copy-source",
     copy_range: "x-oss-copy-source-range",

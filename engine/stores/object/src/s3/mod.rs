@@ -94,8 +94,8 @@ use self::{
     xml::{CompleteAnswer, InitiateAnswer, ListAnswer, UploadsAnswer, VersioningAnswer, complete_body, quoted},
 };
 use crate::object::{
-    Content, Head, Keys, ListQuery, ListStart, NewObject, Object, Properties, Protocol, ReadRange, Rules, Uploads,
-    UploadsStart,
+    Content, Head, Keys, ListQuery, ListStart, MetadataHeaders, NewObject, Object, Properties, Protocol, ReadRange,
+    Rules, TagSet, Uploads, UploadsStart,
 };
 use citius_store_http::{BufferedResponse, DOT_SEGMENTS, StreamedResponse, header_of, http_time_ms};
 use citius_understore::{
@@ -190,13 +190,14 @@ impl S3 {
             mtime_ms: answer.header("last-modified").map_or(0, http_time_ms),
             properties: Some(self.storage_properties(&answer.headers)),
         };
-        Ok(Head { object, file_id: answer.header(self.client.dialect.file_id).and_then(FileId::from_hex) })
+        let file_id = answer.header(self.client.dialect.file_id).and_then(FileId::from_hex);
+        Ok(Head { object, file_id, metadata: self.client.dialect.metadata.read(&answer.headers) })
     }
 
     /// Reads the version of an object that was just written, for servers that do not return it.
     async fn read_back_version(&self, key: &str, file_id: FileId) -> Result<String> {
         match self.head(key).await? {
-            Head { object, file_id: Some(found) } if found == file_id => Ok(object.version),
+            Head { object, file_id: Some(found), .. } if found == file_id => Ok(object.version),
             _ => Err(Error::Conflict {
                 path: key.to_owned(),
                 reason: "it was replaced right after it was written".into(),
@@ -380,6 +381,18 @@ impl Protocol for S3 {
                 None => Error::store(key, "the store sent neither content nor an error"),
             });
         }
+    }
+
+    fn metadata_headers(&self) -> Option<&'static MetadataHeaders> {
+        Some(&self.client.dialect.metadata)
+    }
+
+    async fn tags(&self, key: &str) -> Result<Option<TagSet>> {
+        self.read_tags(key).await
+    }
+
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
+        self.write_tags(key, tags).await
     }
 
     async fn properties(&self, key: &str, version: &str) -> Result<Properties> {

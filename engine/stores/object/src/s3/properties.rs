@@ -6,9 +6,11 @@
 
 use std::time::Duration;
 
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use chrono::Utc;
 use futures::future::{try_join, try_join3};
 use http::{HeaderMap, Method};
+use md5::{Digest, Md5};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
@@ -16,9 +18,9 @@ use super::{
     client::{Failure, Request},
     xml::{AclAnswer, OwnershipAnswer, TaggingAnswer},
 };
-use crate::object::{CONTENT_HEADERS, Object, Properties, Protocol};
+use crate::object::{Object, Properties, Protocol, TagSet, no_tags};
 use citius_store_http::{BufferedResponse, Document, header_of, rfc3339_ms};
-use citius_understore::{Error, Operation, Result};
+use citius_understore::{CONTENT_HEADERS, Error, Operation, Result};
 
 const RETENTION_MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
@@ -35,10 +37,14 @@ impl S3 {
     /// All properties of a version, and the id of the write that created it. Three requests at the same time.
     pub(super) async fn all_properties(&self, key: &str, version: &str) -> Result<(Properties, Option<String>)> {
         let dialect = self.client.dialect;
-        let (head, grants, tags) = try_join3(self.head_of(key, version), self.grants(key), self.tags(key)).await?;
-        let is_metadata = |name: &str| name.starts_with(dialect.metadata) && name != dialect.file_id;
+        let (head, grants, tags) = try_join3(self.head_of(key, version), self.grants(key), self.read_tags(key)).await?;
+        let is_metadata = |name: &str| name.starts_with(dialect.metadata.user_prefix) && name != dialect.file_id;
         let mut properties = Properties::select(&head, |name| CONTENT_HEADERS.contains(&name) || is_metadata(name));
-        [self.storage_properties(&head), grants, tags].into_iter().for_each(|more| properties.append(more));
+        properties.append(self.storage_properties(&head));
+        properties.append(grants);
+        if let Some((headers, tags)) = dialect.metadata.tags.zip(tags) {
+            properties.push_tags(headers.request, &tags);
+        }
         Ok((properties, header_of(&head, dialect.file_id).map(str::to_owned)))
     }
 
@@ -108,14 +114,31 @@ impl S3 {
         known.insert((ownership.is_none_or(OwnershipAnswer::has_acls), Instant::now())).0
     }
 
-    async fn tags(&self, key: &str) -> Result<Properties> {
-        let mut properties = Properties::default();
-        if let Some(name) = self.client.dialect.tagging
-            && let Some(answer) = self.document::<TaggingAnswer>(key, "tagging").await?
-        {
-            properties.push_tags(name, &answer.tag_set);
+    pub(super) async fn read_tags(&self, key: &str) -> Result<Option<TagSet>> {
+        if self.client.dialect.metadata.tags.is_none() {
+            return Ok(None);
         }
-        Ok(properties)
+        Ok(self.document::<TaggingAnswer>(key, "tagging").await?.map(|answer| answer.tag_set))
+    }
+
+    pub(super) async fn write_tags(&self, key: &str, tags: &TagSet) -> Result<()> {
+        // A server that ignores the query would store the document in the place of the object.
+        if self.read_tags(key).await?.is_none() {
+            return Err(no_tags(self.endpoint()));
+        }
+        let content = tags.to_xml(TaggingAnswer::ROOT);
+        let digest = BASE64.encode(Md5::digest(&content));
+        let request = Request {
+            query: &[("tagging", "")],
+            headers: &[("content-type", "application/xml"), ("content-md5", &digest)],
+            content: vec![content.into()],
+            ..Request::new(Operation::Change, Method::PUT, key)
+        };
+        match Failure::of(&self.client.send(&request).await?) {
+            None => Ok(()),
+            Some(failure) if matches!(failure.status.as_u16(), 405 | 501) => Err(no_tags(self.endpoint())),
+            Some(failure) => Err(self.client.to_error(key, &failure)),
+        }
     }
 
     /// A document about an object; `None` if the store has no such documents, or does not show them to these keys.

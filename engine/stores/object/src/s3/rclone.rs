@@ -62,8 +62,8 @@ impl S3 {
         }
     }
 
-    /// The server removes a folder with its last object. A DELETE of `dir_key` would remove it too, but also a file that
-    /// has taken its name meanwhile.
+    /// The server removes a folder with its last object. A DELETE of `dir_key` would remove it too, but also a file
+    /// that has taken its name meanwhile.
     pub(super) async fn delete_empty_folder(&self, dir_key: &str) -> Result<()> {
         let marker = format!("{dir_key}{FOLDER_SUFFIX}");
         self.send_marker(&marker).await?;

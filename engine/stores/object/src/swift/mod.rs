@@ -69,17 +69,28 @@ use self::{
     json::{Deleted, ListingLine, Segment, manifest, unquoted},
 };
 use crate::object::{
-    CONTENT_HEADERS, Content, Digest, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, NewObject,
-    Object, Properties, Protocol, ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart,
+    Content, Digest, DigestKind, DirectoryMarker, Head, Key, Keys, ListQuery, ListStart, MetadataHeaders, NewObject,
+    Object, Properties, Protocol, ReadRange, Rules, Upload, UploadFencing, Uploads, UploadsStart, UserNames,
 };
 use citius_store_http::{BufferedResponse, StreamedResponse, header_of, http_time_ms};
-use citius_understore::{Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result};
+use citius_understore::{CONTENT_HEADERS, Call, Condition, ConditionalWrite, Error, FileId, Operation, Part, Result};
 
 /// Readers of the dynamic large object would also read the new segments.
 const REPLACE_DYNAMIC_OBJECT: &str =
     "replace a dynamic large object with a large file, because its prefix includes the new segments; delete it first";
 /// The header with the id of the Citius write that created the object.
 const FILE_ID_HEADER: &str = "x-object-meta-citius-file";
+/// The limits are Swift's defaults, less the id of the write.
+pub(crate) static METADATA_HEADERS: MetadataHeaders = MetadataHeaders {
+    content_prefix: "",
+    user_prefix: "x-object-meta-",
+    reserved: &[FILE_ID_HEADER],
+    names: UserNames::Headers,
+    name_bytes_max: 128,
+    value_bytes_max: 256,
+    user_bytes_max: 4000,
+    tags: None,
+};
 /// The header on the first segment of an upload that was published.
 const PUBLISHED_HEADER: &str = "x-object-meta-citius-published";
 /// The headers of large objects, whose ETags are not digests of their content.
@@ -162,7 +173,8 @@ impl Swift {
         let is_metadata = |name: &str| name.starts_with("x-object-meta-") && name != FILE_ID_HEADER;
         let is_property = |name: &str| CONTENT_HEADERS.contains(&name) || name == "x-delete-at" || is_metadata(name);
         let properties = Properties::select(&answer.headers, is_property);
-        Ok(ObjectInfo { head: Head { object, file_id }, is_large, segment_prefix, properties })
+        let head = Head { object, file_id, metadata: METADATA_HEADERS.read(&answer.headers) };
+        Ok(ObjectInfo { head, is_large, segment_prefix, properties })
     }
 
     /// Like [`Self::info`], if the object still has this version.
@@ -219,7 +231,7 @@ impl Swift {
             return Ok(Ok(etag.to_owned()));
         }
         match self.info(key).await?.head {
-            Head { object, file_id: Some(found) } if found == file_id => Ok(Ok(object.version)),
+            Head { object, file_id: Some(found), .. } if found == file_id => Ok(Ok(object.version)),
             _ => Err(Error::Conflict {
                 path: key.to_owned(),
                 reason: "it was replaced right after it was written".into(),
@@ -495,6 +507,10 @@ impl Protocol for Swift {
                 None => Error::store(key, "the store sent neither content nor an error"),
             });
         }
+    }
+
+    fn metadata_headers(&self) -> Option<&'static MetadataHeaders> {
+        Some(&METADATA_HEADERS)
     }
 
     async fn properties(&self, key: &str, version: &str) -> Result<Properties> {

@@ -1,0 +1,167 @@
+//! Translates the metadata of objects between the names of the contract and the headers of each store.
+//!
+//! Sources: "Working with object metadata" of Amazon S3, "Setting and retrieving properties and metadata" of Azure, and
+//! the default constraints in `swift.conf`.
+
+use std::borrow::Cow;
+
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use http::{HeaderMap, HeaderName};
+
+use super::Properties;
+use citius_understore::{CONTENT_HEADERS, CONTENT_TYPE_DEFAULT, ObjectMetadata, TAGS, USER_METADATA_PREFIX};
+
+/// The headers in which a store takes and shows metadata.
+#[derive(Debug, Clone, Copy)]
+pub struct MetadataHeaders {
+    /// In front of the standard headers in a request, but not in an answer.
+    pub(crate) content_prefix: &'static str,
+    /// In front of the names of user metadata.
+    pub(crate) user_prefix: &'static str,
+    /// Headers with that prefix that Citius or the store use themselves.
+    pub(crate) reserved: &'static [&'static str],
+    pub(crate) names: UserNames,
+    /// The longest name or value of user metadata, and the most bytes of all together.
+    pub(crate) name_bytes_max: usize,
+    pub(crate) value_bytes_max: usize,
+    pub(crate) user_bytes_max: usize,
+    /// `None` if the store has no tags.
+    pub(crate) tags: Option<TagHeaders>,
+}
+
+/// The names that a store allows for user metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UserNames {
+    /// All names of headers.
+    Headers,
+    /// Identifiers of C#. Any other character is written as `_x2d_`, with its code.
+    Identifiers,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TagHeaders {
+    /// The tags in a request.
+    pub(crate) request: &'static str,
+    /// Their number in an answer.
+    pub(crate) count: &'static str,
+}
+
+impl MetadataHeaders {
+    /// The metadata in the answer to a HEAD request. Tags are there with an empty value, if the answer counts any.
+    pub(crate) fn read(&self, headers: &HeaderMap) -> ObjectMetadata {
+        let mut metadata = ObjectMetadata::new();
+        for (name, value) in headers {
+            let name = name.as_str();
+            let value = String::from_utf8_lossy(value.as_bytes());
+            if let Some(user_name) = name.strip_prefix(self.user_prefix).filter(|_| !self.reserved.contains(&name)) {
+                metadata.push((format!("{USER_METADATA_PREFIX}{}", self.names.decode(user_name)), value.into()));
+            } else if CONTENT_HEADERS.contains(&name) && !value.is_empty() && value != CONTENT_TYPE_DEFAULT {
+                metadata.push((name.to_owned(), value.into()));
+            } else if self.tags.is_some_and(|tags| tags.count == name) && value != "0" {
+                metadata.push((TAGS.to_owned(), String::new()));
+            }
+        }
+        metadata.sort();
+        metadata
+    }
+
+    /// The headers that give a new object as much of the metadata as the store can hold.
+    pub(super) fn write(&self, metadata: &ObjectMetadata) -> Properties {
+        let mut properties = Properties::default();
+        let mut user_bytes = 0;
+        for (name, value) in metadata.iter().filter(|(_, value)| !value.trim().is_empty()) {
+            let value = header_value(value);
+            if let Some(user_name) = name.strip_prefix(USER_METADATA_PREFIX) {
+                let user_name = self.names.encode(&user_name.to_ascii_lowercase());
+                let header = format!("{}{user_name}", self.user_prefix);
+                let fits = (1..=self.name_bytes_max).contains(&user_name.len())
+                    && value.len() <= self.value_bytes_max
+                    && user_bytes + user_name.len() + value.len() <= self.user_bytes_max;
+                if fits && self.is_metadata(&header) && HeaderName::try_from(&header).is_ok() {
+                    user_bytes += user_name.len() + value.len();
+                    properties.push(header, value);
+                }
+            } else if CONTENT_HEADERS.contains(&name.as_str()) {
+                properties.push(format!("{}{name}", self.content_prefix), value);
+            } else if let Some(tags) = self.tags.filter(|_| name == TAGS) {
+                properties.push(tags.request, value);
+            }
+        }
+        properties
+    }
+
+    /// Whether a header of a request is metadata. Others say how the object is stored.
+    pub(super) fn is_metadata(&self, header: &str) -> bool {
+        (header.starts_with(self.user_prefix) && !self.reserved.contains(&header))
+            || header.strip_prefix(self.content_prefix).is_some_and(|name| CONTENT_HEADERS.contains(&name))
+            || self.tags.is_some_and(|tags| tags.request == header)
+    }
+}
+
+impl UserNames {
+    fn encode(self, name: &str) -> String {
+        if self == Self::Headers {
+            return name.to_owned();
+        }
+        let encode_byte = |(at, byte): (usize, u8)| match byte {
+            b'a'..=b'z' | b'_' => char::from(byte).to_string(),
+            b'0'..=b'9' if at > 0 => char::from(byte).to_string(),
+            _ => format!("_x{byte:02x}_"),
+        };
+        name.bytes().enumerate().map(encode_byte).collect()
+    }
+
+    fn decode(self, name: &str) -> String {
+        let mut decoded = String::new();
+        let mut rest = name;
+        while let Some(first) = rest.chars().next() {
+            let code = rest.strip_prefix("_x").and_then(|code| code.get(..3)?.strip_suffix('_'));
+            let byte = code.filter(|_| self == Self::Identifiers).and_then(|code| u8::from_str_radix(code, 16).ok());
+            let (character, length) = byte.map_or((first, first.len_utf8()), |byte| (byte.into(), "_x2d_".len()));
+            decoded.push(character);
+            rest = &rest[length..];
+        }
+        decoded
+    }
+}
+
+/// A header holds only printable ASCII. Other text is encoded by RFC 2047, as Amazon does.
+fn header_value(value: &str) -> Cow<'_, str> {
+    match value.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        true => value.trim().into(),
+        false => format!("=?UTF-8?B?{}?=", BASE64.encode(value)).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{azure, swift};
+
+    fn written(headers: &MetadataHeaders, metadata: &[(&str, &str)]) -> Vec<String> {
+        let metadata = metadata.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        headers.write(&metadata).headers().map(|(name, value)| format!("{name}: {value}")).collect()
+    }
+
+    #[test]
+    fn azure_gets_identifiers_and_never_the_mark_of_a_directory() {
+        let metadata = [("x-amz-meta-1st-key", "a"), ("x-amz-meta-hdi_isfolder", "true"), ("cache-control", "private")];
+        let expected = ["x-ms-meta-_x31_st_x2d_key: a", "x-ms-blob-cache-control: private"];
+        assert_eq!(written(&azure::METADATA_HEADERS, &metadata), expected);
+        assert_eq!(UserNames::Identifiers.decode("_x31_st_x2d_key_x_"), "1st-key_x_");
+    }
+
+    #[test]
+    fn leaves_out_what_would_make_the_store_refuse_the_object() {
+        let long = "x".repeat(257);
+        let metadata = [
+            ("x-amz-meta-long", long.as_str()),
+            ("x-amz-meta-two words", "a"),
+            ("x-amz-meta-citius-file", "0"),
+            ("tags", "a=b"),
+            ("parts", "5*2"),
+            ("x-amz-meta-city", "Köln"),
+        ];
+        assert_eq!(written(&swift::METADATA_HEADERS, &metadata), ["x-object-meta-city: =?UTF-8?B?S8O2bG4=?="]);
+    }
+}
