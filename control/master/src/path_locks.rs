@@ -245,7 +245,8 @@ impl PathLocks {
         if self.shared.renames.load(Ordering::Acquire) == 0 {
             return Vec::new();
         }
-        let (prefix, mut table) = (prefix_below(directory), self.shared.table.lock());
+        let prefix = prefix_below(directory);
+        let mut table = self.shared.table.lock();
         let is_renamed =
             |path: &&Arc<str>| !path[prefix.len()..].contains('/') && table.held[*path].scope == LockScope::Rename;
         let paths: Vec<_> = table.held_below(&prefix).filter(is_renamed).cloned().collect();
@@ -457,7 +458,8 @@ mod tests {
 
     #[tokio::test]
     async fn locks_on_siblings_exclude_each_other_and_let_a_rename_have_its_turn() {
-        let (locks, directory) = (PathLocks::default(), NamespacePath::parse("/a").unwrap());
+        let locks = PathLocks::default();
+        let directory = NamespacePath::parse("/a").unwrap();
         let lock = |name: usize| locks.try_lock_siblings(&directory, &[&format!("/a/{name}")]);
         let mut held: Vec<_> = (0..100).map_while(lock).collect();
         assert_eq!(held.len(), SIBLING_LOCKS_MAX);
@@ -480,7 +482,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_lock_on_siblings_conflicts_like_locks_on_their_names(other in any_request(), prefix in "/([ab]/){0,2}") {
-            let (locks, directory) = (PathLocks::default(), NamespacePath::parse(&prefix).unwrap());
+            let locks = PathLocks::default();
+            let directory = NamespacePath::parse(&prefix).unwrap();
             let paths = [&*format!("{prefix}a"), &*format!("{prefix}!")];
             let conflicts = paths.iter().any(|path| other.conflicts_with(&request(path, LockScope::Tree)));
             let siblings = locks.try_lock_siblings(&directory, &paths).unwrap();

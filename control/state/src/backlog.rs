@@ -263,7 +263,7 @@ impl State {
         }
         effects.push(Effect::Rekey { from: key, to, ring: self.ring_at(file.epoch) });
         self.backlog.remove(file);
-        self.conditions.take(key);
+        self.conditions.remove(&key);
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);
         self.write_outcomes.record(id, WriteOutcome::Persisted(to));
@@ -315,7 +315,8 @@ impl State {
 
     pub(super) fn validate_backlog(&self) {
         let backlog = &self.backlog;
-        let (mut sizes, mut attempts) = (BTreeMap::new(), 0);
+        let mut sizes = BTreeMap::new();
+        let mut attempts = 0;
         for (key, entry) in backlog.iter() {
             let file = self.file(key).expect("the backlog holds files");
             assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));

@@ -175,7 +175,9 @@ mod tests {
 
     /// Applies the same steps to runs and to a map, and compares them. A step inserts (`true`) or removes a slot.
     fn compare_with_map(steps: impl Iterator<Item = (bool, u32)>, after: &str) {
-        let (mut names, mut children, mut model) = (Names::default(), Children::default(), BTreeMap::new());
+        let mut names = Names::default();
+        let mut children = Children::default();
+        let mut model = BTreeMap::new();
         for (add, slot) in steps {
             let name = format!("{:04}", slot.wrapping_mul(7919) % 10_000);
             match (add, model.contains_key(&name)) {

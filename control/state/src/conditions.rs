@@ -14,7 +14,6 @@ use super::intents::Intent;
 use super::write::{check_token, claimed_failure, exists_failure};
 use citius_wire::{Failure, FileKey, NamespacePath, Status};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// Limit for recorded conflicts. Further files in conflict stay in the backlog, which reports them too.
 const CONFLICTS_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
@@ -76,30 +75,18 @@ pub struct Conflict {
     pub kept_at: NamespacePath,
 }
 
-/// All conditions.
-#[derive(Clone, Default)]
-pub(super) struct Conditions {
-    /// Without the files whose condition is `Absent`, which nearly all have.
-    pub(super) by_file: BTreeMap<FileKey, PersistCondition>,
-}
-
-impl Conditions {
-    pub(super) fn set(&mut self, file: FileKey, condition: PersistCondition) {
+impl State {
+    /// The table leaves out `Absent`, which nearly all files have.
+    pub(super) fn set_condition(&mut self, file: FileKey, condition: PersistCondition) {
         match condition {
-            PersistCondition::Absent => self.by_file.remove(&file),
-            other => self.by_file.insert(file, other),
+            PersistCondition::Absent => self.conditions.remove(&file),
+            other => self.conditions.insert(file, other),
         };
     }
 
-    pub(super) fn take(&mut self, file: FileKey) -> PersistCondition {
-        self.by_file.remove(&file).unwrap_or(PersistCondition::Absent)
-    }
-}
-
-impl State {
     /// The condition of a complete file.
     pub fn persist_condition(&self, file: FileKey) -> &PersistCondition {
-        self.conditions.by_file.get(&file).unwrap_or(&PersistCondition::Absent)
+        self.conditions.get(&file).unwrap_or(&PersistCondition::Absent)
     }
 
     /// The condition of the complete file at a path; `None` if the state has no such file.
@@ -109,7 +96,7 @@ impl State {
 
     /// The complete files at and below a path that hide a version in the under-store, with their paths.
     pub fn files_hiding_versions(&self, path: &NamespacePath) -> Vec<(FileKey, NamespacePath)> {
-        if self.conditions.by_file.is_empty() {
+        if self.conditions.is_empty() {
             return Vec::new();
         }
         let hides = |file: &WrittenFile| matches!(self.persist_condition(file.key), PersistCondition::Version(_));
@@ -154,7 +141,7 @@ impl State {
         let file = self.find_unpublished(key)?;
         // Its worker has the old condition.
         self.cancel_attempt(key, effects);
-        self.conditions.set(key, PersistCondition::replacing(token));
+        self.set_condition(key, PersistCondition::replacing(token));
         if let Some(writer) = self.namespace.links(file.inode).writer {
             self.files.change(writer, |_, write| write.replaces = token.map(Box::from));
         }
@@ -182,7 +169,7 @@ impl State {
             return Err(Failure::new(Status::NoSpace, text));
         }
         self.cancel_attempt(key, effects);
-        self.conditions.take(key);
+        self.conditions.remove(&key);
         self.forget_conflict(&from)?;
         let inode = self.namespace.ensure(&to);
         let slot = self.files.find(key).expect("the file was just found");
@@ -205,12 +192,12 @@ impl State {
         if let Some(file) = self.file_at(from) {
             let stored = || PersistCondition::replacing(intent.versions.target.as_deref());
             let condition = self.condition_at(to).cloned().unwrap_or_else(stored);
-            self.conditions.set(file.key, condition);
+            self.set_condition(file.key, condition);
         }
     }
 
     pub(super) fn validate_conditions(&self) {
-        for (key, condition) in &self.conditions.by_file {
+        for (key, condition) in &self.conditions {
             assert!(self.file(*key).is_some_and(|file| file.is_complete()), "a condition ends with its file");
             assert_ne!(*condition, PersistCondition::Absent);
         }

@@ -153,8 +153,10 @@ impl State {
             let needed = all_holders().filter(took_it).map(|holder| holder.member.worker).collect();
             return Exposure { needed, ..Exposure::default() };
         }
-        let (mut needed, mut draining) = (BTreeSet::new(), BTreeSet::new());
-        let (mut spread, mut running) = (Spread::TwoHosts, usize::MAX);
+        let mut needed = BTreeSet::new();
+        let mut draining = BTreeSet::new();
+        let mut spread = Spread::TwoHosts;
+        let mut running = usize::MAX;
         for index in 0..block_count(file) {
             let holders: Vec<Holder<'_>> = self.holders(file, index).collect();
             let serving = || holders.iter().filter(|holder| holder.is_serving()).map(|holder| holder.member);

@@ -220,7 +220,9 @@ mod tests {
         fn the_map_and_its_clones_behave_like_btree_maps(
             steps in prop::collection::vec((0..12_u8, 0..60_u8, 0..60_u8), 0..100),
         ) {
-            let (mut map, mut model, mut clones) = (CowMap::default(), BTreeMap::new(), Vec::new());
+            let mut map = CowMap::default();
+            let mut model = BTreeMap::new();
+            let mut clones = Vec::new();
             for (action, key, value) in steps {
                 let key = key.to_string();
                 prop_assert_eq!(map.get(&key), model.get(&key));

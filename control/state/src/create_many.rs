@@ -76,7 +76,8 @@ impl State {
         self.find_writable(&path, mount)?;
 
         let time_of_day_ms = self.time_of_day_ms(now_ms);
-        let (epoch, lease_until_ms) = (self.ring().epoch, now_ms + u64::from(create.lease_ms));
+        let epoch = self.ring().epoch;
+        let lease_until_ms = now_ms + u64::from(create.lease_ms);
         let mut parent = self.namespace.find(&directory);
         self.files.prefetch(create.files.iter().map(|file| file.key));
         let is_kept = |state: &Self, name: &str| {
@@ -95,7 +96,9 @@ impl State {
             }
             let parent = *parent.get_or_insert_with(|| self.namespace.ensure(&directory));
             self.namespace.add_writer(parent, name, |inode| {
-                let (length, modified_ms, progress) = (0, time_of_day_ms, Progress::Leased);
+                let length = 0;
+                let modified_ms = time_of_day_ms;
+                let progress = Progress::Leased;
                 self.files.insert(
                     WrittenFile {
                         key,

@@ -105,7 +105,6 @@ pub use users::AccessChange;
 pub use workers::Worker;
 
 use citius_wire::{ClusterId, Failure, FileKey, MacKey, Status};
-use conditions::Conditions;
 use entries::Entries;
 use file_table::Files;
 use files::WriteOutcomes;
@@ -132,7 +131,7 @@ pub struct State {
     namespace: Namespace,
     files: Files,
     backlog: Backlog,
-    conditions: Conditions,
+    conditions: BTreeMap<FileKey, PersistCondition>,
     orphaned_uploads: BTreeMap<FileKey, OrphanedUpload>,
     write_outcomes: WriteOutcomes,
     intents: Intents,
@@ -165,7 +164,7 @@ impl State {
             namespace: Namespace::new(),
             files: Files::default(),
             backlog: Backlog::default(),
-            conditions: Conditions::default(),
+            conditions: BTreeMap::new(),
             orphaned_uploads: BTreeMap::new(),
             write_outcomes: WriteOutcomes::default(),
             intents: Intents::new(),
@@ -221,7 +220,9 @@ impl State {
             Change::MountRemove { path } => self.mount_remove(path, out)?,
             Change::MountSet { path, options } => self.mount_set(path, options, out)?,
             Change::Register { member, backing, memory_bytes } => {
-                let (member, backing, memory_bytes) = (member.clone(), backing.clone(), *memory_bytes);
+                let member = member.clone();
+                let backing = backing.clone();
+                let memory_bytes = *memory_bytes;
                 self.register(Worker { member, backing, memory_bytes, live: true, changed_ms: now_ms }, out)?
             }
             Change::WorkerGone { worker, incarnation } => {
@@ -316,7 +317,9 @@ impl State {
 
     /// Checks that names and the items linked to them agree in both directions.
     fn validate_links(&self) {
-        let (mut files, mut mounts, mut claims) = (0, 0, 0);
+        let mut files = 0;
+        let mut mounts = 0;
+        let mut claims = 0;
         for (inode, _) in self.namespace.subtree(Inode::ROOT) {
             let Links { file, writer, mount, claim } = self.namespace.links(inode);
             let path = self.namespace.path(inode);

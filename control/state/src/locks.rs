@@ -44,7 +44,8 @@ pub(super) struct LockTable(pub(super) BTreeMap<LockKey, HeldLocks>);
 impl LockTable {
     pub(super) fn change(&mut self, change: &LockChange, now_ms: u64) -> Result<Reply, Failure> {
         let LockChange { file, locks, is_held } = change;
-        let (key, name) = ((file.holder, file.number), NamespacePath::parse(&file.path)?);
+        let key = (file.holder, file.number);
+        let name = NamespacePath::parse(&file.path)?;
         let is_known = self.0.contains_key(&key);
         if *is_held && !is_known {
             let text = format!("the locks on {name} are lost, because they were not renewed in time: open it again");

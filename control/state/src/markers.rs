@@ -33,7 +33,8 @@ impl State {
 
     /// The files that must be persisted before a marker that got its path at `named_ms`. Allocates.
     pub fn files_before(&self, marker: &NamespacePath, named_ms: u64) -> impl Iterator<Item = WrittenFile> + use<'_> {
-        let (own, mount) = (self.namespace.find(marker), self.mount_of(marker).map(|mount| mount.id));
+        let own = self.namespace.find(marker);
+        let mount = self.mount_of(marker).map(|mount| mount.id);
         let directory_bytes = marker.parent_str().map_or(0, str::len);
         let directory = marker.parent().filter(|_| self.backlog.files() > 0);
         directory.into_iter().flat_map(|directory| self.files_below(&directory)).filter(move |file| {

@@ -95,14 +95,16 @@ impl State {
                 Ok(reply)
             }
             Action::Rename { from, to, overwrite } => {
-                let (from, to) = (NamespacePath::parse(from)?, NamespacePath::parse(to)?);
+                let from = NamespacePath::parse(from)?;
+                let to = NamespacePath::parse(to)?;
                 let (writers, moves_overlay_file) = self.check_rename(&from, &to, mount, *overwrite)?;
                 if !overwrite {
                     self.check_not_reserved(&to, begun.now_ms)?;
                 }
                 self.cancel_attempts_below(&from, effects);
                 self.cancel_attempts_below(&to, effects);
-                let (from_text, to_text) = (from.as_str().to_owned(), to.as_str().to_owned());
+                let from_text = from.as_str().to_owned();
+                let to_text = to.as_str().to_owned();
                 let action = Action::Rename { from: from_text, to: to_text, overwrite: *overwrite };
                 let reply = self.claim(begun, action, &[from, to], moves_overlay_file);
                 writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Renamed, effects));
@@ -167,7 +169,8 @@ impl State {
         if from.is_under(to) {
             return refuse(Status::AlreadyExists, format!("{to} is a directory that contains {from}"));
         }
-        let (from_inode, to_inode) = (self.find_writable(from, mount)?, self.find_changeable(to)?);
+        let from_inode = self.find_writable(from, mount)?;
+        let to_inode = self.find_changeable(to)?;
         let mut moved = self.affected_files(from, from_inode, "rename")?;
         let replaced = self.affected_files(to, to_inode, "rename over")?;
         let is_directory = |inode: Option<Inode>| inode.is_some_and(|inode| self.namespace.has_children(inode));

@@ -96,7 +96,8 @@ impl Chunk {
     fn compact(&mut self) {
         let mut text = String::with_capacity(self.text.len() - self.dead_bytes);
         for span in &mut self.spans {
-            let (start, length) = ((*span >> LENGTH_BITS) as usize, length(*span));
+            let start = (*span >> LENGTH_BITS) as usize;
+            let length = length(*span);
             *span = (text.len() as u32) << LENGTH_BITS | length as u32;
             text.push_str(&self.text[start..start + length]);
         }

@@ -219,7 +219,8 @@ impl Namespace {
 
     /// Depth, name and links of all nodes: parents first, and children in order of their names.
     pub(super) fn in_order(&self) -> impl Iterator<Item = (usize, &str, Links)> {
-        let (mut root, mut stack) = (Some(ROOT), Vec::new());
+        let mut root = Some(ROOT);
+        let mut stack = Vec::new();
         std::iter::from_fn(move || {
             loop {
                 let Some(slot) = root.take().or_else(|| stack.last_mut().and_then(Iterator::next)) else {
@@ -271,7 +272,8 @@ impl Namespace {
     /// Moves an inode with all its descendants to a path that must not exist. All inodes stay the same.
     pub(super) fn relocate(&mut self, Inode(slot): Inode, to: &NamespacePath) {
         assert!(slot != ROOT && self.find(to).is_none(), "{to} is free");
-        let (node, visible) = (self.nodes[slot], i64::from(self.visible(slot)));
+        let node = self.nodes[slot];
+        let visible = i64::from(self.visible(slot));
         let (Some(to_parent), Some(to_name)) = (to.parent(), to.name()) else { unreachable!("the root always exists") };
 
         self.add_visible_above(slot, -visible);

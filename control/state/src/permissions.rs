@@ -113,7 +113,8 @@ impl InForce<'_> {
             return Ok(());
         }
         let missing = [4, 2, 1].into_iter().filter(|right| wanted & right != 0 && !self.allows(user, *right)).sum();
-        let (name, rights) = (&user.name, rights_text(if missing == 0 { wanted } else { missing }).replace('-', ""));
+        let name = &user.name;
+        let rights = rights_text(if missing == 0 { wanted } else { missing }).replace('-', "");
         Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {path}`")))
     }
 }
@@ -216,7 +217,8 @@ impl Rights<'_> {
         if !self.state.has_attributes(mount.id) && !is_in_folder {
             return Ok(());
         }
-        let (root, start) = (self.in_force(mount, ""), path.as_str().len() - store_path.len());
+        let root = self.in_force(mount, "");
+        let start = path.as_str().len() - store_path.len();
         if !store_path.is_empty() {
             root.check(user, SEARCH, mount.path.as_str())?;
         }
@@ -335,9 +337,10 @@ impl State {
         permissions: &Permissions,
         replaces_owner: bool,
     ) -> Result<(), Failure> {
-        let (path, Permissions { owner, group, access, default, .. }) = (NamespacePath::parse(path)?, permissions);
-        let (store_path, is_owned) =
-            (self.check_attributes_of(&path, mount)?, |it: &AttributeEntry| it.attributes.owner.is_some());
+        let path = NamespacePath::parse(path)?;
+        let Permissions { owner, group, access, default, .. } = permissions;
+        let store_path = self.check_attributes_of(&path, mount)?;
+        let is_owned = |it: &AttributeEntry| it.attributes.owner.is_some();
         if !replaces_owner && self.entries.attributes(mount, store_path).is_some_and(is_owned) {
             return Ok(());
         }

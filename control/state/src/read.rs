@@ -65,9 +65,13 @@ impl State {
     /// `Unavailable` before the cluster is initialized.
     #[inline]
     pub fn resolve<'a>(&'a self, path: &'a NamespacePath) -> Result<Resolution<'a>, Failure> {
-        let (mut mount, mut mount_end) = (None, 0);
-        let (mut overlay, mut writer) = (Overlay::None, None);
-        let (mut is_hidden, mut is_changing, mut known_bytes) = (false, false, 0);
+        let mut mount = None;
+        let mut mount_end = 0;
+        let mut overlay = Overlay::None;
+        let mut writer = None;
+        let mut is_hidden = false;
+        let mut is_changing = false;
+        let mut known_bytes = 0;
         for step in self.namespace.walk(path) {
             known_bytes = step.end;
             let links = self.namespace.links(step.inode);

@@ -78,7 +78,8 @@ impl State {
     /// time of its log, and `now_ms` that of the wall clock.
     pub fn recover(&mut self, masters: Vec<(u64, String)>, state_ms: u64, now_ms: u64) -> Abandoned {
         let prefix = u32::from_le_bytes(self.key_prefix()).wrapping_add(now_ms as u32 | 1);
-        let (mut former_masters, mut key_prefixes) = (masters, vec![prefix.to_le_bytes()]);
+        let mut former_masters = masters;
+        let mut key_prefixes = vec![prefix.to_le_bytes()];
         if let Some(earlier) = self.recovery.take() {
             former_masters.extend(earlier.former_masters);
             key_prefixes.extend(earlier.key_prefixes);

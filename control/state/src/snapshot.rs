@@ -15,7 +15,7 @@
 
 use super::backlog::BacklogEntry;
 use super::command::{MountOptions, PriorVersions, Reply};
-use super::conditions::{Conditions, PersistCondition};
+use super::conditions::PersistCondition;
 use super::entries::{AttributeEntry, Details, EntryLoader, EntryRecord, Field, Rule};
 use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
@@ -36,6 +36,7 @@ use citius_wire::{
     ClientId, ClusterId, FileKey, LineageId, MacKey, MountId, NamespacePath, Ring, Serial, StableId, WorkerId,
 };
 use rkyv::{Archive, Deserialize, Serialize, rancor};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
@@ -171,7 +172,8 @@ impl State {
         write_all(to, self.workers.draining(), |_| 0, Section::Draining)?;
         let rings = self.workers.rings().map(|(ring, _)| Ring::clone(ring));
         write_all(to, rings, |ring| ring.members.iter().map(member_bytes).sum(), Section::Rings)?;
-        let (namespace, files) = (self.namespace.clone(), self.files.freeze());
+        let namespace = self.namespace.clone();
+        let files = self.files.freeze();
         to.defer(move |to| {
             tree_snapshot::sections(&namespace, &files).try_for_each(|nodes| write_section(to, &Section::Tree(nodes)))
         });
@@ -273,7 +275,7 @@ impl NamelessState {
     }
 }
 
-fn write_conditions(to: &mut dyn Write, Conditions { by_file }: Conditions) -> io::Result<()> {
+fn write_conditions(to: &mut dyn Write, by_file: BTreeMap<FileKey, PersistCondition>) -> io::Result<()> {
     let token_bytes = |(_, condition): &(_, PersistCondition)| match condition {
         PersistCondition::Version(token) => token.len(),
         PersistCondition::Absent | PersistCondition::Any => 0,
@@ -304,7 +306,7 @@ struct Contents {
     rings: Vec<Ring>,
     files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
-    conditions: Conditions,
+    conditions: BTreeMap<FileKey, PersistCondition>,
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
@@ -341,7 +343,7 @@ impl Contents {
                 names(nodes);
             }
             Section::Backlog(items) => self.backlog.extend(items),
-            Section::Conditions(items) => self.conditions.by_file.extend(items),
+            Section::Conditions(items) => self.conditions.extend(items),
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
@@ -501,7 +503,8 @@ fn write_all<T>(
     text_bytes: impl Fn(&T) -> usize,
     section: impl Fn(Vec<T>) -> Section,
 ) -> io::Result<()> {
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     for item in items {
         bytes += ITEM_BYTES + text_bytes(&item);
         chunk.push(item);

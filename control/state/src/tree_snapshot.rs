@@ -84,7 +84,8 @@ pub(super) fn sections(tree: &Namespace, files: &FileRows) -> impl Iterator<Item
 
 fn divide<'a>(mut nodes: impl Iterator<Item = LooseNode<'a>>) -> impl Iterator<Item = TreeSection> {
     std::iter::from_fn(move || {
-        let (mut section, mut bytes) = (TreeSection::default(), 0);
+        let mut section = TreeSection::default();
+        let mut bytes = 0;
         while bytes < SECTION_BYTES
             && let Some((depth, name, file, rare)) = nodes.next()
         {
@@ -172,7 +173,8 @@ impl NameLoader {
     }
 
     fn try_load(&mut self, section: &TreeSection) -> Option<()> {
-        let (mut names, mut rare_links) = (section.names.as_str(), section.rare_links.iter());
+        let mut names = section.names.as_str();
+        let mut rare_links = section.rare_links.iter();
         section.nodes.iter().try_for_each(|node| {
             let name;
             (name, names) = names.split_at_checked(node.name_bytes.into())?;

@@ -42,7 +42,8 @@ impl State {
                 return Err(claimed_failure(&path));
             }
             if let Some(slot) = links.writer {
-                let (writer, write) = (self.files.get(slot), self.files.write(slot));
+                let writer = self.files.get(slot);
+                let write = self.files.write(slot);
                 if writer.key == create.file && write.client == caller.client {
                     return Ok(Reply::Created { file: writer.key, epoch: writer.epoch });
                 }
@@ -193,7 +194,7 @@ impl State {
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
-        self.conditions.set(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
+        self.set_condition(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
         let modified_ms = self.time_of_day_ms(now_ms);
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
@@ -336,7 +337,8 @@ impl State {
         self.content_changed(file, to, now_ms);
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
-        let (inode, write_type) = (file.inode, file.write_type);
+        let inode = file.inode;
+        let write_type = file.write_type;
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
@@ -369,9 +371,13 @@ impl State {
     pub(super) fn abort_write(&mut self, slot: FileSlot, reason: AbortReason, effects: &mut Vec<Effect>) {
         let file = self.files.get(slot);
         assert!(file.is_leased(), "only a write with a lease can be aborted");
-        let (key, inode, epoch, mount) = (file.key, file.inode, file.epoch, file.mount);
+        let key = file.key;
+        let inode = file.inode;
+        let epoch = file.epoch;
+        let mount = file.mount;
         if let Phase::Staging(staged) = &self.files.write(slot).phase {
-            let (staged, path) = (staged.clone(), self.namespace.path(inode));
+            let staged = staged.clone();
+            let path = self.namespace.path(inode);
             let store_path = self.store_path(mount, &path).to_owned();
             let upload = OrphanedUpload { mount, store_path, record: staged.record, publisher: staged.publisher };
             self.orphaned_uploads.insert(key, upload);
@@ -400,7 +406,7 @@ impl State {
         let file = self.files.remove(slot);
         assert!(file.is_complete());
         self.backlog.remove(file);
-        self.conditions.take(file.key);
+        self.conditions.remove(&file.key);
         effects.push(Effect::Forget { file: file.key, ring: self.ring_at(file.epoch) });
         self.workers.unpin_ring(file.epoch);
         self.namespace.relink(file.inode, |links| links.file = None);

@@ -51,7 +51,8 @@ impl Access {
     }
 
     async fn authorize_further(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
-        let (user, parse) = (&*principal.user, NamespacePath::parse);
+        let user = &*principal.user;
+        let parse = NamespacePath::parse;
         match operation {
             Operation::Delete { path, recursive } => self.check_removal(user, &parse(path)?, *recursive).await,
             Operation::Rename { from, to, .. } => self.check_rename(user, &parse(from)?, &parse(to)?).await,
@@ -175,8 +176,8 @@ impl Access {
     /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first check.
     pub(crate) async fn check_opened(&self, user: &User, opened: &Opened) -> Result<(), Failure> {
         self.check_hidden_directory(&opened.info.path, PathUse::ReadOrRemove)?;
-        let (walks, path) =
-            (self.leader.read_folders(&[&opened.info.path]).await?, NamespacePath::parse(&opened.info.path)?);
+        let walks = self.leader.read_folders(&[&opened.info.path]).await?;
+        let path = NamespacePath::parse(&opened.info.path)?;
         self.leader.state(|state| {
             let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
             Rights { state, folders }.check_rights(user, &path, READ)?;

@@ -100,7 +100,8 @@ impl Principal {
 
     /// Checks that its role allows an operation.
     pub(crate) fn check_role(&self, rule: &Rule<'_>) -> Result<(), Failure> {
-        let (User { name, role, .. }, action) = (&*self.user, rule.action);
+        let User { name, role, .. } = &*self.user;
+        let action = rule.action;
         match rule.callers {
             Callers::Users(least) if *role >= least => Ok(()),
             Callers::Servers | Callers::ServersOrAdministrators if self.peer.role == Role::Administrator => Ok(()),

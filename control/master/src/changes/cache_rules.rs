@@ -34,12 +34,14 @@ impl Settings {
     pub(crate) fn cache_rule_infos(&self) -> Vec<CacheRuleInfo> {
         let used = self.leader.registry.bytes_by_rule(&self.leader.current_ring());
         let mut infos: Vec<_> = self.leader.state(|state| {
-            let infos = state.cache_rules().map(|rule| CacheRuleInfo {
-                mount: rule.mount,
-                path: state.path_of_rule(&rule),
-                is_pinned: rule.is_pinned,
-                quota_bytes: rule.quota_bytes,
-                used_bytes: used.get(&(rule.mount, rule.path)).copied().unwrap_or(0),
+            let infos = state.cache_rules().filter_map(|rule| {
+                Some(CacheRuleInfo {
+                    mount: rule.mount,
+                    path: state.path_in(rule.mount, &rule.path)?.into_string(),
+                    is_pinned: rule.is_pinned,
+                    quota_bytes: rule.quota_bytes,
+                    used_bytes: used.get(&(rule.mount, rule.path)).copied().unwrap_or(0),
+                })
             });
             infos.collect()
         });

@@ -96,7 +96,7 @@ fn check_ttl_at(state: &State, path: &NamespacePath, action: TtlAction) -> Resul
 fn rules_below(state: &State, top: &NamespacePath) -> impl Iterator<Item = (NamespacePath, CacheRule)> {
     let mount = state.mount_of(top).map(|mount| mount.id);
     state.cache_rules().filter(move |rule| Some(rule.mount) == mount).filter_map(move |rule| {
-        let path = NamespacePath::parse(&state.path_of_rule(&rule)).ok()?;
+        let path = state.path_in(rule.mount, &rule.path)?;
         path.is_under(top).then_some((path, rule))
     })
 }

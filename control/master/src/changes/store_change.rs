@@ -268,7 +268,8 @@ mod tests {
             let bucket = Bucket::default();
             let intent = intent(action, PriorVersions::default());
             bucket.put_object("from", "theirs");
-            let (store, (at, to)) = (bucket.mount(""), paths(&intent));
+            let store = bucket.mount("");
+            let (at, to) = paths(&intent);
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true }
                 .act(&mut Vec::new())
                 .await
@@ -284,7 +285,8 @@ mod tests {
         let intent = intent(rename_action(), PriorVersions::default());
         bucket.put_object("from/f", "ours");
         bucket.put_object("to/f", "theirs");
-        let (store, (at, to)) = (bucket.mount(""), paths(&intent));
+        let store = bucket.mount("");
+        let (at, to) = paths(&intent);
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false };
         assert!(matches!(change.act(&mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);

@@ -56,7 +56,8 @@ impl Cluster {
         let workers: Vec<WorkerInfo> = workers
             .into_iter()
             .map(|worker| {
-                let (id, incarnation) = (worker.member.worker, worker.member.incarnation);
+                let id = worker.member.worker;
+                let incarnation = worker.member.incarnation;
                 let last_seen = self.leader.registry.last_seen(id, incarnation, now);
                 let LastSeen { ago, mut counters, devices, view_version } =
                     last_seen.unwrap_or_else(|| LastSeen { ago: now - self.leader.started, ..LastSeen::default() });
@@ -177,7 +178,8 @@ impl Cluster {
             full.map(|full| format!("{full}, so new async-through writers wait there; {advice}")).collect()
         });
         warnings.extend(workers.iter().filter(|worker| worker.live).filter_map(|worker| {
-            let (count, address) = (self.leader.registry.waiting_writers(worker.worker), &worker.data_address);
+            let count = self.leader.registry.waiting_writers(worker.worker);
+            let address = &worker.data_address;
             (count > 0).then(|| {
                 format!(
                     "writers wait for memory on the worker at {address}, {count} at present; write fewer files at once, or \
@@ -237,7 +239,9 @@ fn loss_warning(state: &State, viewer: Viewer<'_>) -> Option<String> {
 
 fn device_warnings(worker: &WorkerInfo) -> impl Iterator<Item = String> {
     worker.devices.iter().filter_map(|device| {
-        let (path, tier, reason) = (&device.path, &device.tier, device.failure.as_ref()?);
+        let path = &device.path;
+        let tier = &device.tier;
+        let reason = device.failure.as_ref()?;
         Some(format!(
             "{path} (tier {tier}) of the worker at {} has failed and is not used: {reason}; repair or replace the device, \
              then restart the worker",

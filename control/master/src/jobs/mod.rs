@@ -8,7 +8,7 @@
 
 mod checks;
 mod lineage;
-mod requests;
+pub(crate) mod requests;
 mod task_board;
 
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use citius_wire::{
-    ClientId, Failure, JobId, JobInfo, JobOperation, JobOutcome, NamespacePath, Outcome, Status, Tally, TaskId,
-    TaskOffer, WorkerId,
+    ClientId, Failure, JobId, JobInfo, JobOperation, JobOutcome, NamespacePath, Status, Tally, TaskId, TaskOffer,
+    WorkerId,
 };
 use tokio::time::Instant;
 
@@ -24,6 +24,12 @@ const PAGE_JOBS_MAX: usize = 100;
 const PAGE_TTLS_MAX: usize = 512;
 const LISTED_WARNING_BYTES_MAX: usize = 256;
 
+/// The result of an operation on jobs.
+pub(crate) enum JobAnswer {
+    Logged(Reply),
+    Read(JobOutcome),
+}
+
 impl Jobs {
     /// Executes an operation that locks no path. The others are prepared in `checks`.
     pub(crate) async fn execute_job_operation(
@@ -31,10 +37,9 @@ impl Jobs {
         principal: &Principal,
         caller: Caller,
         operation: JobOperation,
-    ) -> Result<Outcome, Failure> {
-        let log = async |change: JobChange| {
-            self.leader.propose(Some(caller), change.into()).await.map(|reply| outcome_of(&reply))
-        };
+    ) -> Result<JobAnswer, Failure> {
+        let log =
+            async |change: JobChange| self.leader.propose(Some(caller), change.into()).await.map(JobAnswer::Logged);
         let outcome = match operation {
             JobOperation::Submit(spec) => {
                 let mounts = || self.leader.state(|state| state.mounts().map(|mount| mount.id).collect::<Vec<_>>());
@@ -51,7 +56,7 @@ impl Jobs {
                     Some(owner) => AccessChange::SubmitJob(owner.to_owned(), *spec).into(),
                     None => JobChange::Submit(*spec).into(),
                 };
-                return self.leader.propose(Some(caller), change).await.map(|reply| outcome_of(&reply));
+                return self.leader.propose(Some(caller), change).await.map(JobAnswer::Logged);
             }
             JobOperation::Cancel(job) => return log(JobChange::Cancel(job)).await,
             JobOperation::Split(task, share) => return log(JobChange::Split(task, share)).await,
@@ -89,7 +94,7 @@ impl Jobs {
                 unreachable!("the batch executes it with its paths locked")
             }
         };
-        Ok(Outcome::Job(Box::new(outcome)))
+        Ok(JobAnswer::Read(outcome))
     }
 
     /// Returns a job when it has ended, or as it is after `wait`.
@@ -163,9 +168,4 @@ impl Jobs {
             let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK_INTERVAL), changed).await;
         }
     }
-}
-
-/// The outcome of a logged change of jobs.
-fn outcome_of(reply: &Reply) -> Outcome {
-    if let Reply::Job(job) = reply { Outcome::Job(Box::new(JobOutcome::Submitted(*job))) } else { Outcome::Done }
 }

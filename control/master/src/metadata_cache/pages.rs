@@ -100,7 +100,8 @@ impl MetadataCache {
         entries: &[(String, Found)],
         (trust, interval): (Trust, SyncInterval),
     ) -> bool {
-        let (mount, path_of) = (stamp.directory.0, |name: &str| join(&stamp.directory.1, name));
+        let mount = stamp.directory.0;
+        let path_of = |name: &str| join(&stamp.directory.1, name);
         let apply = |directory: &mut Directory| {
             let mut has_replaced = false;
             for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
@@ -132,7 +133,8 @@ impl MetadataCache {
 
     /// For a page that is too old to be cached. Returns whether it has dropped anything.
     fn drop_contradicted(&self, stamp: &ListingStamp, entries: &[(String, Found)]) -> bool {
-        let ((mount, directory), mut has_dropped) = (&stamp.directory, false);
+        let (mount, directory) = &stamp.directory;
+        let mut has_dropped = false;
         for (name, found) in entries {
             let path = join(directory, name);
             let is_contradicted = match self.last(*mount, &path) {
@@ -158,8 +160,9 @@ impl MetadataCache {
         let mut directories = self.directories.lock();
         let directory = directories.get(mount, path)?;
         let at_ms = directory.gap_at("").1.filter(|at_ms| interval.is_fresh(*at_ms, now_ms))?;
-        let (mut entries, mut names, mut gap_ms) =
-            (Vec::new(), directory.names_after(after), directory.gap_at(after).1);
+        let mut entries = Vec::new();
+        let mut names = directory.names_after(after);
+        let mut gap_ms = directory.gap_at(after).1;
         while entries.len() < LIST_PAGE_ENTRIES_MAX {
             gap_ms.filter(|gap_ms| *gap_ms >= at_ms)?;
             let Some((name, next_gap_ms)) = names.next() else { break };
@@ -172,7 +175,8 @@ impl MetadataCache {
 
     /// How old a listing that starts now can be.
     pub(crate) fn listing_age_ms(&self, mount: MountId, path: &str, interval: SyncInterval, now_ms: u64) -> u64 {
-        let (mut directories, is_fresh) = (self.directories.lock(), |at_ms: &u64| interval.is_fresh(*at_ms, now_ms));
+        let mut directories = self.directories.lock();
+        let is_fresh = |at_ms: &u64| interval.is_fresh(*at_ms, now_ms);
         let listed_ms = directories.get(mount, path).and_then(|it| it.listed_ms(is_fresh));
         let oldest_ms = directories.trees_begun_ms(mount, path).filter(is_fresh).chain(listed_ms).min();
         oldest_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
@@ -180,7 +184,8 @@ impl MetadataCache {
 
     /// When a listing has shown that nothing is at a path, unless something was found there before or since.
     pub(crate) fn missing_since(&self, mount: MountId, path: &str) -> Option<u64> {
-        let ((parent, name), mut directories) = (split(path), self.directories.lock());
+        let (parent, name) = split(path);
+        let mut directories = self.directories.lock();
         let gap_ms = directories.get(mount, parent)?.missing_since(name);
         gap_ms.filter(|_| self.last(mount, path).is_none_or(|found| found == Found::Nothing))
     }
@@ -291,7 +296,8 @@ mod tests {
     fn a_name_in_a_gap_is_reported_so_that_leases_are_recalled() {
         let cache = MetadataCache::new(1024);
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
-        let (stamp, entries) = (cache.begin_listing(MOUNT, "d", MINUTE, 1), [entry("a", 1), entry("b", 1)]);
+        let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1);
+        let entries = [entry("a", 1), entry("b", 1)];
         let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], (Trust::Replaces, MINUTE));
         assert_eq!([1, 2].map(keep), [false, true]);
     }
@@ -304,10 +310,12 @@ mod tests {
             steps in prop::collection::vec((0..10, 0..6_usize), 0..100),
         ) {
             const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
-            let (cache, mut store) = (MetadataCache::new(entries_max), BTreeMap::from([entry("b", 0), entry("e", 0)]));
+            let cache = MetadataCache::new(entries_max);
+            let mut store = BTreeMap::from([entry("b", 0), entry("e", 0)]);
             let mut listings: Vec<(ListingStamp, String, Entries)> = Vec::new();
             for (now_ms, (step, at)) in (1..).zip(steps) {
-                let (name, path) = (NAMES[at], join("d", NAMES[at]));
+                let name = NAMES[at];
+                let path = join("d", NAMES[at]);
                 match step {
                     0 => {
                         store.extend([entry(name, now_ms)]);

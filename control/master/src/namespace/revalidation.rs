@@ -108,7 +108,8 @@ impl Resolver {
         task: RevalidationId,
         round: &mut Round,
     ) -> Option<u64> {
-        let (Revalidations { readers, pages, entries, .. }, now_ms) = (&self.revalidations, self.leader.now_ms());
+        let Revalidations { readers, pages, entries, .. } = &self.revalidations;
+        let now_ms = self.leader.now_ms();
         let pages_max =
             readers.lock().pages_earned(directory.as_str(), task, now_ms).filter(|_| !self.leader.has_ended())?;
         if now_ms >= round.next_ms {

@@ -78,7 +78,8 @@ impl StoreListing {
     }
 
     async fn fetch_page(&mut self, resolver: &Resolver) -> Result<ListedPage, Failure> {
-        let (cache, Mounted { id, interval, .. }) = (&resolver.cache, &*self.mounted);
+        let cache = &resolver.cache;
+        let Mounted { id, interval, .. } = &*self.mounted;
         let directory = relative_to_mount(&self.mounted, &self.path);
         if self.request.is_none() {
             let at_ms = resolver.leader.now_ms();
@@ -87,8 +88,8 @@ impl StoreListing {
             let pages = self.mounted.store()?.list(&parse_store_path(&self.mounted, &self.path)?, &self.after);
             self.request = Some(Request { pages, at_ms, stamp });
         }
-        let (Request { pages, at_ms, stamp }, mut listed) =
-            (self.request.as_mut().expect("it was just set"), Vec::new());
+        let Request { pages, at_ms, stamp } = self.request.as_mut().expect("it was just set");
+        let mut listed = Vec::new();
         while listed.is_empty()
             && let Some(page) = pages.next().await
         {

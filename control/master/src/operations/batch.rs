@@ -137,7 +137,8 @@ impl Service {
                     let Operation::Job(operation) = item.operation else { unreachable!("it has this class") };
                     results.push(match allowed {
                         Ok(()) => {
-                            Box::pin(self.jobs.execute_job_operation(item.principal, item.caller, *operation)).await
+                            let answer = self.jobs.execute_job_operation(item.principal, item.caller, *operation);
+                            Box::pin(answer).await.and_then(|answer| self.job_outcome(answer))
                         }
                         Err(refusal) => Err(refusal),
                     });

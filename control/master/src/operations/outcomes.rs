@@ -2,10 +2,18 @@
 
 use citius_wire::{Failure, JobOutcome, Outcome};
 
+use crate::jobs::requests::JobAnswer;
 use crate::service::Service;
 use crate::state::Reply;
 
 impl Service {
+    pub(super) fn job_outcome(&self, answer: JobAnswer) -> Result<Outcome, Failure> {
+        match answer {
+            JobAnswer::Logged(reply) => self.outcome(reply),
+            JobAnswer::Read(outcome) => Ok(Outcome::Job(Box::new(outcome))),
+        }
+    }
+
     /// Converts a reply of the state, new or recorded, to the outcome for the client.
     pub(super) fn outcome(&self, reply: Reply) -> Result<Outcome, Failure> {
         match reply {

@@ -39,8 +39,9 @@ mod tests {
 
     #[test]
     fn only_an_address_that_keeps_failing_is_delayed() {
-        let (refusals, now, [one, other]) =
-            (Refusals::default(), Instant::now(), [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from));
+        let refusals = Refusals::default();
+        let now = Instant::now();
+        let [one, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
         assert!((0..PROMPT_REFUSALS_MAX).all(|_| refusals.count(one, now).is_zero()));
         assert_eq!([refusals.count(one, now), refusals.count(other, now)], [DELAY, Duration::ZERO]);
         assert!(refusals.count(one, now + QUIET_INTERVAL).is_zero());

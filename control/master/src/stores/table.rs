@@ -107,8 +107,8 @@ impl OwnOptions {
     fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let ([read_type, prefetch, permissions], invalid) =
-            (Self::NAMES.map(find), |text: String| Failure::new(Status::InvalidArgument, text));
+        let [read_type, prefetch, permissions] = Self::NAMES.map(find);
+        let invalid = |text: String| Failure::new(Status::InvalidArgument, text);
         let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
         if !matches!(permissions, None | Some("mount" | "folder")) {
             return Err(invalid("the option permissions must be mount or folder".to_owned()));

@@ -229,7 +229,8 @@ impl Writes {
 
     /// Describes the backlog of a mount if it is full.
     pub(crate) fn full_backlog(&self, state: &State, mount: &crate::state::Mount) -> Option<String> {
-        let ((files, bytes), path) = (state.backlog().size_of(mount.id), &mount.path);
+        let (files, bytes) = state.backlog().size_of(mount.id);
+        let path = &mount.path;
         (files > 0 && (files >= BACKLOG_FILES_MAX || bytes >= self.leader.config.backlog_bytes_max)).then(|| {
             format!("the backlog of {path} is full, with {bytes} bytes in {files} files that wait to be persisted")
         })

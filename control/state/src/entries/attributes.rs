@@ -203,6 +203,7 @@ impl State {
 
 /// Some object stores report milliseconds in listings, but whole seconds for a single object.
 fn is_same_time(one_ms: u64, other_ms: u64) -> bool {
-    let (earlier, later) = (one_ms.min(other_ms), one_ms.max(other_ms));
+    let earlier = one_ms.min(other_ms);
+    let later = one_ms.max(other_ms);
     earlier == later || earlier == later - later % 1000
 }

@@ -33,15 +33,6 @@ impl State {
         self.rules().any(|(own, top, rule)| own == mount && rule.is_pinned && is_at_or_below(store_path, top))
     }
 
-    /// The namespace path of a rule that [`State::cache_rules`] has returned.
-    pub fn path_of_rule(&self, rule: &CacheRule) -> String {
-        let mount_path = self.mounts.by_id[&rule.mount].path.as_str();
-        match rule.path.as_str() {
-            "" => mount_path.to_owned(),
-            below => format!("{}/{below}", mount_path.trim_end_matches('/')),
-        }
-    }
-
     pub(crate) fn set_pinned(
         &mut self,
         path: &str,
@@ -116,7 +107,7 @@ impl State {
 
     fn not_pinned_failure(&self, mount: MountId, path: &NamespacePath) -> Failure {
         let above = self.cache_rules().find(|rule| rule.is_pinned && rule.covers(mount, self.store_path(mount, path)));
-        let text = match above.map(|rule| self.path_of_rule(&rule)) {
+        let text = match above.and_then(|rule| self.path_in(mount, &rule.path)) {
             Some(above) => format!("{path} has no pin of its own, but {above} is pinned: run `citius unpin {above}`"),
             None => format!("{path} is not pinned: `citius pin --list` lists all pins"),
         };

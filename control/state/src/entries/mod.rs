@@ -172,7 +172,7 @@ impl State {
     }
 
     /// The namespace path of an entry; `None` if it would be too long.
-    pub(crate) fn path_in(&self, mount: MountId, store_path: &str) -> Option<NamespacePath> {
+    pub fn path_in(&self, mount: MountId, store_path: &str) -> Option<NamespacePath> {
         let top = self.mount(mount)?.path.as_str().trim_end_matches('/');
         NamespacePath::parse(&format!("{top}/{store_path}")).ok()
     }

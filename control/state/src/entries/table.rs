@@ -99,7 +99,7 @@ impl Entries {
 
     /// Changes the entry of a path, or an empty one.
     pub(crate) fn change<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
-        let mut entry = self.take(mount, path, Extent::File).pop().map(|(_, entry)| entry).unwrap_or_default();
+        let mut entry = self.remove(mount, path).unwrap_or_default();
         let result = change(&mut entry);
         entry.attributes.take_if(|attributes| attributes.is_empty());
         if !entry.is_empty() {
@@ -121,18 +121,28 @@ impl Entries {
         }
     }
 
+    fn remove(&mut self, mount: MountId, path: &str) -> Option<Entry> {
+        let entry = self.by_mount.get_mut(&mount)?.remove(path)?;
+        self.indexes.remove(mount, path, &entry);
+        self.forget_if_empty(mount);
+        Some(entry)
+    }
+
     /// Removes and returns the entries of a file or a tree.
     pub(super) fn take(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
-        let Some(entries) = self.by_mount.get_mut(&mount) else { return Vec::new() };
-        let taken = match extent {
-            Extent::File => Vec::from_iter(entries.remove(top).map(|entry| (top.to_owned(), entry))),
-            Extent::Tree => entries.remove_tree(top),
-        };
-        if entries.is_empty() {
+        if let Extent::File = extent {
+            return Vec::from_iter(self.remove(mount, top).map(|entry| (top.to_owned(), entry)));
+        }
+        let taken = self.by_mount.get_mut(&mount).map(|entries| entries.remove_tree(top)).unwrap_or_default();
+        taken.iter().for_each(|(path, entry)| self.indexes.remove(mount, path, entry));
+        self.forget_if_empty(mount);
+        taken
+    }
+
+    fn forget_if_empty(&mut self, mount: MountId) {
+        if self.by_mount.get(&mount).is_some_and(CowMap::is_empty) {
             self.by_mount.remove(&mount);
         }
-        taken.iter().for_each(|(path, entry)| self.indexes.remove(mount, path, entry));
-        taken
     }
 
     pub(super) fn validate(&self) {

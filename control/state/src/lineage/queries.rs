@@ -59,7 +59,8 @@ impl State {
     /// The next records after an id, without their logs.
     pub fn lineage_page(&self, owner: Option<&str>, after: LineageId, now_ms: u64) -> Vec<LineageInfo> {
         let times = edge::recovery_times(&self.lineage_graph());
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         let is_listed = |id| id > after && (owner.is_none() || self.lineage_owner(id) == owner);
         for record in self.lineage.iter().filter(|record| is_listed(record.id)) {
             let mut info = self.describe_record(record, &times, now_ms);

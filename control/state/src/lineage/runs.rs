@@ -29,7 +29,8 @@ impl State {
         let is_in = |phase| record.run.number == number && record.run.phase == phase;
         match report {
             RunReport::Starting { external_id, input_versions } if is_running && number > record.run.number => {
-                let (record, external_id) = (self.lineage.get_mut(id), external_id.clone());
+                let record = self.lineage.get_mut(id);
+                let external_id = external_id.clone();
                 let phase = RunPhase::Started;
                 record.run = RunInfo { number, phase, started_ms: now_ms, external_id, log: String::new() };
                 if is_first {
@@ -128,10 +129,11 @@ impl State {
     /// Gives a new file the name, the modification time, the condition and the place in the backlog of a lost one.
     fn replace_file(&mut self, lost: FileKey, new: FileKey, effects: &mut Vec<Effect>) {
         let [lost_slot, slot] = [lost, new].map(|key| self.files.find(key).expect("both files were just found"));
-        let (path, modified_ms) = (self.path_of(self.files.get(lost_slot)), self.files.get(lost_slot).modified_ms);
+        let path = self.path_of(self.files.get(lost_slot));
+        let modified_ms = self.files.get(lost_slot).modified_ms;
         let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
-        let condition = self.conditions.take(lost);
-        self.conditions.set(new, condition);
+        let condition = self.conditions.remove(&lost).unwrap_or(crate::PersistCondition::Absent);
+        self.set_condition(new, condition);
         self.remove_complete_file(lost_slot, effects);
         self.write_outcomes.record(lost, WriteOutcome::Recomputed(new));
 

@@ -4,7 +4,11 @@ use super::*;
 use citius_wire::CACHE_RULES_MAX;
 
 fn paths(fixture: &Fixture) -> Vec<String> {
-    fixture.state.cache_rules().map(|rule| fixture.state.path_of_rule(&rule)).collect()
+    fixture
+        .state
+        .cache_rules()
+        .map(|rule| fixture.state.path_in(rule.mount, &rule.path).unwrap().into_string())
+        .collect()
 }
 
 fn free(mount: MountId, path: &str) -> Effect {

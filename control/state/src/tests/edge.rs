@@ -45,7 +45,8 @@ proptest! {
         let is_waiting = |id| graph[&id].progress == Progress::Waiting;
         let is_urgent = |id| is_waiting(id) && time(id).unwrap_or(u64::MAX) > graph[&id].bound_ms;
         let rank = |id| (is_waiting(id) && graph[&id].due_ms <= NOW_MS).then(|| (is_hot(id), graph[&id].is_leaf, time(id), !id.0));
-        let (times, chosen) = (recovery_times(&graph), next_checkpoints(&graph, NOW_MS, is_hot));
+        let times = recovery_times(&graph);
+        let chosen = next_checkpoints(&graph, NOW_MS, is_hot);
         for (&id, node) in &graph {
             let yields_to = |other| is_urgent(other) || graph[&other].progress == Progress::Persisting || rank(other) > rank(id);
             let is_best = rank(id).is_some() && !graph.iter().any(|(other, it)| it.mount == node.mount && yields_to(*other));
@@ -62,7 +63,8 @@ fn recovery_of_a_fast_chain_stays_within_two_checkpoints() {
     for step in 1..=200 {
         graph.values_mut().for_each(|node| node.is_leaf = false);
         let parents = graph.keys().copied().filter(|id| id.0 == step - 1).collect();
-        let (mount, progress) = (MountId(1), Progress::Waiting);
+        let mount = MountId(1);
+        let progress = Progress::Waiting;
         graph.insert(
             LineageId(step),
             Node { parents, run_ms: Some(1), bound_ms: u64::MAX, mount, due_ms: 0, is_leaf: true, progress },

@@ -78,7 +78,8 @@ fn a_job_of_a_million_files_takes_constant_space() {
 
 #[test]
 fn an_attempt_that_was_taken_for_dead_changes_nothing_more() {
-    let (mut fixture, id) = (Fixture::new(), task(1, 0));
+    let mut fixture = Fixture::new();
+    let id = task(1, 0);
     fixture.done(submit(JobKind::Move, "/d"));
     let old = fixture.claim(id);
     assert_eq!(fixture.refused(JobChange::Claim(id, WorkerId(1)).into()), Status::Aborted);
@@ -120,7 +121,8 @@ fn a_job_is_given_up_after_three_failures_or_ten_lost_workers() {
 
 #[test]
 fn an_aborted_write_is_repeated_only_if_the_ring_has_changed() {
-    let (mut fixture, id) = (Fixture::new(), task(1, 0));
+    let mut fixture = Fixture::new();
+    let id = task(1, 0);
     fixture.done(submit(JobKind::Move, "/a"));
     let client = fixture.claim(id);
     fixture.done(register(2, 1));
@@ -131,7 +133,8 @@ fn an_aborted_write_is_repeated_only_if_the_ring_has_changed() {
 
 #[test]
 fn a_cancelled_job_starts_no_task_and_ends_with_the_running_ones() {
-    let (mut fixture, id) = (Fixture::new(), task(1, 0));
+    let mut fixture = Fixture::new();
+    let id = task(1, 0);
     fixture.done(submit(JobKind::Move, "/a"));
     let client = fixture.claim(id);
     fixture.done(JobChange::Cancel(id.job).into());
@@ -173,7 +176,8 @@ fn ttls_follow_their_paths() {
 
 #[test]
 fn an_expired_path_is_spared_if_it_is_renamed_or_given_more_time() {
-    let (mut fixture, paths) = (Fixture::new(), ["/extended", "/failing", "/renamed"]);
+    let mut fixture = Fixture::new();
+    let paths = ["/extended", "/failing", "/renamed"];
     paths.iter().for_each(|path| drop(fixture.done(ttl(path, 5, TtlAction::Delete))));
     let expired = |fixture: &Fixture| paths.map(|text| fixture.state.is_expired(&path(text)));
     for (wait_ms, is_expired) in [(4, false), (1, true)] {

@@ -64,7 +64,8 @@ impl Fixture {
     /// Does what a worker does with the job of a record, in 900 ms. Run 2 of record 3 writes the file with key 23.
     fn run_record(&mut self, id: u8) {
         let info = self.lineage(id.into());
-        let (task, run) = (self.state.job(info.job.unwrap()).unwrap().tasks[0].id, info.run.number + 1);
+        let task = self.state.job(info.job.unwrap()).unwrap().tasks[0].id;
+        let run = info.run.number + 1;
         let file = key(10 * run as u8 + id);
         self.done(JobChange::Claim(task, WorkerId(1)).into());
         self.done(report(id.into(), run, starting()));

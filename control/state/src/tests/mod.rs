@@ -93,7 +93,8 @@ fn mount_of(path: &str) -> MountId {
 }
 
 fn set_attributes(path: &str, attributes: Attributes) -> Change {
-    let (mount, attributes) = (mount_of(path), Box::new(attributes));
+    let mount = mount_of(path);
+    let attributes = Box::new(attributes);
     Change::SetAttributes { path: path.to_owned(), mount, attributes, content_modified_ms: CONTENT_MS }
 }
 
@@ -268,7 +269,8 @@ fn seen(overlay: Overlay<'_>) -> Seen {
 
 /// The files whose blocks must be dropped, and the aborted writes with their reasons.
 fn dropped_and_aborted(effects: &[Effect]) -> (Vec<FileKey>, Vec<(FileKey, AbortReason)>) {
-    let (mut forgotten, mut aborted) = (Vec::new(), Vec::new());
+    let mut forgotten = Vec::new();
+    let mut aborted = Vec::new();
     for effect in effects {
         match effect {
             Effect::Forget { file, .. } => forgotten.push(*file),

@@ -241,7 +241,8 @@ impl Cluster {
 
     /// Returns the command, after checking on copies of the state that single creates have the same result.
     fn create_many(&mut self, directory: &str, names: &str) -> Command {
-        let (mount, write_type) = (self.mount_at(directory), WriteType::CacheThrough);
+        let mount = self.mount_at(directory);
+        let write_type = WriteType::CacheThrough;
         // Their serials overlap with those of the next command, if it is of this kind too.
         let first = self.past.len() as u64;
         let caller = |i: usize| Some(Caller { client: ClientId([0xcc; 16]), serial: Serial(first + i as u64) });

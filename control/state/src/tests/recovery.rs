@@ -63,7 +63,8 @@ fn ids_are_not_reused_even_if_one_state_is_recovered_twice() {
     };
     let all = [None, Some(0), Some(NOW_MS), Some(NOW_MS + 60_000)].map(ids);
     for pair in all.windows(2) {
-        let ((earlier, old), (later, new)) = (&pair[0], &pair[1]);
+        let (earlier, old) = &pair[0];
+        let (later, new) = &pair[1];
         assert!(earlier.iter().zip(later).all(|(earlier, later)| earlier + 50 < *later), "{earlier:?} {later:?}");
         assert!(old.is_superseded_by(new.view_version()) && !new.is_superseded_by(old.view_version()));
         let key_of = |state: &State| FileKey(state.key_prefix().repeat(4).try_into().unwrap());

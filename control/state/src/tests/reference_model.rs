@@ -56,7 +56,8 @@ fn apply(tree: &mut Namespace, model: &mut PathMap, step: &Step) {
             }
         }
         Step::Relocate(from, to) => {
-            let (from_path, to_path) = (path(from), path(to));
+            let from_path = path(from);
+            let to_path = path(to);
             let is_free = !model.contains_key(to) && below(model, to).next().is_none();
             let Some(inode) = tree.find(&from_path) else { return };
             if !is_free || to_path.is_under(&from_path) {
@@ -130,7 +131,8 @@ fn compare(tree: &Namespace, model: &PathMap) {
 proptest! {
     #[test]
     fn behaves_like_a_map_of_paths(steps in prop::collection::vec(any_step(), 1..120)) {
-        let (mut tree, mut model) = (Namespace::new(), PathMap::new());
+        let mut tree = Namespace::new();
+        let mut model = PathMap::new();
         for step in &steps {
             apply(&mut tree, &mut model, step);
         }

@@ -16,8 +16,10 @@ fn token(number: u8, expires_ms: Option<u64>) -> Change {
 
 #[test]
 fn users_tokens_owners_and_acls_survive_a_snapshot() {
-    let (mut fixture, ada) = (Fixture::new(), User::new("ada", UserRole::Writer));
-    let (path, access) = (NamespacePath::parse("/d").unwrap(), "u::rwx,u:bo:r,g::-,m::r,o::-".parse::<Acl>().unwrap());
+    let mut fixture = Fixture::new();
+    let ada = User::new("ada", UserRole::Writer);
+    let path = NamespacePath::parse("/d").unwrap();
+    let access = "u::rwx,u:bo:r,g::-,m::r,o::-".parse::<Acl>().unwrap();
     let permissions = Permissions { owner: Some("ada".into()), group: None, flags: 0, default: access.clone(), access };
     let mount = fixture.state.mount_of(&path).unwrap().id;
     let job = AccessChange::SubmitJob("ada".into(), JobSpec::new(JobKind::Load, vec!["/d".into()]));
