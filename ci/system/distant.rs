@@ -3,6 +3,7 @@
 use crate::bucket::Prefix;
 use crate::support::{Process, noise, poll};
 use citius_client::{Client, Config, CreateOptions, Error, Local, Status, WriteType};
+use citius_understore::ATTRIBUTES_TREE;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
@@ -42,7 +43,12 @@ impl Distant {
                 let (store, sender) = (TcpStream::connect(&store).unwrap(), sender.clone());
                 relay(&store, &client, |_| {});
                 relay(&client, &store, move |line| {
-                    if line.ends_with(" HTTP/1.1") && sender.send(line.to_owned()).is_ok() {
+                    // Attribute objects are listed once in a sync interval, and stored behind. ffi/mount/tests counts
+                    // those.
+                    if line.ends_with(" HTTP/1.1")
+                        && !line.contains(ATTRIBUTES_TREE)
+                        && sender.send(line.to_owned()).is_ok()
+                    {
                         std::thread::sleep(DISTANCE);
                     }
                 });

@@ -218,7 +218,11 @@ async fn compare_files(client: &Client) -> Result<(), Violation> {
             client.read(name).await.map_err(lost)?;
         }
     }
-    let is_checked_elsewhere = |key: &str| key.starts_with(UPLOAD_FILE_PREFIX) || key.starts_with(mount::PREFIX);
+    let is_checked_elsewhere = |key: &str| {
+        [UPLOAD_FILE_PREFIX, mount::PREFIX, citius_understore::ATTRIBUTES_TREE]
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+    };
     match objects.keys().find(|key| !key.ends_with('/') && !is_checked_elsewhere(key)) {
         Some(key) => Err(Violation::StoreDiffers(format!("only the store has {key}"))),
         None => Ok(()),

@@ -61,6 +61,7 @@ const CASES: &[(&str, Build)] = &[
     ("writer dir:wx", |s| op(O::Delete { path: s.get("file"), recursive: false })),
     ("writer dir:rwx", |s| op(O::Delete { path: s.get("dir"), recursive: true })),
     ("writer dir:wx", |s| op(O::Rename { from: s.get("file"), to: s.fill("/{name}-moved"), overwrite: false })),
+    ("writer dir:wx | NotFound", |s| op(O::Exchange(s.get("file"), s.get("new")))),
     ("writer owner", |s| set_attributes(s, mode(0o777))),
     ("writer file:w", |s| set_attributes(s, Attributes { modified_ms: Some(1), ..Attributes::default() })),
     ("superuser", |s| set_attributes(s, Attributes { owner: Some("eve".into()), ..Attributes::default() })),
@@ -151,6 +152,8 @@ const CASES: &[(&str, Build)] = &[
     ("reader", |s| object(S::OpenUploads(s.get("dir"), s.upload()))),
     ("superuser", |_| object(S::ExpiredUploads(0))),
     ("administrator", |_| object(S::Keys)),
+    ("reader file:r | VersionChanged", |s| object(S::StoredMetadata(s.get("file"), KEY, TagLookup::Always))),
+    ("server", |_| object(S::MetadataOfWrite { id: KEY, is_copy: false })),
 
     ("administrator", |_| access(A::Users(String::new()))),
     ("administrator", |s| access(A::AddUser(User::new(&s.get("name"), UserRole::Writer)))),

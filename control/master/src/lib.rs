@@ -20,6 +20,7 @@
 //! | `changes` | mkdir, delete, rename; attributes, pins, quotas and TTLs |
 //! | `access` | the rights that operations need; users and tokens |
 //! | `namespace` | resolves paths, and answers stats, opens and listings |
+//! | `stored_attributes` | loads and stores the attributes that buckets keep |
 //! | `leader` | the log of one term, and the tables that follow its effects |
 //! | `stores`, `callers`, `path_locks` | the open under-stores; the senders of requests; locks on paths |
 //! | `state_machine` | decodes commands and applies them to the state |
@@ -61,6 +62,7 @@ mod rpc;
 mod schedule;
 mod service;
 mod state_machine;
+mod stored_attributes;
 mod stores;
 mod writes;
 

@@ -30,13 +30,15 @@ use crate::metadata_cache::{CACHE_ENTRIES_DEFAULT, SyncInterval};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
 use crate::service::Service;
-use crate::state::{Change, MountOptions, MountSpec};
+use crate::state::{Change, Command, LOG_FORMAT, MountOptions, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
 use crate::{home, raft, rpc};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
 const LEASE_MS_DEFAULT: u32 = 60_000;
+/// How long a stopping master waits for attributes to be stored in their buckets.
+const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default interval between the heartbeats of a worker.
 const HEARTBEAT_MS_DEFAULT: u32 = 1_000;
 /// Default number of missed heartbeats after which a worker is removed from the ring.
@@ -229,7 +231,12 @@ impl Master {
         let (stop, stopped) = watch::channel(false);
         let running = Arc::clone(&member);
         spawn_until_stopped(&stop, async move {
-            tokio::join!(running.run(term), running.hand_over_when_cut_off(), running.retire_former_masters());
+            tokio::join!(
+                running.run(term),
+                running.hand_over_when_cut_off(),
+                running.retire_former_masters(),
+                running.upgrade_log_format()
+            );
         });
         let unauthenticated_max = part_of_open_files(UNAUTHENTICATED_DIVISOR, UNAUTHENTICATED_RANGE);
         let shared = rpc_shared(&config, &member, unauthenticated_max, stopped.clone());
@@ -284,6 +291,13 @@ impl Master {
         self.member.raft.with_state(|machine| machine.state.backlog().files() as u64)
     }
 
+    /// The number of paths whose attributes or stamps the log has.
+    pub fn described_paths(&self) -> usize {
+        self.member
+            .raft
+            .with_state(|machine| machine.state.mounts().map(|mount| machine.state.described_paths(mount.id)).sum())
+    }
+
     /// Lets the files of the backlog begin that wait for the commit of their job or upload.
     pub fn hasten_backlog(&self) {
         if let Some(service) = self.member.service() {
@@ -302,6 +316,10 @@ impl Master {
     /// Stops accepting, closes all connections, and closes the log with everything that it has acknowledged. When this
     /// returns, another process can start in the same home.
     pub async fn shutdown(self) {
+        if let Some(service) = self.member.service() {
+            // The log keeps what is left, but the next cluster on the bucket may have another home.
+            drop(tokio::time::timeout(STORE_ATTRIBUTES_TIMEOUT, service.resolver.stored.store_urgent()).await);
+        }
         self.stop.send_replace(true);
         let rpc = self.rpc;
         drop(tokio::task::spawn_blocking(move || rpc.join()).await);
@@ -522,5 +540,12 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, root: Mo
     getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
     getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
     let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };
-    service.leader.propose(None, init).await.map(drop).map_err(Error::Refused)
+    let commands = [init, Change::SetLogFormat(LOG_FORMAT)].map(|change| Command { caller: None, change });
+    service
+        .leader
+        .propose_all(&commands)
+        .await
+        .into_iter()
+        .try_for_each(|reply| reply.map(drop))
+        .map_err(Error::Refused)
 }

@@ -31,6 +31,8 @@ mod rig;
 mod secrets;
 #[path = "master/start.rs"]
 mod start;
+#[path = "master/stored.rs"]
+mod stored;
 #[path = "master/sync.rs"]
 mod sync;
 #[path = "master/workers.rs"]

@@ -257,6 +257,7 @@ impl State {
         let store_path = self.store_path(file.mount, &path);
         let to = FileKey::of_version(file.mount, store_path, token);
         self.content_stored(file.mount, store_path, to, now_ms);
+        self.stamp_file(file.mount, store_path, token, file.modified_ms, now_ms);
         // For a writer that overwrites the file, this version is no foreign change.
         if let Some(writer) = self.namespace.links(file.inode).writer {
             self.files.change(writer, |_, write| write.replaces = Some(token.into()));

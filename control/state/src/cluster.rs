@@ -118,6 +118,11 @@ impl State {
             };
             return Err(Failure::new(status, format!("cannot unmount {path}: {text}")));
         }
+        if let Some(exchange) = self.exchanges().find(|exchange| exchange.mount == id) {
+            let text =
+                format!("cannot unmount {path}: {} is being exchanged; try again when that is done", exchange.paths[0]);
+            return Err(Failure::new(Status::FileBusy, text));
+        }
         let orphaned_count = self.orphaned_uploads.values().filter(|upload| upload.mount == id).count();
         if orphaned_count > 0 {
             let text = format!(

@@ -11,6 +11,7 @@
 use super::conditions::ConditionChange;
 use super::copies::WorkerChange;
 use super::create_many::CreateMany;
+use super::entries::BucketChange;
 use super::files::{AbortReason, WorkerIncarnation};
 use super::intents::IntentId;
 use super::jobs::JobChange;
@@ -264,6 +265,12 @@ pub enum Change {
         /// See [`citius_wire::ReservedCreate::holder`].
         holder: ClientId,
     },
+    /// Records that all masters know the commands of this [format](super::LOG_FORMAT). Returns [`Reply::Done`].
+    SetLogFormat(u32),
+    /// Changes what the log has of the bucket of a mount. It needs the format 2.
+    Bucket(MountId, Box<BucketChange>),
+    /// Swaps two paths. It needs the format 2.
+    Exchange(Box<super::ExchangeChange>),
 }
 
 /// The parameters of a new write.

@@ -77,7 +77,7 @@ pub struct Conflict {
 
 impl State {
     /// The table leaves out `Absent`, which nearly all files have.
-    pub(super) fn set_condition(&mut self, file: FileKey, condition: PersistCondition) {
+    pub(super) fn put_condition(&mut self, file: FileKey, condition: PersistCondition) {
         match condition {
             PersistCondition::Absent => self.conditions.remove(&file),
             other => self.conditions.insert(file, other),
@@ -141,7 +141,7 @@ impl State {
         let file = self.find_unpublished(key)?;
         // Its worker has the old condition.
         self.cancel_attempt(key, effects);
-        self.set_condition(key, PersistCondition::replacing(token));
+        self.put_condition(key, PersistCondition::replacing(token));
         if let Some(writer) = self.namespace.links(file.inode).writer {
             self.files.change(writer, |_, write| write.replaces = token.map(Box::from));
         }
@@ -192,7 +192,7 @@ impl State {
         if let Some(file) = self.file_at(from) {
             let stored = || PersistCondition::replacing(intent.versions.target.as_deref());
             let condition = self.condition_at(to).cloned().unwrap_or_else(stored);
-            self.set_condition(file.key, condition);
+            self.put_condition(file.key, condition);
         }
     }
 

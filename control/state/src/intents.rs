@@ -5,6 +5,7 @@
 //! includes everything below them. Such operations are refused with `Unavailable`, which clients retry.
 
 use super::command::{Action, Caller, PriorVersions};
+use super::exchanges::Exchange;
 use citius_wire::MountId;
 use core::num::NonZeroU64;
 use rkyv::{Archive, Deserialize, Serialize, with::Skip};
@@ -69,11 +70,12 @@ impl Claim {
 pub(super) struct Intents {
     pub(super) next: IntentId,
     pub(super) by_id: BTreeMap<IntentId, Intent>,
+    pub(super) exchanges: BTreeMap<IntentId, Exchange>,
 }
 
 impl Intents {
     pub(super) fn new() -> Self {
-        Self { next: IntentId(NonZeroU64::MIN), by_id: BTreeMap::new() }
+        Self { next: IntentId(NonZeroU64::MIN), by_id: BTreeMap::new(), exchanges: BTreeMap::new() }
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -12,7 +12,8 @@
 //! | `markers` | the files that a `_SUCCESS` waits for |
 //! | `copies` | the workers that hold unpersisted files; draining and removing them |
 //! | `name_changes` | commands that change names: mkdir, delete, rename |
-//! | `entries/` | all that belongs to a path: id, attributes, properties, pin, quota, TTL |
+//! | `exchanges` | the three renames that swap two paths |
+//! | `entries/` | all that belongs to a path: id, attributes, stamp, properties, pin, quota, TTL |
 //! | `locks` | advisory locks on files |
 //! | `reservations` | the names of exclusive creates, which outlast a write that fails |
 //! | `objects/` | the terms of writes, multipart uploads and access keys |
@@ -48,6 +49,7 @@ mod copies;
 mod cow;
 mod create_many;
 mod entries;
+mod exchanges;
 mod file_table;
 mod files;
 mod frozen;
@@ -83,7 +85,8 @@ pub use command::{
 pub use conditions::{ConditionChange, Conflict, PersistCondition};
 pub use copies::{CopyTarget, Exposure, WorkerChange};
 pub use create_many::{CreateMany, NewFile};
-pub use entries::TTLS_MAX;
+pub use entries::{BucketChange, Changed, CopiedFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split};
+pub use exchanges::{Exchange, ExchangeChange};
 pub use files::{
     AbortReason, OrphanedUpload, Phase, PublishIntent, RECORD_BYTES_MAX, StagedWrite, TOKEN_BYTES_MAX,
     WRITE_OUTCOMES_MAX, WRITES_MAX, WorkerIncarnation, Write, WriteOutcome, WrittenFile,
@@ -117,6 +120,10 @@ use sessions::Sessions;
 use std::collections::BTreeMap;
 use workers::Workers;
 
+/// The newest format of the log. A leader uses its commands only when all masters know them, because a master stops at
+/// an unknown one. Format 2 keeps attributes in buckets, and exchanges paths.
+pub const LOG_FORMAT: u32 = 2;
+
 /// The cluster's id and keys.
 struct Identity {
     cluster: ClusterId,
@@ -146,6 +153,7 @@ pub struct State {
     sessions: Sessions,
     view_version: u64,
     time_of_day_offset_ms: i64,
+    log_format: u32,
 }
 
 impl Default for State {
@@ -179,12 +187,18 @@ impl State {
             sessions: Sessions::new(),
             view_version: 0,
             time_of_day_offset_ms: 0,
+            log_format: 1,
         }
     }
 
     /// Converts a time of the log to milliseconds since 1970. The result is only shown; nothing expires by it.
     pub fn time_of_day_ms(&self, time_ms: u64) -> u64 {
         time_ms.saturating_add_signed(self.time_of_day_offset_ms)
+    }
+
+    /// The format that all masters are known to understand; see [`LOG_FORMAT`].
+    pub fn log_format(&self) -> u32 {
+        self.log_format
     }
 
     /// Applies one command. `now_ms` must never go back.
@@ -273,6 +287,12 @@ impl State {
                 self.time_of_day_offset_ms = *offset_ms;
                 Reply::Done
             }
+            Change::SetLogFormat(format) => {
+                self.log_format = self.log_format.max(*format);
+                Reply::Done
+            }
+            Change::Bucket(mount, change) => self.change_bucket(*mount, change, now_ms)?,
+            Change::Exchange(change) => self.change_exchange(change, command.caller)?,
             Change::Workers(change) => self.change_workers(change, now_ms, out)?,
         };
         Ok(Applied { reply, effects })

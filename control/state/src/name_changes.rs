@@ -294,8 +294,15 @@ impl State {
             self.update_entries(&intent, now_ms, effects);
             self.lineage.names_changed(&intent.action, &paths);
             self.locks.names_changed(&intent.action);
+            self.advance_exchange(&intent.action);
         }
-        if let Some(caller) = intent.caller {
+        self.answer_intent(intent.caller, result);
+        Reply::Done
+    }
+
+    /// Records the result for the operation that waits for it. After a failure that may pass, a retry begins anew.
+    pub(super) fn answer_intent(&mut self, caller: Option<Caller>, result: &Result<(), Failure>) {
+        if let Some(caller) = caller {
             let answer = match result {
                 Ok(()) => Some(Ok(Reply::Done)),
                 Err(failure) if failure.status.is_retryable() => None,
@@ -303,6 +310,5 @@ impl State {
             };
             self.sessions.replace_answer(caller, answer);
         }
-        Reply::Done
     }
 }

@@ -11,8 +11,8 @@ use super::State;
 use super::entries::AttributeEntry;
 use super::mounts::Mount;
 use citius_wire::{
-    Acl, Attributes, EntryKind, Failure, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY, SYMLINK_MODE,
-    Status, User, WRITE, is_part_name, rights_text,
+    Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, READ, SEARCH, STICKY,
+    SYMLINK_MODE, Status, User, WRITE, is_part_name, rights_text,
 };
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use std::sync::Arc;
 pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
 const ACCESS_ACL: &str = "system.citius.acl.access";
 const DEFAULT_ACL: &str = "system.citius.acl.default";
+pub(super) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
 pub(super) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
 /// A symbolic link shows all rights, but it is a file, and writing it replaces it.
@@ -187,6 +188,32 @@ impl Rights<'_> {
             accessed_ms: found.own.and_then(|entry| entry.attributes.accessed_ms),
         };
         (!attributes.is_empty()).then(|| attributes.into())
+    }
+
+    /// Adds its attributes and its true time to the metadata that a path has in the log or in its under-store.
+    pub fn describe(&self, store_path: &str, info: &mut FileInfo) {
+        let mut attributes = self.attributes(info.mount, store_path, info.kind, info.modified_ms);
+        let own = self.state.entries.attributes(info.mount, store_path).map(|entry| &entry.attributes);
+        match self.state.stamp(info.mount, store_path) {
+            Some(stamp) if !stamp.describes(store_path, info) => {
+                if let Some(shown) = attributes.as_mut().filter(|shown| shown.mode == Some(SYMLINK_MODE)) {
+                    let root_mode = self.state.entries.attributes(info.mount, "").and_then(|root| root.attributes.mode);
+                    shown.mode = root_mode.map(|mode| mode & 0o666);
+                }
+            }
+            Some(stamp) if stamp.covers(info.modified_ms) => {
+                info.modified_ms = stamp.modified_ms;
+                if let Some(set_ms) = own.and_then(|own| own.modified_ms) {
+                    attributes.get_or_insert_default().modified_ms = Some(set_ms);
+                }
+            }
+            _ => {}
+        }
+        if let Some(attributes) = attributes {
+            info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
+            info.attributes = Some(attributes);
+            info.has_acl = self.has_acl(info.mount, store_path);
+        }
     }
 
     /// Whether the permissions of a path have more than a mode can express.
@@ -362,7 +389,7 @@ impl State {
         let store_path = self.check_attributes_of(&path, mount)?;
         self.entries.change_attributes(mount, store_path, |entry| {
             (entry.attributes.owner, entry.attributes.group, entry.attributes.mode) = (None, None, None);
-            [ACCESS_ACL, DEFAULT_ACL].into_iter().for_each(|name| entry.set_text(name, None));
+            ACL_NAMES.into_iter().for_each(|name| entry.set_text(name, None));
         });
         Ok(())
     }

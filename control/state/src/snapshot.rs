@@ -16,7 +16,8 @@
 use super::backlog::BacklogEntry;
 use super::command::{MountOptions, PriorVersions, Reply};
 use super::conditions::PersistCondition;
-use super::entries::{AttributeEntry, Details, EntryLoader, EntryRecord, Field, Rule};
+use super::entries::{AttributeEntry, BucketRecord, Details, EntryLoader, EntryRecord, Field, Rule};
+use super::exchanges::Exchange;
 use super::files::{OrphanedUpload, WriteOutcome};
 use super::frozen::Frozen;
 use super::intents::{Intent, IntentId, Intents};
@@ -101,6 +102,10 @@ enum Section {
     ReservingWrites(Vec<(FileKey, ClientId)>),
     KeptNames(Vec<(String, KeptName)>),
     Entries(Vec<EntryRecord>),
+    /// Only from the format 2 on, so older masters read the snapshots of a cluster that still has them.
+    LogFormat(u32),
+    Buckets(Vec<BucketRecord>),
+    Exchanges(Vec<Exchange>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -165,6 +170,9 @@ impl State {
         if self.time_of_day_offset_ms != 0 {
             write_section(to, &Section::TimeOfDayOffset(self.time_of_day_offset_ms))?;
         }
+        if self.log_format > 1 {
+            write_section(to, &Section::LogFormat(self.log_format))?;
+        }
         write_all(to, self.mounts().map(MountRecord::of), MountRecord::bytes, Section::Mounts)?;
         let generations = self.mounts().map(|mount| (mount.id, mount.generation));
         write_all(to, generations.filter(|(_, generation)| *generation > 0), |_| 0, Section::Generations)?;
@@ -200,6 +208,7 @@ impl State {
             |(.., versions)| version_bytes(&versions.source) + version_bytes(&versions.target),
             Section::IntentsBegun,
         )?;
+        write_all(to, self.exchanges().cloned(), |exchange| 2 * exchange.paths.concat().len(), Section::Exchanges)?;
         let jobs = self.jobs.clone();
         to.defer(move |to| write_all(to, jobs.records(), JobRecord::bytes, Section::Jobs));
         if self.lineage.last != LineageId(0) {
@@ -213,6 +222,7 @@ impl State {
         write_section(to, &Section::LastStableId(self.entries.last_id()))?;
         let entries = self.entries.freeze();
         to.defer(move |to| write_all(to, entries.records(), EntryRecord::bytes, Section::Entries));
+        write_all(to, self.entries.bucket_records(), BucketRecord::bytes, Section::Buckets)?;
         write_all(to, self.locks.0.clone().into_iter(), |(_, held)| held.bytes(), Section::Locks)?;
         write_all(to, self.reservations.writes.clone().into_iter(), |_| 0, Section::ReservingWrites)?;
         write_all(to, self.reservations.kept.clone().into_iter(), |(path, _)| path.len(), Section::KeptNames)?;
@@ -299,6 +309,7 @@ fn session_records(sessions: &[(ClientId, Arc<Session>)]) -> impl Iterator<Item 
 struct Contents {
     scalars: Option<Scalars>,
     time_of_day_offset_ms: i64,
+    log_format: Option<u32>,
     mounts: Vec<MountRecord>,
     generations: Vec<(MountId, u64)>,
     workers: Vec<Worker>,
@@ -310,6 +321,7 @@ struct Contents {
     orphaned_uploads: Vec<(FileKey, OrphanedUpload)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
     intents: Vec<Intent>,
+    exchanges: Vec<Exchange>,
     intents_begun: Vec<(IntentId, u64, PriorVersions)>,
     entries: EntryLoader,
     locks: LockTable,
@@ -347,9 +359,12 @@ impl Contents {
             Section::OrphanedUploads(items) => self.orphaned_uploads.extend(items),
             Section::WriteOutcomes(items) => self.write_outcomes.extend(items),
             Section::Intents(items) => self.intents.extend(items),
+            Section::Exchanges(items) => self.exchanges.extend(items),
             Section::IntentsBegun(items) => self.intents_begun.extend(items),
             Section::LastStableId(id) => self.entries.set_last_id(id),
             Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
+            Section::LogFormat(format) => self.log_format = Some(format),
+            Section::Buckets(items) => items.into_iter().for_each(|record| self.entries.load_bucket(record)),
             Section::Attributes(items) => self.take_fields(items, Field::Attributes),
             Section::AttributeDetails(items) => self.take_fields(items, Field::Details),
             Section::Rules(items) => self.take_fields(items, Field::Rule),
@@ -388,6 +403,7 @@ impl Contents {
         state.identity = scalars.identity.map(|(cluster, keys)| Identity { cluster, keys });
         state.view_version = scalars.view_version;
         state.time_of_day_offset_ms = self.time_of_day_offset_ms;
+        state.log_format = self.log_format.unwrap_or(state.log_format);
         state.lineage = self.lineage;
         state.conditions = self.conditions;
         state.reservations = self.reservations;
@@ -411,6 +427,7 @@ impl Contents {
         state.intents = Intents {
             next: scalars.intent_next,
             by_id: self.intents.into_iter().map(|intent| (intent.id, intent)).collect(),
+            exchanges: self.exchanges.into_iter().map(|exchange| (exchange.id, exchange)).collect(),
         };
         for (id, began_ms, versions) in self.intents_begun {
             let intent = state.intents.by_id.get_mut(&id).ok_or_else(|| invalid("the begin of an unknown intent"))?;

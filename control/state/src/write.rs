@@ -194,7 +194,7 @@ impl State {
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old, effects);
         }
-        self.set_condition(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
+        self.put_condition(key, PersistCondition::replacing(self.files.write(slot).replaces.as_deref()));
         let modified_ms = self.time_of_day_ms(now_ms);
         let slot = self.files.complete(slot, WrittenFile { length, modified_ms, ..file });
         self.namespace.relink(inode, |links| (links.file, links.writer) = (Some(slot), None));
@@ -335,6 +335,7 @@ impl State {
         let to = FileKey::of_version(file.mount, store_path, token);
 
         self.content_changed(file, to, now_ms);
+        self.stamp_file(file.mount, store_path, token, self.time_of_day_ms(now_ms), now_ms);
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
         let inode = file.inode;

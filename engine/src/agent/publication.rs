@@ -18,7 +18,7 @@ use citius_understore::{
     Condition, Error as StoreError, FileId, SmallFile, Staged, StagedBody, StagedRecord, StorePath, UnderStore,
     VersionToken,
 };
-use citius_wire::{Failure, FileKey, MountId, Operation, Outcome, Status};
+use citius_wire::{Failure, FileKey, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,13 +65,24 @@ pub(super) struct Publication<'a> {
     length: Option<u64>,
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
     is_upload_logged: bool,
+    has_metadata: bool,
     /// The turn of the group in which it was staged, until it is published.
     turn: Turn,
 }
 
 impl<'a> Publication<'a> {
     pub(super) fn new(node: &'a Arc<Node>, mount: MountId, path: &'a str, id: FileKey, length: Option<u64>) -> Self {
-        Self { node, mount, path, id, length, staged: None, is_upload_logged: false, turn: Turn::default() }
+        Self {
+            node,
+            mount,
+            path,
+            id,
+            length,
+            staged: None,
+            is_upload_logged: false,
+            has_metadata: false,
+            turn: Turn::default(),
+        }
     }
 
     /// Starts the staged write, unless that has been done. It can be repeated after a failure.
@@ -87,9 +98,25 @@ impl<'a> Publication<'a> {
         Ok(&mut self.staged.insert(staged).1)
     }
 
+    /// As [`Self::begin`], and gives an object its metadata. That takes one query of the master.
+    async fn begin_with_metadata(&mut self, is_copy: bool) -> Result<&mut StagedWrite, StepError> {
+        self.begin().await?;
+        if !self.has_metadata && self.staged.as_ref().is_some_and(|(store, _)| store.bucket().is_some()) {
+            let query = Operation::Object(Box::new(ObjectOperation::MetadataOfWrite { id: self.id, is_copy }));
+            if let Outcome::Object(outcome) =
+                self.node.master.operate(query, MASTER_TIMEOUT).await.map_err(StepError::Master)?
+                && let ObjectOutcome::Properties(metadata) = *outcome
+            {
+                self.begin().await?.set_metadata(&metadata);
+            }
+            self.has_metadata = true;
+        }
+        self.begin().await
+    }
+
     /// Appends bytes.
     pub(super) async fn write(&mut self, bytes: Bytes) -> Result<(), StepError> {
-        let written = self.begin().await?.write(bytes).await;
+        let written = self.begin_with_metadata(false).await?.write(bytes).await;
         // Also after a failure: a store that refused the parts may refuse their removal too, and the master can retry that.
         let logged = self.log_upload().await;
         written.map_err(|error| self.store_error(WRITING, &error)).and(logged)
@@ -113,7 +140,7 @@ impl<'a> Publication<'a> {
     /// Has the under-store fill the file with a copy of another one, and waits until it has.
     pub(super) async fn copy(&mut self, source: &CopySource) -> Result<(), StepError> {
         let from = if source.mount == self.mount { source.path.clone() } else { self.begin_beside(source).await? };
-        let begun = self.begin().await?.copy(&from, &source.token, source.length).await;
+        let begun = self.begin_with_metadata(true).await?.copy(&from, &source.token, source.length).await;
         // Before the long wait for the copy.
         let logged = self.log_upload().await;
         begun.map_err(|error| self.copy_error(&error)).and(logged)?;
@@ -123,7 +150,7 @@ impl<'a> Publication<'a> {
 
     /// Makes all bytes durable, and returns the record for the intent.
     pub(super) async fn seal(&mut self) -> Result<StagedRecord, StepError> {
-        let sealed = self.begin().await?.seal().await;
+        let sealed = self.begin_with_metadata(false).await?.seal().await;
         let record = sealed.map_err(|error| self.store_error(WRITING, &error))?;
         self.log_upload().await?;
         // This worker may have lost the right to write there meanwhile.

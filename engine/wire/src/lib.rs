@@ -141,8 +141,9 @@ pub use meta::{
     Outcome, Persistence, WRITERS_LISTED_MAX, WriterInfo,
 };
 pub use objects::{
-    AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX, Part,
-    Properties, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload, UploadName, UploadPhase, WriteTerms, is_part_name,
+    AccessKey, Expected, IMPLIED_PROPERTY, ObjectChange, ObjectOperation, ObjectOutcome, PART_NUMBER_MAX,
+    PARTS_PROPERTY, Part, Properties, TAGS_PROPERTY, TagLookup, UPLOAD_FILE_PREFIX, UPLOADS_LISTED_MAX, Upload,
+    UploadName, UploadPhase, WriteTerms, is_part_name,
 };
 pub use open_files::{CLOSE_NOTICE, ReservedCreate};
 pub use path::{NAME_BYTES_MAX, NamespacePath, PATH_BYTES_MAX, SUCCESS_MARKER};

@@ -73,6 +73,9 @@ pub enum MastersOutcome {
         masters: Vec<MasterInfo>,
         /// The URI of the root, if that is a folder in the home of the first master.
         home_root: Option<String>,
+        /// The newest format of the log that the answering master knows; 0 if that is the first.
+        #[rkyv(with = crate::Added<19>)]
+        log_format: u32,
     },
     /// The state of one master.
     Digest(StateDigest),

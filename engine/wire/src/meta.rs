@@ -360,6 +360,8 @@ pub enum Operation {
         /// False withdraws the announcement.
         is_closing: bool,
     },
+    /// Swaps two files or directories of one mount. Returns [`Outcome::Done`].
+    Exchange(String, String),
 }
 
 /// A file as its reader has opened it.
@@ -456,6 +458,7 @@ impl fmt::Debug for Operation {
             Self::Mkdir { path, .. } => ("Mkdir", path),
             Self::Delete { path, .. } => ("Delete", path),
             Self::Rename { from, to, .. } => return f.debug_tuple("Rename").field(from).field(to).finish(),
+            Self::Exchange(one, other) => return f.debug_tuple("Exchange").field(one).field(other).finish(),
             Self::MountAdd { path, .. } => ("MountAdd", path),
             Self::MountRemove { path } => ("MountRemove", path),
             Self::MountCheck { path, .. } => ("MountCheck", path),
@@ -640,6 +643,9 @@ pub struct Opened {
     /// Whether its under-store is remote, and its mount allows fetching its neighbours before they are read.
     #[rkyv(with = Added<7>)]
     pub may_prefetch: bool,
+    /// Whether it is an object of a bucket, which may have further properties: see [`ObjectOperation::StoredMetadata`].
+    #[rkyv(with = Added<21>)]
+    pub is_in_bucket: bool,
 }
 
 impl fmt::Debug for Opened {
@@ -726,6 +732,9 @@ pub struct MountInfo {
     /// The requests of all workers and masters to its under-store, since each of them started. It is boxed to keep
     /// [`Outcome`] small: every result of a batch takes as much memory as the largest variant.
     pub traffic: Box<MountTraffic>,
+    /// The number of paths whose attributes only the masters keep, so that they end with the mount.
+    #[rkyv(with = Added<20>)]
+    pub attributed_paths: u64,
 }
 
 impl MountInfo {

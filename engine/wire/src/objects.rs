@@ -10,6 +10,10 @@ pub const UPLOAD_FILE_PREFIX: &str = ".citius-upload-";
 const PART_IDS_BYTES: usize = 65;
 /// The property of a directory that exists only for the keys below it. Only such a directory is pruned.
 pub const IMPLIED_PROPERTY: &str = "implied";
+/// The property with the lengths of the parts of a multipart upload, as runs: `8388608*3,100*1`.
+pub const PARTS_PROPERTY: &str = "parts";
+/// The property with the tags of an object or a bucket, as a query string.
+pub const TAGS_PROPERTY: &str = "tags";
 /// The highest number of a part, as in S3.
 pub const PART_NUMBER_MAX: u16 = 10_000;
 /// Uploads in one reply.
@@ -48,6 +52,26 @@ pub enum ObjectOperation {
     ExpiredUploads(u64),
     /// Returns [`ObjectOutcome::Keys`].
     Keys,
+    /// Returns as [`ObjectOutcome::Properties`] the metadata that a bucket has for this version of a file, or fails
+    /// with `VersionChanged`.
+    StoredMetadata(String, FileKey, TagLookup),
+    /// Returns as [`ObjectOutcome::Properties`] the metadata for the object that a publication creates, by its key or
+    /// that of its attempt. Returns `Outcome::Done` for a copy that keeps the metadata of its source.
+    MetadataOfWrite {
+        /// The key.
+        id: FileKey,
+        /// Whether the under-store copies the content.
+        is_copy: bool,
+    },
+}
+
+/// When the tags of an object are read, which takes a request of its own.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TagLookup {
+    /// If the store says that it has some. Not every store does.
+    IfCounted,
+    /// Always.
+    Always,
 }
 
 /// A change that is logged as it is.
@@ -81,7 +105,7 @@ pub enum ObjectChange {
 /// The result of an [`ObjectOperation`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectOutcome {
-    /// Those of a directory.
+    /// Names and values.
     Properties(Properties),
     /// An upload, and its parts in order.
     Upload(Upload, Vec<Part>),

@@ -116,6 +116,7 @@ impl Operation {
             Self::Mkdir { path, .. } => change("mkdir", Writer).on(path),
             Self::Delete { path, .. } => change("delete", Writer).on(path),
             Self::Rename { from, to, .. } => change("rename", Writer).on(from).and(to),
+            Self::Exchange(one, other) => change("exchange", Writer).on(one).and(other),
             Self::SetAttributes { path, .. } => change("setattr", Writer).on(path),
             Self::SetExtendedAttribute(it) => change("setxattr", Writer).on(&it.path).needs(WRITE),
             Self::SetPinned { path, is_pinned: true } => change("pin", Writer).on(path).needs(WRITE),
@@ -229,6 +230,8 @@ fn of_object(operation: &ObjectOperation) -> Rule<'_> {
         ObjectOperation::Upload(name, _) => query("upload", Writer).on(&name.path),
         ObjectOperation::OpenUploads(..) => query("uploads", Reader),
         ObjectOperation::ExpiredUploads(_) => query("expired-uploads", Superuser),
+        ObjectOperation::StoredMetadata(path, ..) => query("metadata", Reader).on(path).needs(READ),
+        ObjectOperation::MetadataOfWrite { .. } => internal("publish"),
         ObjectOperation::Keys => query("s3-keys", Administrator),
     }
 }

@@ -1,6 +1,7 @@
 """What close, fsync and the calls on names promise, within a mount and between two."""
 
 import concurrent.futures
+import ctypes
 import errno
 import mmap
 import os
@@ -269,3 +270,28 @@ def test_the_name_of_a_rotated_log_opens_the_new_file(here, there, unpublished, 
             new.write(" line")
         old.write(b"3")
     assert ((there / "log.1").read_text(), (there / "log").read_text()) == (f"1{unpublished}3", expected)
+
+
+def exchange(one, other):
+    at_cwd, flag = -100, 2
+    if ctypes.CDLL(None, use_errno=True).renameat2(at_cwd, bytes(one), at_cwd, bytes(other), flag):
+        raise OSError(ctypes.get_errno(), "renameat2")
+
+
+@pytest.mark.parametrize("write_type", ["cache-through", "async-through"])
+def test_exchange_swaps_files_with_their_modes_and_descriptors(fuse, there, cluster, directory, stored, write_type):
+    here = fuse(f"--write-type={write_type}")
+    shell("mkdir d; printf first >a; chmod 600 a; printf second >d/b", here.path)
+    assert (there / "a").read_text() == "first"
+    with open(here / "a", "a") as appender, open(here / "d/b") as reader:
+        exchange(here / "a", here / "d/b")
+        appender.write(" and more")
+        assert reader.read() == "second"
+    for mount in here, there:
+        assert [(mount / name).read_text() for name in ("a", "d/b")] == ["second", "first and more"]
+    assert shell("stat -c %a a d/b; ls -A", here.path).split() == ["644", "600", "a", "d"]
+    exchange(here / "a", here / "d")
+    with raises(errno.ENOENT):
+        exchange(here / "a", here / "missing")
+    cluster.run("persist", directory)
+    assert shell("cat d a/b; ls -A", stored()) == "secondfirst and morea\nd\n"

@@ -2,16 +2,13 @@
 
 use crate::error::{Result, refusal};
 use citius_wire::Properties;
+pub(crate) use citius_wire::{PARTS_PROPERTY as PARTS, TAGS_PROPERTY as TAGS};
 use core::ops::Range;
 use s3s::dto::{Metadata, Tag, Timestamp, TimestampFormat};
 use std::collections::BTreeMap;
 use url::form_urlencoded;
 
 pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
-/// As a query string.
-pub(crate) const TAGS: &str = "tags";
-/// The lengths of the parts of a multipart upload, as runs: `8388608*3,100*1`.
-pub(crate) const PARTS: &str = "parts";
 /// The rules of a bucket, as JSON.
 pub(crate) const CORS: &str = "cors";
 /// Marks a directory that was made by a PUT.

@@ -3,6 +3,7 @@
 import base64
 import datetime
 import hashlib
+import multiprocessing
 import os
 import random
 import re
@@ -12,7 +13,7 @@ import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import MIB, error_of, on_a_folder, on_a_remote_store, wait_until
+from conftest import MIB, Place, error_of, on_a_folder, on_a_remote_store, servers, wait_until
 
 
 def crc32(content):
@@ -324,3 +325,44 @@ def test_downloads_with_full_sockets_get_only_their_own_bytes(here, there):
     bodies = {start: place.s3.get_object(**here.at("f"), Range=f"bytes={start}-")["Body"] for start, place in enumerate([here, there] * 3)}
     for offset in range(0, len(content), MIB):
         assert all(body.read(MIB) == content[start + offset : start + offset + MIB] for start, body in bodies.items())
+
+
+@on_a_remote_store
+@pytest.mark.parametrize("length", [3, 9 * MIB])
+def test_metadata_passes_through_in_both_directions(here, there, direct, length):
+    headers = {"ContentType": "text/html", "ContentEncoding": "br", "ContentLanguage": "de", "CacheControl": "max-age=60", "ContentDisposition": "attachment"}
+    tags = [{"Key": "team", "Value": "pay roll"}]
+
+    def check(place, name, expected=headers, expected_tags=tags):
+        for answer in place.head(name), place.s3.get_object(**place.at(name), Range="bytes=0-0"):
+            assert {field: answer.get(field) for field in expected} == expected and answer["Metadata"]["wrapped-key"] == "abc"
+        assert place.s3.get_object_tagging(**place.at(name))["TagSet"] == expected_tags
+
+    for writer, reader, name in (here, direct, "ours"), (direct, here, "theirs"):
+        writer.put(name, b"x" * length, Metadata={"wrapped-key": "abc"}, Tagging="team=pay%20roll", **headers)
+        check(reader, name)
+    assert here.head("theirs")["Metadata"] == {"wrapped-key": "abc"}
+    here.s3.copy_object(**here.at("copy"), CopySource=here.at("theirs"))
+    check(direct, "copy")
+    replaced = {"ContentType": "text/plain", "CacheControl": None}
+    here.s3.copy_object(**here.at("theirs"), CopySource=here.at("theirs"), MetadataDirective="REPLACE", ContentType="text/plain", Metadata={"wrapped-key": "abc"})
+    there.s3.delete_object_tagging(**there.at("theirs"))
+    for place in here, there, direct:
+        check(place, "theirs", replaced, [])
+    here.put("plain.html", b"x")
+    assert direct.head("plain.html")["ContentType"] != "text/html"
+
+
+@pytest.mark.parametrize("fault", ["hangs", "refuses"])
+def test_a_cached_object_is_served_while_its_bucket_gives_no_metadata(cluster, endpoints, remote, tmp_path, fault):
+    has_fault = multiprocessing.Value("b", False)
+    with servers.delayed(remote, 0, **{fault: has_fault}) as proxy:
+        cluster.mount(f"/{fault}", proxy)
+        (tmp_path / "f").write_text("cached")
+        cluster.run("cp", f"file:{tmp_path}/f", f"/{fault}/{fault}")
+        cluster.run("cat", f"/{fault}/{fault}")
+        has_fault.value = True
+        place = Place(endpoints[0], fault, "")
+        assert (place.get(fault), place.head(fault)["ContentLength"]) == (b"cached", 6)
+        has_fault.value = False
+        cluster.run("mount", "rm", f"/{fault}")

@@ -31,7 +31,12 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, command: &MountCommand) 
             })?;
         }
         MountCommand::Rm { path } => {
-            let settings = settings_below(client, NamespacePath::parse(path).map_err(Error::from)?.as_str())?;
+            let mount_point = NamespacePath::parse(path).map_err(Error::from)?;
+            let mut settings = settings_below(client, mount_point.as_str())?;
+            let mount = client.mounts()?.into_iter().find(|mount| mount.path == mount_point.as_str());
+            if let Some(count @ 1..) = mount.map(|mount| mount.attributed_paths) {
+                settings.push(format!("all that was set on {count} of its paths (owners, modes, ACLs, links, times)"));
+            }
             client.mount_remove(path)?;
             print_warnings(
                 global,

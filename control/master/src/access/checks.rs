@@ -12,12 +12,13 @@ use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
 use crate::state::{Rights, State};
+use crate::stored_attributes::Use;
 
 impl Access {
     /// Checks that a user may list a directory.
     pub(crate) async fn authorize_listing(&self, user: &User, path: &str) -> Result<(), Failure> {
+        self.resolver.read_permissions(&[path], Use::Contents).await?;
         self.check_hidden_directory(path, PathUse::ReadOrRemove)?;
-        self.leader.read_folders(&[path]).await?;
         self.check_rule(user, &Rule::of_listing(path))
     }
 
@@ -34,10 +35,10 @@ impl Access {
     /// they are found to be new: see [`Self::claim_name`].
     pub(crate) async fn authorize(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         Parts::of(principal).check(operation)?;
-        self.check_hidden_directories(operation)?;
-        if self.leader.stores.has_folder_permissions() {
-            self.leader.read_folders(&operation.rule().paths.into_iter().flatten().collect::<Vec<_>>()).await?;
+        if self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote() {
+            Box::pin(self.read_permissions_for(principal, operation)).await?;
         }
+        self.check_hidden_directories(operation)?;
         if let Operation::Job(job) = operation
             && let JobOperation::DeleteExpired(path) = &**job
         {
@@ -50,11 +51,45 @@ impl Access {
         Box::pin(self.authorize_further(principal, operation)).await
     }
 
+    async fn read_permissions_for(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
+        let mut paths: Vec<&str> = operation.rule().paths.into_iter().flatten().collect();
+        let purpose = match operation {
+            Operation::Stat { .. } | Operation::Lease { .. } => Use::Name,
+            Operation::Object(object) if matches!(**object, ObjectOperation::DirectoryProperties(_)) => Use::Name,
+            // These neither show nor change attributes, and must work while the under-store is away.
+            Operation::MountCheck { .. }
+            | Operation::ReportEvents { .. }
+            | Operation::SetPinned { .. }
+            | Operation::SetQuota { .. }
+            | Operation::Persist { .. }
+            | Operation::Backlog { .. }
+            | Operation::CommittedBacklog { .. }
+            | Operation::Writers { .. }
+            | Operation::WaitReason { .. }
+            | Operation::SetLocks(_)
+                if principal.user.is_superuser() =>
+            {
+                return self.leader.read_folders(&paths).await.map(drop);
+            }
+            Operation::Job(job) if let JobOperation::Submit(spec) = &**job => {
+                paths = spec.paths.iter().chain(&spec.targets).map(String::as_str).collect();
+                Use::Contents
+            }
+            _ => Use::Contents,
+        };
+        self.resolver.read_permissions(&paths, purpose).await
+    }
+
     async fn authorize_further(&self, principal: &Principal, operation: &Operation) -> Result<(), Failure> {
         let user = &*principal.user;
         let parse = NamespacePath::parse;
         match operation {
             Operation::Delete { path, recursive } => self.check_removal(user, &parse(path)?, *recursive).await,
+            Operation::Exchange(one, other) => {
+                let [one, other] = [parse(one)?, parse(other)?];
+                self.check_rename(user, &one, &other).await?;
+                self.check_rename(user, &other, &one).await
+            }
             Operation::Rename { from, to, .. } => self.check_rename(user, &parse(from)?, &parse(to)?).await,
             Operation::SetAttributes { path, attributes } => {
                 self.leader.rights(|rights| check_attributes(rights, user, &parse(path)?, attributes))
@@ -88,7 +123,7 @@ impl Access {
                 _ => Ok(()),
             },
             Operation::Job(it) => match &**it {
-                JobOperation::Submit(spec) => self.check_job_paths(user, spec).await,
+                JobOperation::Submit(spec) => self.check_job_paths(user, spec),
                 JobOperation::Get { job, .. } | JobOperation::Cancel(job) => self.leader.state(|state| {
                     state.find_job(*job)?;
                     check_manages(principal, state.job_owner(*job), &format!("job {job}"))
@@ -101,7 +136,7 @@ impl Access {
             },
             Operation::Lineage(it) => match &**it {
                 LineageOperation::Create(spec) => {
-                    self.leader.read_folders(&spec.inputs).await?;
+                    self.resolver.read_permissions(&spec.inputs, Use::Contents).await?;
                     spec.inputs.iter().try_for_each(|input| self.leader.check_rights(user, input, READ))?;
                     for output in &spec.outputs {
                         self.check_could_write(user, &parse(output)?).await?;
@@ -129,9 +164,7 @@ impl Access {
     }
 
     /// The tasks check each file. This keeps the checks of the submission from telling what exists.
-    async fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
-        self.leader.read_folders(&spec.paths).await?;
-        self.leader.read_folders(&spec.targets).await?;
+    fn check_job_paths(&self, user: &User, spec: &JobSpec) -> Result<(), Failure> {
         if spec.ttl.is_some_and(|ttl| ttl.action == TtlAction::Delete) {
             return Err(denied(
                 "only a superuser copies with a TTL that deletes: use `citius ttl set` afterwards".to_owned(),
@@ -175,9 +208,10 @@ impl Access {
 
     /// Checks that a user may read the very file that was opened. A rename may have put it at its path after the first check.
     pub(crate) async fn check_opened(&self, user: &User, opened: &Opened) -> Result<(), Failure> {
-        self.check_hidden_directory(&opened.info.path, PathUse::ReadOrRemove)?;
         let walks = self.leader.read_folders(&[&opened.info.path]).await?;
         let path = NamespacePath::parse(&opened.info.path)?;
+        self.resolver.stored.load_file((&opened.info).into()).await?;
+        self.check_hidden_directory(path.as_str(), PathUse::ReadOrRemove)?;
         self.leader.state(|state| {
             let folders = &|id, store_path: &str| Some(Arc::clone(&walks.get(&id)?.get(store_path)?.permissions));
             Rights { state, folders }.check_rights(user, &path, READ)?;

@@ -15,6 +15,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Command};
+use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
 /// A name that was just found missing, and is about to be created.
@@ -113,7 +114,7 @@ impl Access {
 
     /// Checks that a user could write a file now, for work that will do so later.
     pub(super) async fn check_could_write(&self, user: &User, path: &NamespacePath) -> Result<(), Failure> {
-        self.leader.read_folders(&[path.as_str()]).await?;
+        self.resolver.read_permissions(&[path.as_str()], Use::Contents).await?;
         self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
         let mut existing = path.clone();
         let mut wanted = WRITE;
@@ -135,6 +136,9 @@ impl Access {
         if let Err(refusal) = self.leader.rights(|rights| rights.check_unlink(user, path)) {
             self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
             return Err(if self.is_free(path).await? { not_found(path) } else { refusal });
+        }
+        if is_recursive {
+            Box::pin(self.resolver.stored.load_tree(path)).await?;
         }
         if !is_recursive
             || user.is_superuser()

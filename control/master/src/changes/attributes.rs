@@ -1,10 +1,11 @@
 //! Prepares changes of owner, mode, times and extended attributes.
 
-use citius_wire::{Attributes, ExtendedChange, Failure, NamespacePath, Status};
+use citius_wire::{Attributes, ExtendedChange, Failure, MountId, NamespacePath, Status};
 
 use super::Settings;
+use crate::metadata_cache::FoundFile;
 use crate::namespace::resolve::PathEntry;
-use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX};
+use crate::state::{BucketChange, Change, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped};
 
 impl Settings {
     /// Prepares a change of attributes. The path must exist or be written right now: Spark sets the mode of its event log
@@ -16,6 +17,9 @@ impl Settings {
     ) -> Result<Change, Failure> {
         attributes.check()?;
         let resolved = self.resolver.resolve_existing_or_written(path).await?;
+        if let PathEntry::StoredFile(file) = &resolved.entry {
+            self.forget_replaced_content(resolved.mounted.id, resolved.store_path(path), file).await?;
+        }
         let content_modified_ms = match resolved.entry {
             PathEntry::Missing => 0,
             PathEntry::Directory { modified_ms, .. } => modified_ms,
@@ -25,6 +29,18 @@ impl Settings {
         let path = path.as_str().to_owned();
         let attributes = Box::new(attributes.clone());
         Ok(Change::SetAttributes { path, mount: resolved.mounted.id, attributes, content_modified_ms })
+    }
+
+    /// Ends what described the previous object at a path, if another program has replaced it. A link would otherwise
+    /// keep its mode.
+    async fn forget_replaced_content(&self, mount: MountId, store_path: &str, file: &FoundFile) -> Result<(), Failure> {
+        let is_other =
+            |stamp: &Stamp| matches!(&stamp.subject, Stamped::Version(token) if token != file.token.as_bytes());
+        if !self.leader.state(|state| state.stamp(mount, store_path).is_some_and(is_other)) {
+            return Ok(());
+        }
+        let replaced = BucketChange::Replaced(store_path.to_owned());
+        self.leader.propose(None, Change::Bucket(mount, Box::new(replaced))).await.map(drop)
     }
 
     pub(crate) async fn prepare_set_extended(

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_rpc::{Backoff, Tokio};
-use citius_understore::{Error as StoreError, Fence, Lease, StorePath, UnderStore};
-use citius_wire::{Failure, NamespacePath, Status};
+use citius_understore::{Error as StoreError, Fence, MovedFile, StorePath, UnderStore};
+use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
 use super::store_change::{ChangedScope, StoreChange, mkdir_all_missing};
@@ -29,11 +29,13 @@ use crate::metadata_cache::FoundFile;
 use crate::namespace::pending_intents::unknown_result;
 use crate::namespace::renamed::RenameStart;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
-use crate::state::{Action, Change, Command, Intent, IntentId};
+use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId};
 use crate::stores::table::Mounted;
 
 /// Intents of a group that wait for under-stores at the same time.
 const CONCURRENT_MAX: usize = 32;
+/// Copied files in one command.
+const COPIED_FILES_MAX: usize = 1000;
 /// The pauses before a store that did not answer is asked again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// An intent is abandoned after this many failures of a reachable store that reports itself unavailable, because its paths
@@ -57,6 +59,8 @@ enum Progress {
 enum Attempt {
     /// The intent has ended with this result.
     Finished(Result<(), Failure>),
+    /// A rename has succeeded by copying these files.
+    Copied(MountId, Vec<CopiedFile>),
     /// The store is unavailable, and the result unknown: it must be asked again.
     Retry(Failure),
 }
@@ -67,7 +71,7 @@ impl Intents {
     pub(crate) async fn execute_intents(
         self: &Arc<Self>,
         ids: Vec<IntentId>,
-        guard: LockGuard,
+        guard: Arc<LockGuard>,
     ) -> Vec<Result<(), Failure>> {
         if ids.is_empty() {
             return Vec::new();
@@ -75,7 +79,7 @@ impl Intents {
         if self.leader.crashes_at(FaultPoint::IntentLogged) {
             return crash(ids.len(), guard);
         }
-        let fences: Vec<Fence> = ids.iter().map(|_| self.fence()).collect();
+        let fences: Vec<Fence> = ids.iter().map(|_| self.leader.fence()).collect();
         let attempts =
             join_bounded(ids.len(), CONCURRENT_MAX, |i| self.execute(ids[i], Progress::New, &fences[i])).await;
         if self.leader.crashes_at(FaultPoint::IntentActed) {
@@ -83,15 +87,18 @@ impl Intents {
         }
         let finished = ids.iter().zip(&attempts).filter_map(|(id, attempt)| match attempt {
             Attempt::Finished(result) => Some(self.done_command(*id, result.clone())),
+            Attempt::Copied(..) => Some(self.done_command(*id, Ok(()))),
             Attempt::Retry(_) => None,
         });
-        let mut logged = self.leader.propose_all(&finished.collect::<Vec<_>>()).await.into_iter();
+        let commands: Vec<_> = finished.chain(attempts.iter().flat_map(stamp_commands)).collect();
+        let mut logged = self.leader.propose_all(&commands).await.into_iter();
         let mut results = Vec::with_capacity(ids.len());
         let mut retried = Vec::new();
         for ((id, fence), attempt) in ids.into_iter().zip(fences).zip(attempts) {
             results.push(match attempt {
                 // Success is reported only after the result is logged.
                 Attempt::Finished(result) => logged.next().expect("each command has a reply").and(result),
+                Attempt::Copied(..) => logged.next().expect("each command has a reply").map(drop),
                 Attempt::Retry(failure) => {
                     retried.push((id, fence));
                     Err(failure)
@@ -119,8 +126,10 @@ impl Intents {
         };
         let paths = intent.action.paths().filter_map(|path| NamespacePath::parse(path).ok());
         let requests: Vec<LockRequest> = paths.map(|path| LockRequest { path, scope }).collect();
-        let guard = self.resolver.locks.lock(&requests).await;
-        self.settle(id, Progress::Inherited, &self.fence()).await;
+        // An exchange holds the locks for its renames.
+        let is_locked = self.leader.state(|state| state.exchanges().any(|exchange| exchange.is_next(&intent.action)));
+        let guard = self.resolver.locks.lock(if is_locked { &[] } else { &requests[..] }).await;
+        self.settle(id, Progress::Inherited, &self.leader.fence()).await;
         drop(guard);
     }
 
@@ -139,21 +148,11 @@ impl Intents {
                         Err(failure) => tracing::warn!(%failure, "cannot log the result of an intent; retrying"),
                     }
                 }
+                Attempt::Copied(..) => unreachable!("only a first attempt reports its copies"),
                 Attempt::Retry(failure) => tracing::warn!(%failure, "an intent waits for its under-store"),
             }
             tokio::time::sleep(backoff.next_pause(&Tokio)).await;
         }
-    }
-
-    /// A fence for changes of under-stores that end with the term.
-    fn fence(&self) -> Fence {
-        let raft = self.leader.raft.clone();
-        let term = self.leader.term;
-        Fence::new(move || match raft.read_lease() {
-            Ok(()) => Lease::Held,
-            Err(_) if raft.stopped_by().is_none() && *raft.leadership().borrow() == Some(term) => Lease::Lapsed,
-            Err(_) => Lease::Ended,
-        })
     }
 
     /// Creates a directory that was found missing, and its parents, without an intent: a crash leaves at most empty directories.
@@ -164,7 +163,7 @@ impl Intents {
         path: &StorePath,
         existing: Option<&StorePath>,
     ) -> citius_understore::Result<Vec<StorePath>> {
-        let made = self.fence().run(mkdir_all_missing(store, path, existing)).await;
+        let made = self.leader.fence().run(mkdir_all_missing(store, path, existing)).await;
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }
 
@@ -195,6 +194,11 @@ impl Intents {
             Err(failure) if failure.status.is_retryable() => return self.retry_later(&intent, &failure, 0),
             Err(failure) => return Attempt::Finished(Err(failure)),
         };
+        if matches!(progress, Progress::New)
+            && let Err(failure) = Box::pin(self.resolver.stored.protect_rename(&intent)).await
+        {
+            return Attempt::Finished(Err(failure));
+        }
         // The source of a rename can be missing in the store, if the directory exists only because the state has files below it.
         let may_be_missing = matches!(&intent.action, Action::Rename { from, .. } if self.has_children(from));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing };
@@ -232,6 +236,9 @@ impl Intents {
             // Not a retryable status: a retry would only report that the source is missing.
             Ok(ChangedScope::Unknown) => {
                 Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
+            }
+            Ok(_) if !copied.is_empty() && self.leader.state(|state| state.is_bucket(intent.mount)) => {
+                Attempt::Copied(intent.mount, copied.iter().map(|file| copied_file(&intent, file)).collect())
             }
             Ok(ChangedScope::Name | ChangedScope::Tree) => Attempt::Finished(Ok(())),
             Err(error) => {
@@ -274,9 +281,28 @@ impl Intents {
                 files.extend(self.resolver.cache.changed_under(intent.mount, path));
             }
             self.resolver.record_change(intent.mount, path, None);
+            if !self.leader.state(|state| state.is_bucket(intent.mount)) {
+                self.resolver.note_changed_entry(intent.mount, path);
+            }
         }
         files
     }
+}
+
+fn copied_file(intent: &Intent, MovedFile { suffix, source, source_mtime_ms, copy }: &MovedFile) -> CopiedFile {
+    let time_ms = |mtime_ms: i64| u64::try_from(mtime_ms).unwrap_or(0);
+    CopiedFile {
+        path: format!("{}{suffix}", intent.store_path_to),
+        source: (source.as_bytes().to_vec(), time_ms(*source_mtime_ms)),
+        copy: (copy.token.as_bytes().to_vec(), time_ms(copy.mtime_ms)),
+    }
+}
+
+/// The commands that keep the times of the files which a rename has copied. They follow the end of its intent.
+fn stamp_commands(attempt: &Attempt) -> Vec<Command> {
+    let Attempt::Copied(mount, files) = attempt else { return Vec::new() };
+    let change = |files: &[CopiedFile]| Change::Bucket(*mount, Box::new(BucketChange::Copied(files.to_vec())));
+    files.chunks(COPIED_FILES_MAX).map(|files| Command { caller: None, change: change(files) }).collect()
 }
 
 /// How many of [`FAILURES_MAX`] an error counts for; 0 while the store is unreachable.
@@ -290,7 +316,7 @@ async fn failure_weight(store: &dyn UnderStore, error: &StoreError) -> u32 {
 }
 
 /// Simulates a crash of the master in a test: its locks are never released, and its clients get no result.
-fn crash(count: usize, guard: LockGuard) -> Vec<Result<(), Failure>> {
+fn crash(count: usize, guard: Arc<LockGuard>) -> Vec<Result<(), Failure>> {
     std::mem::forget(guard);
     (0..count).map(|_| Err(Failure::new(Status::Unavailable, "a test crashed the master here"))).collect()
 }

@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `prepare`, `intents`, `store_change` | checks mkdir, delete and rename; logs them as intents; carries them out |
+//! | `exchanges` | swaps two paths by three renames |
 //! | `hidden_versions` | the versions in an under-store that unpersisted files hide |
 //! | `objects` | conditional deletes, properties, uploads and keys |
 //! | `implied` | marks the directories that puts through S3 have made |
@@ -13,6 +14,7 @@
 
 mod attributes;
 mod cache_rules;
+mod exchanges;
 pub(crate) mod hidden_versions;
 mod implied;
 mod intents;

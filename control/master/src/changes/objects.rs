@@ -1,12 +1,15 @@
 //! Operations on objects: their checks against the under-store, and their queries.
 
+use citius_understore::Error as StoreError;
 use citius_wire::{
     Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome, Outcome, Status,
+    TAGS_PROPERTY, TagLookup,
 };
 
 use super::Intents;
 use crate::callers::Principal;
-use crate::namespace::resolve::{PathEntry, not_a_directory, not_found};
+use crate::failure;
+use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_found, parse_store_path};
 use crate::state::{AccessChange, Change};
 
 impl Intents {
@@ -17,8 +20,12 @@ impl Intents {
         operation: &ObjectOperation,
     ) -> Result<Change, Failure> {
         if let ObjectOperation::Change(change) = operation {
-            if let ObjectChange::SetProperties { path, version, .. } = change {
-                self.check_subject(&NamespacePath::parse(path)?, *version).await?;
+            if let ObjectChange::SetProperties { path, version, changes } = change {
+                let path = NamespacePath::parse(path)?;
+                let resolved = self.check_subject(&path, *version).await?;
+                if let Some((_, tags)) = changes.iter().rfind(|(name, _)| name == TAGS_PROPERTY) {
+                    store_tags(&resolved, &path, tags.as_deref().unwrap_or_default()).await?;
+                }
             }
             return Ok(match (change.clone(), principal.restricted_name()) {
                 (ObjectChange::BeginUpload(name, properties), Some(owner)) => {
@@ -76,12 +83,52 @@ impl Intents {
     }
 
     /// The root of a read-only mount can have properties, because they are the settings of its bucket.
-    async fn check_subject(&self, path: &NamespacePath, version: Option<FileKey>) -> Result<(), Failure> {
+    async fn check_subject(&self, path: &NamespacePath, version: Option<FileKey>) -> Result<ResolvedPath, Failure> {
         let resolved = self.resolver.resolve_uncached(path).await?;
         if version_of(&resolved.entry, path)? != version {
             return Err(Failure::new(Status::VersionChanged, format!("{path} has just been replaced: try again")));
         }
-        if *path == resolved.mounted.path { Ok(()) } else { resolved.mounted.check_writable(path) }
+        if *path != resolved.mounted.path {
+            resolved.mounted.check_writable(path)?;
+        }
+        Ok(resolved)
+    }
+
+    /// Answers [`ObjectOperation::StoredMetadata`]. Budget: as
+    /// [`Bucket::metadata`](citius_understore::Bucket::metadata).
+    pub(crate) async fn stored_metadata(
+        &self,
+        path: &NamespacePath,
+        version: FileKey,
+        tags: TagLookup,
+    ) -> Result<Outcome, Failure> {
+        let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
+        let changed = || Failure::new(Status::VersionChanged, format!("{path} has just been replaced: open it again"));
+        let (PathEntry::StoredFile(file), Some(bucket)) = (&resolved.entry, resolved.mounted.store()?.bucket()) else {
+            return Err(changed());
+        };
+        if file.version != version {
+            return Err(changed());
+        }
+        let store_path = parse_store_path(&resolved.mounted, path)?;
+        let failed = |error| failure::of_store("reading the metadata of", &error, path);
+        let mut metadata = match bucket.metadata(&store_path, &file.token).await {
+            Err(StoreError::VersionChanged { .. } | StoreError::NotFound { .. }) => {
+                // The next open must find what is there now.
+                self.resolver.stat_uncached(&resolved.mounted, path).await?;
+                return Err(changed());
+            }
+            // A reader can do without, so its client must not retry.
+            Err(error) if tags == TagLookup::IfCounted => {
+                return Err(Failure { status: Status::UnderStore, ..failed(error) });
+            }
+            metadata => metadata.map_err(failed)?,
+        };
+        if tags == TagLookup::Always && metadata.iter().all(|(name, _)| name != TAGS_PROPERTY) {
+            let tags = bucket.tags(&store_path).await.map_err(failed)?.filter(|tags| !tags.is_empty());
+            metadata.extend(tags.map(|tags| (TAGS_PROPERTY.to_owned(), tags)));
+        }
+        Ok(Outcome::Object(Box::new(ObjectOutcome::Properties(metadata))))
     }
 
     pub(crate) fn read_objects(
@@ -114,6 +161,18 @@ impl Intents {
             Ok(Outcome::Object(Box::new(outcome)))
         })
     }
+}
+
+/// Gives an object its tags in the bucket. Where that has none, only the log keeps them.
+async fn store_tags(resolved: &ResolvedPath, path: &NamespacePath, tags: &str) -> Result<(), Failure> {
+    if let PathEntry::StoredFile(_) = resolved.entry
+        && let Some(bucket) = resolved.mounted.store()?.bucket()
+        && let Err(error) = bucket.set_tags(&parse_store_path(&resolved.mounted, path)?, tags).await
+        && !matches!(error, StoreError::NotSupported { .. })
+    {
+        return Err(failure::of_store("tagging", &error, path));
+    }
+    Ok(())
 }
 
 /// `None` for a directory.

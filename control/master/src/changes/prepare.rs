@@ -12,10 +12,11 @@ use super::hidden_versions::check_replaceable;
 use crate::access::names::{NewName, Parents};
 use crate::callers::Principal;
 use crate::failure;
-use crate::metadata_cache::Found;
+use crate::metadata_cache::{Found, FoundFile};
 use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{Likely, PathEntry, ResolvedPath, not_found, parse_store_path};
 use crate::state::{Action, Change, PriorVersions};
+use crate::stored_attributes::{SeenFile, Use};
 
 impl Intents {
     /// Prepares a mkdir. `None` if there is nothing to do: the directory exists in a read-only mount, and `parents` is set.
@@ -51,6 +52,7 @@ impl Intents {
             let new =
                 NewName { mounted: &resolved.mounted, path, kind: EntryKind::Directory, parents: Parents::of(parents) };
             self.access.claim_name(user, new, batch_cache).await?;
+            self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
             if parents && principal.is_s3_endpoint() {
                 let mut made = Box::pin(self.ensure_parent(&resolved, path, directory, true, batch_cache)).await?;
                 made.push(path.clone());
@@ -75,6 +77,9 @@ impl Intents {
             self.check_empty(resolved, path).await?;
         }
         resolved.mounted.check_writable(path)?;
+        if matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
+            Box::pin(self.resolver.stored.load_tree(path)).await?;
+        }
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };
         let versions = PriorVersions { source: self.version_to_replace(resolved, path).await?, target: None };
         Ok(begin_intent(resolved.mounted.id, action, versions))
@@ -126,11 +131,18 @@ impl Intents {
         };
         if target.mounted.id == source.mounted.id {
             if is_directory {
+                // A rename would drop for good what another cluster has stored since the last listing.
+                Box::pin(self.resolver.stored.list_afresh(from)).await?;
+                self.resolver.stored.load(&[from.as_str()], Use::Contents).await?;
+                Box::pin(self.resolver.stored.load_tree(from)).await?;
                 self.prepare_files_for_rename(&source.mounted, from, to).await?;
                 // A user has chosen its new name.
                 self.set_implied(std::slice::from_ref(from), false).await?;
             } else if matches!(source.entry, PathEntry::MemoryFile(_)) && versions.target.is_some() {
                 check_replaceable(&target.mounted.store()?.capabilities(), to)?;
+            } else if let PathEntry::StoredFile(FoundFile { version, length, modified_ms, .. }) = source.entry {
+                let file = SeenFile { mount: source.mounted.id, path: from.as_str(), version, length, modified_ms };
+                Box::pin(self.resolver.stored.load_file(file)).await?;
             }
         }
         let from = from.as_str().to_owned();
@@ -194,6 +206,7 @@ impl Intents {
             self.resolver.record_directory(resolved.mounted.id, above.as_str());
         }
         batch_cache.invalidate(&parent);
+        made.iter().for_each(|directory| self.resolver.note_changed_entry(resolved.mounted.id, directory.as_str()));
         made.iter().map(|directory| resolved.mounted.namespace_path(directory.as_str())).collect()
     }
 }

@@ -9,7 +9,7 @@ use super::Masters;
 use crate::failure;
 use crate::leader::ServiceConfig;
 use crate::raft::{Machine, Raft};
-use crate::state::{Change, Recovery};
+use crate::state::{Change, LOG_FORMAT, Recovery};
 use crate::state_machine::StateMachine;
 use crate::stores::table::HOME_ROOT;
 
@@ -62,7 +62,7 @@ pub(crate) async fn execute(
     let is_in_home = raft
         .with_state(|machine| machine.state.mount_of(&NamespacePath::root()).is_some_and(|root| root.uri == HOME_ROOT));
     let home_root = is_in_home.then(|| config.home_root.clone());
-    Ok(Outcome::Masters(Box::new(MastersOutcome::List { masters: infos(raft), home_root })))
+    Ok(Outcome::Masters(Box::new(MastersOutcome::List { masters: infos(raft), home_root, log_format: LOG_FORMAT })))
 }
 
 /// All masters, as this one sees them.

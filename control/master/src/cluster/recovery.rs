@@ -3,14 +3,14 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use citius_wire::{Failure, FileKey, Heartbeat, Status, Work, WorkerId};
+use citius_wire::{Failure, FileKey, Heartbeat, NamespacePath, Status, Work, WorkerId};
 use futures::{StreamExt, stream};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::Masters;
 use crate::metadata_cache::Found;
-use crate::state::Change;
+use crate::state::{Change, ExchangeChange};
 
 /// Outdated files that are looked up in their under-stores at the same time.
 const LOOKUPS_MAX: usize = 16;
@@ -47,6 +47,12 @@ impl Masters {
         let mount = match change {
             Change::Create(create) if self.began_recovering => create.mount,
             Change::IntentBegin { mount, .. } if self.began_recovering => *mount,
+            Change::Exchange(change)
+                if self.began_recovering
+                    && let ExchangeChange::Begin([path, _]) = &**change =>
+            {
+                self.leader.state(|state| state.resolve(&NamespacePath::parse(path)?).map(|found| found.mount.id))?
+            }
             _ => return Ok(()),
         };
         let mounted = self.leader.stores.find(mount)?;

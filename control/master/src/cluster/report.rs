@@ -217,6 +217,12 @@ impl Cluster {
             read_only: mounted.read_only,
             sync_interval_ms: mounted.sync_interval_ms,
             traffic: Box::new(traffic),
+            attributed_paths: self.leader.state(|state| {
+                match state.is_bucket(mounted.id) && mounted.stores_attributes() {
+                    true => 0,
+                    false => state.attributed_paths_of(mounted.id) as u64,
+                }
+            }),
         }
     }
 }

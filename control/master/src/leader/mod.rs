@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
-use citius_understore::{Registry, UnderStore};
+use citius_understore::{Fence, Lease, Registry, UnderStore};
 use citius_wire::{Failure, MacKey, MountId, Right, Ring, Status, Work};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -120,6 +120,17 @@ impl Leader {
     /// Whether the term is over. Its successor takes up all unfinished work.
     pub(crate) fn has_ended(&self) -> bool {
         *self.raft.leadership().borrow() != Some(self.term)
+    }
+
+    /// A fence for changes of under-stores that end with the term.
+    pub(crate) fn fence(&self) -> Fence {
+        let raft = self.raft.clone();
+        let term = self.term;
+        Fence::new(move || match raft.read_lease() {
+            Ok(()) => Lease::Held,
+            Err(_) if raft.stopped_by().is_none() && *raft.leadership().borrow() == Some(term) => Lease::Lapsed,
+            Err(_) => Lease::Ended,
+        })
     }
 
     /// Logs one change and applies its effects.

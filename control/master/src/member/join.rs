@@ -80,7 +80,7 @@ pub(crate) async fn answer_as_new<T>(listener: &TcpListener) -> T {
 async fn list(known: &mut KnownMasters, token: &Token) -> Result<(Vec<MasterInfo>, Option<String>), Failure> {
     let outcome = ask_leader(known, token, Operation::Masters(Box::new(MastersOperation::List))).await?;
     let Outcome::Masters(outcome) = outcome else { return Err(unexpected_reply()) };
-    let MastersOutcome::List { masters, home_root } = *outcome else { return Err(unexpected_reply()) };
+    let MastersOutcome::List { masters, home_root, .. } = *outcome else { return Err(unexpected_reply()) };
     Ok((masters, home_root))
 }
 

@@ -11,7 +11,8 @@
 
 pub(crate) mod handover;
 pub(crate) mod join;
-pub(crate) mod probe;
+pub(crate) mod log_format;
+mod probe;
 pub(crate) mod retirement;
 pub(crate) mod transport;
 
@@ -137,6 +138,9 @@ impl Member {
     pub(crate) async fn begin(&self, service: Arc<Service>) -> Term {
         service.leader.open_mounts().await;
         service.masters.adjust_time_of_day().await;
+        if self.raft.members().len() == 1 {
+            self.raise_log_format(&service.leader).await;
+        }
         let (stop, stopped) = watch::channel(false);
         schedule::start(&service, &Handle::current(), &stopped);
         self.serving.send_replace(Some(Arc::clone(&service)));

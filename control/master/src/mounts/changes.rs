@@ -1,16 +1,22 @@
 //! Adding, changing and removing mounts. A new mount or option is logged only after its under-store has passed a check.
 
 use std::path::Path;
+use std::time::Duration;
 
 use citius_understore::MountSpec as StoreSpec;
 use citius_wire::{Failure, MountId, NamespacePath, Operation, Secret, Status};
 use tokio::sync::RwLockWriteGuard;
+use tokio::time::timeout;
 
 use super::Mounts;
 use crate::namespace::resolve::PathEntry;
 use crate::path_locks::{LockRequest, LockScope};
 use crate::state::{Caller, Change, MountOptions, Overlay, Reply};
+use crate::stored_attributes::Use;
 use crate::stores::table::{check_options, folder_of, mount_spec, open_checked, store_spec};
+
+/// How long the removal of a mount waits for its attributes to be stored.
+const STORE_ATTRIBUTES_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Mounts {
     /// Adds, changes or removes a mount.
@@ -37,8 +43,11 @@ impl Mounts {
                     open_checked(self.leader.config.under_stores, &store_spec(&uri, &options, read_only), None).await?;
                 self.check_outside_home(&uri).await?;
                 let _no_new_jobs = self.check_no_job(&path, "mount").await?;
-                let path = path.as_str().to_owned();
-                self.leader.propose_mount(caller, Change::MountAdd { path, spec }, store).await
+                let reply =
+                    self.leader.propose_mount(caller, Change::MountAdd { path: path.to_string(), spec }, store).await?;
+                // The listing of its parent shows the rights of its root. The first request in it reports a failure.
+                drop(self.resolver.stored.load(&[path.as_str()], Use::Name).await);
+                Ok(reply)
             }
             Operation::MountSet { options, unset, .. } => {
                 let (spec, options) = self.spec_with(&path, options, &unset)?;
@@ -55,6 +64,9 @@ impl Mounts {
             }
             _ => {
                 let id = self.mount_at(&path);
+                if id.is_some() {
+                    self.store_attributes(&path).await;
+                }
                 let _no_new_jobs = if id.is_some() { Some(self.check_no_job(&path, "unmount").await?) } else { None };
                 let path = path.as_str().to_owned();
                 let reply = self.leader.propose(Some(caller), Change::MountRemove { path }).await?;
@@ -63,6 +75,15 @@ impl Mounts {
                 }
                 Ok(reply)
             }
+        }
+    }
+
+    /// Stores all attributes of a mount that is about to be removed. Its bucket may be gone for good, so a failure does
+    /// not keep the mount.
+    async fn store_attributes(&self, mount: &NamespacePath) {
+        let stored = timeout(STORE_ATTRIBUTES_TIMEOUT, self.resolver.stored.store_all(mount, |_| true)).await;
+        if !matches!(stored, Ok(Ok(()))) {
+            tracing::warn!(%mount, "cannot store the last changes of attributes in the bucket; they end with the mount");
         }
     }
 

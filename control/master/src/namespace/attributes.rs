@@ -1,10 +1,12 @@
 //! Adds owner, mode and times to the replies of `stat`, `open` and listings.
 
-use citius_wire::{Failure, FileInfo, NamespacePath, Outcome};
+use citius_wire::{EntryKind, Failure, FileInfo, MountId, NamespacePath, Outcome};
 
-use super::Reader;
 use super::resolve::relative_to_mount;
-use crate::state::{RESERVED_ATTRIBUTE_PREFIX, State};
+use super::{Reader, Resolver};
+use crate::metadata_cache::Found;
+use crate::state::{RESERVED_ATTRIBUTE_PREFIX, State, join, split};
+use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 
 impl Reader {
@@ -28,6 +30,8 @@ impl Reader {
         let in_folders = entries.iter().filter(|info| info.is_mount || mounted.folder_permissions.is_some());
         let in_folders: Vec<_> = in_folders.map(|info| format!("{directory}/{}", info.path)).collect();
         let walks = self.leader.read_folders(&in_folders).await;
+        // A long listing may outlast what it has loaded at its start.
+        self.resolver.stored.load_directory(directory).await?;
         let directory = relative_to_mount(mounted, directory);
         // A folder that is gone must not hide the directory that has its mount point.
         if mounted.folder_permissions.is_some()
@@ -40,30 +44,71 @@ impl Reader {
             entries.retain(|info| info.is_mount || is_there(&info.path));
         }
         self.leader.state(|state| {
-            for info in entries.iter_mut().filter(|info| self.may_have_attributes(state, info)) {
-                let store_path = if info.is_mount { String::new() } else { format!("{directory}/{}", info.path) };
-                self.add_attributes(state, store_path.trim_start_matches('/'), info);
+            for info in entries.iter_mut().filter(|info| self.may_have_attributes(state, info) || info.modified_ms == 0)
+            {
+                let store_path = if info.is_mount { String::new() } else { join(directory, &info.path) };
+                self.add_attributes(state, &store_path, info);
             }
         });
         Ok(())
     }
 
-    /// Adds the attributes of a path to its metadata.
+    /// Adds the attributes of a path to its metadata, and gives it its true time.
     #[inline]
     pub(super) fn add_attributes(&self, state: &State, store_path: &str, info: &mut FileInfo) {
-        if self.may_have_attributes(state, info)
-            && let Some(attributes) = self
-                .leader
-                .rights_in(state, |rights| rights.attributes(info.mount, store_path, info.kind, info.modified_ms))
-        {
-            info.modified_ms = attributes.modified_ms.unwrap_or(info.modified_ms);
-            info.attributes = Some(attributes);
-            info.has_acl = self.leader.rights_in(state, |rights| rights.has_acl(info.mount, store_path));
+        let is_undated = info.kind == EntryKind::Directory && info.modified_ms == 0;
+        if self.may_have_attributes(state, info) {
+            self.leader.rights_in(state, |rights| rights.describe(store_path, info));
+        }
+        if is_undated {
+            self.date_directory(state, store_path, info);
+        }
+    }
+
+    /// Gives a time to a directory that has none in its under-store.
+    fn date_directory(&self, state: &State, store_path: &str, info: &mut FileInfo) {
+        let times = &self.resolver.directory_times;
+        let is_set = info.attributes.as_ref().is_some_and(|attributes| attributes.modified_ms.is_some());
+        let dated_ms = state.directory_dated_ms(info.mount, store_path).filter(|_| is_set || info.modified_ms > 0);
+        let changed_ms = match dated_ms {
+            // A folder records no time of day with a time that a user has set.
+            Some(dated_ms) => times.changed_ms(info.mount, store_path).filter(|ms| *ms > dated_ms && dated_ms > 0),
+            None => {
+                Some(times.changed_or_first_seen_ms(info.mount, store_path, state.time_of_day_ms(self.leader.now_ms())))
+            }
+        };
+        if let Some(changed_ms) = changed_ms {
+            info.modified_ms = changed_ms;
+            info.attributes.iter_mut().for_each(|attributes| attributes.modified_ms = None);
         }
     }
 
     #[inline]
     fn may_have_attributes(&self, state: &State, info: &FileInfo) -> bool {
-        state.has_attributes(info.mount) || self.leader.stores.has_folder_permissions()
+        state.described_paths(info.mount) > 0 || self.leader.stores.has_folder_permissions()
+    }
+}
+
+impl Resolver {
+    /// Reads the permissions of these paths and of the directories above them, from buckets and from folders.
+    pub(crate) async fn read_permissions(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
+        self.leader.read_folders(paths).await?;
+        self.stored.load(paths, purpose).await
+    }
+
+    /// Keeps a directory of a bucket from being older than the files that other programs have put into it.
+    pub(super) fn note_listed_files(&self, mount: MountId, directory: &str, entries: &[(String, Found)]) {
+        let newest_ms = self.leader.state(|state| {
+            let dated_ms = state.directory_dated_ms(mount, directory).filter(|_| state.is_bucket(mount))?;
+            let files = entries.iter().filter_map(|(name, found)| Some((name, found.file()?.modified_ms)));
+            let is_foreign = |name: &str| state.stamp(mount, &join(directory, name)).is_none();
+            files.filter(|(name, time_ms)| *time_ms > dated_ms && is_foreign(name)).map(|(_, time_ms)| time_ms).max()
+        });
+        newest_ms.into_iter().for_each(|time_ms| self.directory_times.note_change(mount, directory, time_ms));
+    }
+
+    /// Records that a path has come into its directory or has left it, where no stamp will show that.
+    pub(crate) fn note_changed_entry(&self, mount: MountId, store_path: &str) {
+        self.directory_times.note_change(mount, split(store_path).0, self.leader.time_of_day_ms());
     }
 }

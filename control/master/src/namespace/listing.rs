@@ -15,6 +15,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use citius_wire::{Failure, FileInfo, LIST_PAGE_ENTRIES_MAX, List, ListPage, NamespacePath, Status};
+use futures::future::try_join;
 
 use super::reading::list_entry;
 use super::resolve::{MemoryFile, PathEntry, not_a_directory, not_found};
@@ -85,8 +86,8 @@ impl Reader {
         let mounted = self.leader.stores.find(mount)?;
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);
-        let mut store_cursor = self.open_store_cursor(&mounted, &path, &list, is_known_directory).await?;
-
+        let opening = self.open_store_cursor(&mounted, &path, &list, is_known_directory);
+        let (mut store_cursor, ()) = Box::pin(try_join(opening, self.resolver.stored.load_directory(&path))).await?;
         let wall_clock_ms = wall_ms();
         let mut remaining = if list.limit == 0 { u64::MAX } else { list.limit };
         let mut page = ListPage { entries: Vec::new(), unnameable: 0 };
@@ -120,13 +121,15 @@ impl Reader {
 
     /// Waits for the renames of files into or out of a directory that the under-store may have begun. Another reader may have seen
     /// one of their names changed already, so this one must not see the other unchanged. Directories may take hours, and are listed
-    /// as far as they have got.
+    /// as far as they have got, unless they are exchanged.
     async fn wait_for_renamed_files(&self, directory: &NamespacePath) -> Result<(), Failure> {
         for (path, ended) in self.resolver.locks.renames_in(directory) {
             let moves_it = |it: &Intent| {
                 (it.moves_overlay_file || it.versions.source.is_some()) && it.action.paths().any(|own| own == &*path)
             };
-            if self.leader.state(|state| state.intents().any(moves_it)) {
+            let is_exchanged =
+                |state: &State| state.exchanges().flat_map(|exchange| &exchange.paths).any(|own| **own == *path);
+            if self.leader.state(|state| state.intents().any(moves_it) || is_exchanged(state)) {
                 self.resolver.wait_for_locks(directory, ended).await?;
             }
         }

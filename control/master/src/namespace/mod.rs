@@ -17,6 +17,7 @@
 //! | `pipelined_stats` | a shortcut for stats that arrive together |
 //! | `listing` | directory listings: pages of the under-store merged with names in the state |
 //! | `attributes` | adds owner, mode and times to these replies |
+//! | `directory_times` | times for the directories that have none |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `closes` | holds back the opens of a file whose close a mount has announced |
 //! | `outputs` | notices the readers of files that lineage can recompute |
@@ -24,6 +25,7 @@
 mod attributes;
 pub(crate) mod batch_cache;
 mod closes;
+mod directory_times;
 pub(crate) mod listing;
 mod outputs;
 pub(crate) mod overlap;
@@ -43,7 +45,9 @@ use std::sync::{Arc, Weak};
 use crate::leader::Leader;
 use crate::metadata_cache::MetadataCache;
 use crate::path_locks::PathLocks;
+use crate::stored_attributes::StoredAttributes;
 use closes::ClosingFiles;
+use directory_times::DirectoryTimes;
 use outputs::OutputReaders;
 use pending_intents::PendingIntents;
 use renamed::RenamedFiles;
@@ -51,12 +55,14 @@ use revalidation::Revalidations;
 use waits::{LockWaits, RunningIntents};
 use walks::SharedWalks;
 
-/// Finds what a path names. It has the metadata cache and the locks on paths.
+/// Finds what a path names. It has the metadata cache, the attributes in buckets, and the locks on paths.
 pub(crate) struct Resolver {
     leader: Arc<Leader>,
     /// Itself, for the tasks that requests start.
     weak: Weak<Self>,
     pub(crate) cache: MetadataCache,
+    pub(crate) stored: Arc<StoredAttributes>,
+    pub(crate) directory_times: DirectoryTimes,
     revalidations: Revalidations,
     walks: SharedWalks,
     pub(crate) locks: PathLocks,
@@ -71,6 +77,8 @@ impl Resolver {
             leader: Arc::clone(leader),
             weak: Weak::clone(weak),
             cache: MetadataCache::new(leader.config.cache_entries_max),
+            stored: StoredAttributes::new(leader),
+            directory_times: DirectoryTimes::default(),
             revalidations: Revalidations::new(leader.config.cache_entries_max),
             walks: SharedWalks::default(),
             locks: PathLocks::default(),

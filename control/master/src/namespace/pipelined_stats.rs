@@ -66,10 +66,11 @@ impl Reader {
                 {
                     return None;
                 }
-                if !user.is_superuser()
+                if (!user.is_superuser() || self.leader.stores.has_remote())
                     && let directory = &text[..=text.rfind('/')?]
                     && directory != reachable
                 {
+                    self.resolver.stored.is_loaded(state, text, now_ms).then_some(())?;
                     self.leader.rights_in(state, |rights| rights.check_rights(user, &path, 0)).ok()?;
                     directory.clone_into(&mut reachable);
                 }

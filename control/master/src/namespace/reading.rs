@@ -43,16 +43,26 @@ impl Reader {
         {
             return false;
         }
-        let needs_folders = |path: &str| {
-            self.leader.stores.has_folder_permissions()
-                && self.leader.state(|state| self.leader.needs_folders(state, path))
+        let must_wait = |path: &str| {
+            (self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote())
+                && self.leader.state(|state| {
+                    self.leader.needs_folders(state, path) || !self.resolver.stored.is_loaded(state, path, now_ms)
+                })
+        };
+        let is_decided = |result: &Result<Outcome, Failure>| match result {
+            Ok(Outcome::Opened(opened)) if !user.is_superuser() => {
+                !self.leader.state(|state| self.resolver.stored.may_lack_rights_of(state, (&opened.info).into()))
+            }
+            _ => true,
         };
         let is_allowed = |path: &str, wanted| {
-            !needs_folders(path) && !may_be_guarded(path) && self.leader.check_rights(user, path, wanted).is_ok()
+            !must_wait(path) && !may_be_guarded(path) && self.leader.check_rights(user, path, wanted).is_ok()
         };
         // Before and after, because a rename may put another file there meanwhile.
         let open = |path: &str, open: fn(&Self, &str, u64) -> Option<Result<Outcome, Failure>>| {
-            (may_open && is_allowed(path, READ)).then(|| open(self, path, now_ms))?.filter(|_| is_allowed(path, READ))
+            (may_open && is_allowed(path, READ))
+                .then(|| open(self, path, now_ms))?
+                .filter(|result| is_allowed(path, READ) && is_decided(result))
         };
         for operation in batch.operations.iter() {
             let result = match operation {
@@ -256,6 +266,8 @@ impl Reader {
             epoch,
             capability: self.leader.sign(&right)?,
             expires_ms,
+            is_in_bucket: matches!(resolved.entry, PathEntry::StoredFile(_))
+                && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
             read_type: resolved.mounted.read_type,
             may_prefetch: resolved.mounted.may_prefetch && resolved.mounted.is_remote(),
         })

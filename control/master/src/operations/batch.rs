@@ -8,6 +8,8 @@
 //! A new group begins where the class of the operations changes, where an operation touches a name that the group already
 //! touches, or where it needs a directory that the group creates.
 
+use std::sync::Arc;
+
 use citius_wire::{
     Batch, BatchReply, ClientId, Failure, NamespacePath, Operation, Outcome, ReservedCreate, Serial, Status,
 };
@@ -92,7 +94,7 @@ impl Service {
             let class = item.description.class;
             let mut paths = GroupPaths::default();
             // An operation with an invalid path forms its own group, and fails there.
-            let is_single = class == Class::Mount || !paths.try_add(&item);
+            let is_single = matches!(class, Class::Mount | Class::Exchange) || !paths.try_add(&item);
             let mut group = vec![item];
             while !is_single && group.len() < GROUP_OPERATIONS_MAX {
                 match items.next_if(|next| next.description.class == class && paths.try_add(next)) {
@@ -154,7 +156,7 @@ impl Service {
                 results
             }
             Class::Name => self.execute_name_changes(group).await,
-            Class::File => self.execute_changes(&group).await,
+            Class::File | Class::Exchange => self.execute_changes(&group).await,
         }
     }
 
@@ -196,6 +198,7 @@ impl Service {
             }
             (None, _) => return self.execute_halves(group).await,
         };
+        let guard = Arc::new(guard);
         // The locks are held, so an earlier attempt at the same operation has ended by now.
         let batch_cache = BatchCache::new(group.len(), self.leader.key_prefix());
         let prepared =
@@ -220,6 +223,10 @@ impl Service {
             results.push(match answer {
                 Some(result) => result,
                 None => match replies.next().expect("each command has a reply") {
+                    (Ok(Reply::Intent(id)), Command { change: Change::Exchange(_), .. }) => {
+                        let exchanged = self.intents.execute_exchange(id, group[i].caller, Arc::clone(&guard));
+                        Box::pin(exchanged).await.map(|()| Outcome::Done)
+                    }
                     (Ok(Reply::Intent(id)), _) => {
                         intents.push((i, id));
                         Ok(Outcome::Done)
@@ -323,6 +330,7 @@ impl Service {
                 self.resolver.check_rename_of_link(&from, &to, &rename)?;
                 self.settings.check_rename_keeps_settings(&from, &to).map(|()| rename)
             }
+            Operation::Exchange(one, other) => Box::pin(self.intents.prepare_exchange([one, other])).await,
             Operation::SetAttributes { path: _, attributes } => {
                 self.settings.prepare_set_attributes(&lock_requests[0].path, attributes).await
             }
@@ -349,6 +357,9 @@ impl Service {
             }
             Operation::Lineage(operation) => Box::pin(self.jobs.prepare_lineage(principal, operation)).await,
             Operation::Object(operation) => Box::pin(self.intents.prepare_object(principal, operation)).await,
+            Operation::PublishIntent { file, .. } => {
+                self.writes.protect(*file).await.and_then(|()| self.writes.prepare_file(&item.operation))
+            }
             other => self.writes.prepare_file(other),
         }?;
         self.masters.check_no_former_requests(&prepared)?;
@@ -365,6 +376,9 @@ impl Service {
             Operation::Persist { path } => self.writes.request_persist(&NamespacePath::parse(path)?).await,
             Operation::PersistReport(report) => self.writes.answer_persist_report(report).await,
             Operation::PublishIntent { file, .. } | Operation::PublishDone { file, .. } => {
+                if let Operation::PublishIntent { .. } = operation {
+                    self.writes.protect(*file).await?;
+                }
                 self.outcome(self.writes.log_publication_step(*file, self.writes.prepare_file(operation)?).await?)
             }
             other => unreachable!("{other:?} does not change the backlog"),

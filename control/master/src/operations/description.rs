@@ -15,6 +15,8 @@ pub(super) enum Class {
     Read,
     /// Operations that create, delete, rename or change paths, which stay locked until the change is applied.
     Name,
+    /// Exchanges of two paths, executed one by one.
+    Exchange,
     /// Operations on a file being written, addressed by its key.
     File,
     /// Changes of mounts, executed one by one.
@@ -67,6 +69,9 @@ impl Description {
             &Operation::Mkdir { ref path, parents } => on(Purpose::CreateDirectory { parents }, path, LockScope::Name),
             Operation::Delete { path, .. } => remove(path),
             Operation::Rename { from, to, .. } => named(Purpose::Rename, locks_of_rename(from, to)),
+            Operation::Exchange(one, other) => {
+                Self { class: Class::Exchange, locks: locks_of_rename(one, other), purpose: Purpose::Update }
+            }
             Operation::Identify(path)
             | Operation::SetAttributes { path, .. }
             | Operation::SetPinned { path, .. }

@@ -1,10 +1,11 @@
 //! Hands each read-only operation to the part of the service that answers it.
 
-use citius_wire::{Failure, NamespacePath, Operation, Outcome};
+use citius_wire::{Failure, NamespacePath, ObjectOperation, Operation, Outcome};
 
 use crate::callers::{Principal, Viewer};
 use crate::service::Service;
 use crate::state::Caller;
+use crate::stored_attributes::Use;
 use crate::writes::backlog::BacklogScope;
 
 impl Service {
@@ -21,7 +22,7 @@ impl Service {
         match &outcome {
             _ if principal.user.is_superuser() => return Ok(outcome),
             Outcome::Opened(opened) => self.access.check_opened(&principal.user, opened).await?,
-            Outcome::Located(path) => drop(self.leader.read_folders(path.as_slice()).await?),
+            Outcome::Located(path) => self.resolver.read_permissions(path.as_slice(), Use::Name).await?,
             _ => {}
         }
         self.access.conceal(principal, outcome)
@@ -93,7 +94,13 @@ impl Service {
             Operation::Workers(operation) => Box::pin(self.writes.operate_workers(operation)).await,
             Operation::Lineage(operation) => self.jobs.read_lineage(principal.restricted_name(), operation),
             Operation::Access(operation) => Box::pin(self.access.read_access(principal, operation)).await,
-            Operation::Object(operation) => self.intents.read_objects(principal.restricted_name(), operation, now_ms),
+            Operation::Object(operation) => match &**operation {
+                ObjectOperation::MetadataOfWrite { id, is_copy } => self.writes.metadata_of_write(*id, *is_copy),
+                ObjectOperation::StoredMetadata(path, version, tags) => {
+                    Box::pin(self.intents.stored_metadata(&NamespacePath::parse(path)?, *version, *tags)).await
+                }
+                other => self.intents.read_objects(principal.restricted_name(), other, now_ms),
+            },
             Operation::ReportTraffic(growth) => Ok(self.cluster.interfaces.lock().record(growth, now_ms)),
             Operation::MountList => Ok(Outcome::Mounts(self.cluster.mount_infos(viewer))),
             Operation::Cluster => Ok(Outcome::Cluster(Box::new(self.cluster.cluster_info(viewer)))),

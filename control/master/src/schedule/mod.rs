@@ -12,6 +12,7 @@
 //! | find the unpersisted files that need new copies | every second |
 //! | forget ended metadata leases | twice a minute |
 //! | read the queues with the change events of stores | all the time |
+//! | store attributes in their buckets, and evict them from the log | several times a second |
 //! | open degraded mounts | every few seconds |
 //!
 //! All tasks are idempotent, and no request waits for them. They log failures and retry.
@@ -45,6 +46,7 @@ const IDLE_TIME_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Starts all tasks on `runtime`. They end when `stop` is set.
 pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Receiver<bool>) {
+    service.intents.resume_exchanges();
     let tasks: [(&str, futures::future::BoxFuture<'static, ()>); _] = [
         ("intents", Box::pin(conclude_intents(Arc::clone(service)))),
         ("expiry", Box::pin(run_expiry(Arc::clone(service)))),
@@ -56,6 +58,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("outdated files", Box::pin(forget_outdated_files(Arc::clone(service)))),
         ("copies", Box::pin(run_copies(Arc::clone(service)))),
         ("events", Box::pin(Arc::clone(&service.mounts).read_event_queues())),
+        ("attributes", Box::pin(keep_attributes(Arc::clone(service)))),
         ("mounts", Box::pin(reopen_mounts(Arc::clone(service)))),
     ];
     for (name, task) in tasks {
@@ -135,6 +138,10 @@ async fn forget_outdated_files(service: Arc<Service>) {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         service.masters.forget_outdated_files(&mut checked).await;
     }
+}
+
+async fn keep_attributes(service: Arc<Service>) {
+    service.resolver.stored.keep_up(&service.resolver.locks).await;
 }
 
 async fn run_copies(service: Arc<Service>) {

@@ -47,6 +47,8 @@ pub(crate) struct Mounted {
     pub(crate) read_only: bool,
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
+    /// Whether its option `attributes` is `masters`.
+    keeps_attributes_in_masters: bool,
     pub(crate) folder_permissions: Option<Arc<FolderPermissions>>,
     pub(crate) interval: SyncInterval,
     pub(crate) sync_interval_ms: i64,
@@ -80,6 +82,8 @@ pub(crate) struct MountTable {
     mounts: RwLock<HashMap<MountId, Arc<Mounted>>>,
     /// Whether any mount has them, so that the requests of most clusters need not look.
     has_folder_permissions: AtomicBool,
+    /// Whether any mount is of something else than a folder.
+    has_remote: AtomicBool,
 }
 
 /// The mount specification that the under-store crate takes.
@@ -97,23 +101,28 @@ struct OwnOptions {
     read_type: Option<ReadType>,
     may_prefetch: Option<bool>,
     permissions: Option<String>,
+    attributes: Option<String>,
 }
 
 impl OwnOptions {
-    const NAMES: [&str; 3] = [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION];
+    const NAMES: [&str; 4] = [ReadType::MOUNT_OPTION, "prefetch", Mount::PERMISSIONS_OPTION, "attributes"];
 
     /// # Errors
     /// `InvalidArgument` for an unknown value.
     fn of(options: &[(String, Secret)]) -> Result<Self, Failure> {
         let find =
             |own| options.iter().find(|(name, _)| name.eq_ignore_ascii_case(own)).map(|(_, value)| value.expose());
-        let [read_type, prefetch, permissions] = Self::NAMES.map(find);
+        let [read_type, prefetch, permissions, attributes] = Self::NAMES.map(find);
         let invalid = |text: String| Failure::new(Status::InvalidArgument, text);
         let no_boolean = |_| invalid("the option prefetch must be true or false".to_owned());
         if !matches!(permissions, None | Some("mount" | "folder")) {
             return Err(invalid("the option permissions must be mount or folder".to_owned()));
         }
+        if !matches!(attributes, None | Some("bucket" | "masters")) {
+            return Err(invalid("the option attributes must be bucket or masters".to_owned()));
+        }
         Ok(Self {
+            attributes: attributes.map(str::to_owned),
             permissions: permissions.map(str::to_owned),
             read_type: read_type.map(str::parse).transpose().map_err(invalid)?,
             may_prefetch: prefetch.map(str::parse).transpose().map_err(no_boolean)?,
@@ -125,6 +134,7 @@ impl OwnOptions {
             self.read_type.map(|it| it.name().to_owned()),
             self.may_prefetch.map(|it| it.to_string()),
             self.permissions.clone(),
+            self.attributes.clone(),
         ];
         Self::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
@@ -191,6 +201,7 @@ impl Mounted {
             read_only: mount.read_only,
             read_type: own.read_type.unwrap_or_default(),
             may_prefetch: own.may_prefetch.unwrap_or(true),
+            keeps_attributes_in_masters: own.attributes.as_deref() == Some("masters"),
             folder_permissions: mount.has_folder_permissions().then(|| FolderPermissions::new(folder_of(uri))),
             interval: SyncInterval::from_ms(mount.sync_interval_ms)?,
             sync_interval_ms: mount.sync_interval_ms,
@@ -222,6 +233,11 @@ impl Mounted {
     /// Whether the store is open, and is not a file system of this machine.
     pub(crate) fn is_remote(&self) -> bool {
         self.open().is_some_and(|store| store.local().is_none())
+    }
+
+    /// Whether Citius writes attributes to the under-store, if that is a bucket.
+    pub(crate) fn stores_attributes(&self) -> bool {
+        !self.read_only && !self.keeps_attributes_in_masters
     }
 
     /// The folder, if the store is one. A disputed one too.
@@ -328,11 +344,21 @@ impl Mounted {
 impl MountTable {
     /// An empty table. `under_stores` are the kinds that can be mounted, `home_root` is the URI for [`HOME_ROOT`].
     pub(crate) fn new(under_stores: Registry, home_root: String) -> Self {
-        Self { under_stores, home_root, mounts: RwLock::default(), has_folder_permissions: false.into() }
+        Self {
+            under_stores,
+            home_root,
+            mounts: RwLock::default(),
+            has_folder_permissions: false.into(),
+            has_remote: false.into(),
+        }
     }
 
     pub(crate) fn has_folder_permissions(&self) -> bool {
         self.has_folder_permissions.load(Relaxed)
+    }
+
+    pub(crate) fn has_remote(&self) -> bool {
+        self.has_remote.load(Relaxed)
     }
 
     /// The URI of a mount's under-store.
@@ -397,6 +423,7 @@ impl MountTable {
         }
         self.has_folder_permissions
             .store(updated.values().chain(&unopened).any(|it| it.folder_permissions.is_some()), Relaxed);
+        self.has_remote.store(updated.values().any(|mounted| !folder_of(&mounted.spec.uri).starts_with('/')), Relaxed);
         *table = updated;
         unopened
     }

@@ -6,6 +6,7 @@
 //! | `writing` | files being written: create, renew, publish |
 //! | `backlog`, `persist_plan` | files that are persisted in the background, and which worker takes which |
 //! | `conditions` | conflicts of unpersisted files with other programs |
+//! | `metadata` | the metadata that a new object gets in its bucket |
 //! | `markers` | holds back a `_SUCCESS` until the earlier files of its directory are persisted |
 //! | `copies`, `copy_plan` | draining and removing workers; which worker copies which unpersisted file |
 
@@ -14,6 +15,7 @@ mod conditions;
 mod copies;
 mod copy_plan;
 mod markers;
+mod metadata;
 mod persist_plan;
 mod writers;
 pub(crate) mod writing;
@@ -28,6 +30,7 @@ use crate::namespace::{Reader, Resolver};
 use backlog::Persisting;
 use copies::Copying;
 use markers::WaitingMarkers;
+use metadata::EndpointWrites;
 use writers::{ClientAddresses, CompletedWrites, DeadClients};
 
 /// The writes in progress, as far as the log does not hold them.
@@ -41,6 +44,7 @@ pub(crate) struct Writes {
     pub(crate) client_addresses: ClientAddresses,
     dead_clients: DeadClients,
     pub(crate) completed: CompletedWrites,
+    endpoint_writes: EndpointWrites,
     persisting: Persisting,
     waiting_markers: WaitingMarkers,
     copying: Copying,
@@ -65,6 +69,7 @@ impl Writes {
             client_addresses: ClientAddresses::default(),
             dead_clients: DeadClients::default(),
             completed: CompletedWrites::default(),
+            endpoint_writes: EndpointWrites::default(),
             persisting: Persisting::default(),
             waiting_markers: WaitingMarkers::default(),
             copying: Copying::default(),

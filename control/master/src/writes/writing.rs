@@ -72,6 +72,9 @@ impl Writes {
         }
         if matches!(resolved.entry, PathEntry::Missing) {
             self.resolver.note_new_file(&resolved.mounted, path);
+            if !self.leader.state(|state| state.is_bucket(resolved.mounted.id)) {
+                self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
+            }
         }
         let create = Create {
             path: path.as_str().to_owned(),
@@ -84,6 +87,9 @@ impl Writes {
             replaces,
             lease_ms: self.leader.config.lease_ms,
         };
+        if principal.is_s3_endpoint() && resolved.mounted.is_remote() {
+            self.endpoint_writes.0.lock().put(create.file, ());
+        }
         Ok(Change::Create(create))
     }
 
@@ -180,6 +186,16 @@ impl Writes {
         let version = FileKey::of_version(file.mount, &store_path, token.as_bytes());
         let found = FoundFile { length: file.length, modified_ms: self.leader.time_of_day_ms(), token, version };
         Ok(Some(Published { file, store_path, found }))
+    }
+
+    /// Stores the rights of a file that is about to appear in its bucket, if they keep some user from reading it.
+    pub(crate) async fn protect(&self, id: FileKey) -> Result<(), Failure> {
+        let path = self.leader.state(|state| {
+            let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
+            state.is_bucket(file.mount).then(|| state.path_of(file))
+        });
+        let Some(path) = path else { return Ok(()) };
+        Box::pin(self.resolver.stored.protect(&path)).await
     }
 
     /// Logs a publication that succeeded although its worker did not report it.

@@ -8,6 +8,7 @@ use citius_understore::FileId;
 use citius_wire::{Failure, FileKey, Operation, Outcome, Status, WriteType};
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The master crashes before an intent is carried out, or before its result is logged. For each kind of intent, a client
 /// that retries gets the result of one execution.
@@ -302,4 +303,60 @@ fn cleans_up_aborted_writes() {
         other => panic!("{other:?}"),
     });
     client.ask(&heartbeat(1, 1)).unwrap();
+}
+
+/// The master crashes before or after each of the three renames.
+#[test]
+fn exchange_happens_once_after_a_crash_at_each_step() {
+    let exchange = || Operation::Exchange("/a".into(), "/d/b".into());
+    for (point, rename) in [FaultPoint::IntentLogged, FaultPoint::IntentActed]
+        .into_iter()
+        .flat_map(|point| [0, 1, 2].map(|rename| (point, rename)))
+    {
+        let passed = AtomicUsize::new(0);
+        let crashes = move |here| here == point && passed.fetch_add(1, Relaxed) == rename;
+        let mut rig = Rig::with(|config| config.fault = Some(FaultHook::new(crashes)));
+        let root = rig.root();
+        fs::create_dir(root.join("d")).unwrap();
+        fs::write(root.join("a"), "first").unwrap();
+        fs::write(root.join("d/b"), "the second").unwrap();
+        assert_eq!(status(rig.client().batch_at(500, vec![exchange()]).remove(0)), Status::Unavailable);
+        rig.crash();
+        rig.start(|_| {});
+        let mut client = rig.client();
+        eventually("the listing has waited for it", || {
+            rig.client_as(2).list("/").is_ok_and(|names| {
+                assert!(names.iter().map(|info| &info.path).eq(["a", "d"]), "{names:?}");
+                true
+            })
+        });
+        eventually("the retry gets a result", || match client.batch_at(500, vec![exchange()]).remove(0) {
+            Err(failure) if failure.status.is_retryable() => false,
+            result => result.unwrap() == Outcome::Done,
+        });
+        let contents = ["a", "d/b"].map(|name| fs::read_to_string(root.join(name)).unwrap());
+        assert_eq!(contents, ["the second", "first"], "{point:?} of rename {rename}");
+        assert!(
+            fs::read_dir(&root).unwrap().all(|entry| !entry
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .contains("exchange"))
+        );
+    }
+}
+
+/// The second path has a mount below it, so it cannot move.
+#[test]
+fn refused_exchange_puts_the_first_file_back() {
+    let rig = Rig::with(|_| {});
+    let below = tempfile::tempdir().unwrap();
+    fs::create_dir(rig.root().join("d")).unwrap();
+    fs::write(rig.root().join("a"), "first").unwrap();
+    let mut client = rig.client();
+    client.mount("/d/m", below.path().to_str().unwrap(), None).unwrap();
+    let refused = client.one(Operation::Exchange("/a".into(), "/d".into())).unwrap_err();
+    assert!(refused.message.contains("/d/m is a mount"), "{refused}");
+    assert_eq!(fs::read(rig.root().join("a")).unwrap(), b"first");
+    assert_eq!(status(client.one(Operation::Exchange("/a".into(), "/missing".into()))), Status::NotFound);
 }

@@ -1,12 +1,12 @@
 //! Attributes that users have set: owner, group, mode, times and extended attributes.
 
-use super::CLOCK_SKEW_MS_MAX;
+use super::{CLOCK_SKEW_MS_MAX, StoredEntry};
 use crate::State;
 use crate::command::Reply;
-use crate::permissions::TTL_OWNER;
+use crate::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
 use crate::write::claimed_failure;
 use citius_wire::{
-    Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status,
+    Acl, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE, Status,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -77,16 +77,44 @@ impl AttributeEntry {
 
     /// Unsets what described the previous content.
     pub(super) fn content_changed(&mut self) {
-        self.attributes.modified_ms = None;
-        self.details.stored_ms = None;
+        self.end_set_time();
         if !core::mem::take(&mut self.details.awaits_target) {
             self.attributes.mode.take_if(|mode| *mode == SYMLINK_MODE);
         }
     }
 
+    pub(super) fn end_set_time(&mut self) {
+        self.attributes.modified_ms = None;
+        self.details.stored_ms = None;
+    }
+
+    /// See [`StoredEntry::time_valid_until_ms`].
+    pub(super) fn time_valid_until_ms(&self) -> Option<u64> {
+        self.attributes.modified_ms.map(|_| self.content_modified_ms.max(self.details.stored_ms.unwrap_or(0)))
+    }
+
+    /// The owner of a TTL is left out, because the TTL belongs to this cluster.
+    pub(super) fn to_stored(&self) -> StoredEntry {
+        StoredEntry {
+            attributes: self.attributes.clone(),
+            time_valid_until_ms: self.time_valid_until_ms(),
+            extended: self.details.extended.iter().filter(|(name, _)| name != TTL_OWNER).cloned().collect(),
+            stamp: None,
+        }
+    }
+
+    pub(super) fn of_stored(stored: &StoredEntry) -> Self {
+        let details =
+            Details { extended: stored.extended.clone(), stored_ms: stored.time_valid_until_ms, awaits_target: false };
+        Self { attributes: stored.attributes.clone(), content_modified_ms: 0, details }
+    }
+
     /// The time that a user has set, unless another program has changed the content since.
     pub(crate) fn modified_ms(&self, content_modified_ms: u64) -> Option<u64> {
-        let is_own = self.details.stored_ms.is_some_and(|time_ms| content_modified_ms <= time_ms + CLOCK_SKEW_MS_MAX);
+        let is_own = self
+            .details
+            .stored_ms
+            .is_some_and(|time_ms| content_modified_ms <= time_ms.saturating_add(CLOCK_SKEW_MS_MAX));
         self.attributes.modified_ms.filter(|_| is_own || is_same_time(self.content_modified_ms, content_modified_ms))
     }
 
@@ -95,7 +123,65 @@ impl AttributeEntry {
     }
 }
 
+impl StoredEntry {
+    /// Whether it may keep some user from reading the path, or from passing through it.
+    pub fn is_private(&self) -> bool {
+        let lacks_rights = |mode: u32| {
+            let owners = ((mode >> 6) & 0o5) | 0o4;
+            (mode >> 3) & mode & owners != owners
+        };
+        self.attributes.mode.is_some_and(lacks_rights)
+            || self.extended.iter().any(|(name, _)| ACL_NAMES.contains(&&**name))
+    }
+
+    pub(super) fn is_link(&self) -> bool {
+        self.attributes.mode == Some(SYMLINK_MODE)
+    }
+
+    fn extended_bytes(&self) -> usize {
+        self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+
+    /// Checks values that have come from a bucket.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for anything that no command of a user could have set.
+    pub fn check(&self) -> Result<(), Failure> {
+        let invalid = |text: &str| Err(Failure::new(Status::InvalidArgument, text));
+        self.attributes.check()?;
+        let stamp_ms = self.stamp.as_ref().map(|stamp| stamp.modified_ms.max(stamp.stamped_ms));
+        Attributes { modified_ms: stamp_ms.max(self.time_valid_until_ms), ..Attributes::default() }.check()?;
+        if self.extended_bytes() > EXTENDED_BYTES_MAX || !self.extended.is_sorted_by(|one, next| one.0 < next.0) {
+            return invalid("the extended attributes are too long, or not sorted");
+        }
+        for (name, value) in self.extended.iter().filter(|(name, _)| name.starts_with(RESERVED_ATTRIBUTE_PREFIX)) {
+            let is_acl = str::from_utf8(value).is_ok_and(|text| text.parse::<Acl>().is_ok());
+            // An ACL without a mode would be ignored.
+            if !ACL_NAMES.contains(&&**name) || !is_acl || self.attributes.mode.is_none() {
+                return invalid("an ACL is invalid, or has no mode");
+            }
+        }
+        Ok(())
+    }
+}
+
 impl State {
+    /// The number of paths of a mount that have attributes.
+    pub fn attributed_paths_of(&self, mount: MountId) -> usize {
+        self.entries.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
+    }
+
+    /// Checks that the log has room for entries from a bucket.
+    pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
+        let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
+        if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
+            && self.entries.indexes().extended_bytes + bytes <= ALL_EXTENDED_BYTES_MAX
+        {
+            return Ok(());
+        }
+        Err(Failure::new(Status::NoSpace, "the masters have no room for further attributes"))
+    }
+
     /// Whether any path of a mount has attributes.
     #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {

@@ -8,6 +8,7 @@
 //! | id | stays | stays | ends | stays |
 //! | owner, mode, ACLs, extended attributes | stay | stay | end | stay |
 //! | time of modification | ends | is not shown | ends | stays |
+//! | stamp | is replaced | is not shown | ends | stays |
 //! | properties | are replaced | are not shown | end | stay |
 //! | pin and quota, TTL | stay | stay | stay, unless the source has its own | end |
 //! | conflict | stays | stays | ends | ends |
@@ -17,6 +18,8 @@
 //! | `table` | the entries by mount and path, and the indexes that are derived from them |
 //! | `records` | their form in a snapshot |
 //! | `attributes` | owner, mode, times and extended attributes |
+//! | `stamps` | the times of files and directories in a bucket |
+//! | `stored` | the attributes and stamps that a bucket keeps, and the changes that it still lacks |
 //! | `properties` | the properties of versions and directories, and the terms of writes |
 //! | `stable_ids` | the ids that follow files through renames |
 //! | `cache_rules`, `ttls` | pins and quotas; times to live, which start jobs |
@@ -26,13 +29,17 @@ mod cache_rules;
 mod properties;
 mod records;
 mod stable_ids;
+mod stamps;
+mod stored;
 mod table;
 mod ttls;
 
 pub(crate) use attributes::{AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
 pub(crate) use properties::PropertyEntry;
-pub(crate) use records::{EntryLoader, EntryRecord, Field};
+pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Field};
+pub use stamps::{CopiedFile, Stamp, Stamped};
+pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub(crate) use table::Entries;
 pub use ttls::TTLS_MAX;
 pub(crate) use ttls::TtlEntry;
@@ -50,6 +57,7 @@ const CLOCK_SKEW_MS_MAX: u64 = 2000;
 pub(crate) struct Entry {
     pub(crate) id: Option<StableId>,
     pub(crate) attributes: Option<Box<AttributeEntry>>,
+    pub(crate) stamp: Option<Box<Stamp>>,
     pub(crate) properties: Option<Box<PropertyEntry>>,
     pub(crate) rule: Option<Box<Rule>>,
     pub(crate) ttl: Option<Box<TtlEntry>>,
@@ -67,7 +75,14 @@ enum Extent {
 
 impl Entry {
     fn is_empty(&self) -> bool {
-        matches!(self, Self { id: None, attributes: None, properties: None, rule: None, ttl: None, conflict: None })
+        matches!(
+            self,
+            Self { id: None, attributes: None, stamp: None, properties: None, rule: None, ttl: None, conflict: None }
+        )
+    }
+
+    fn is_described(&self) -> bool {
+        self.attributes.is_some() || self.stamp.is_some()
     }
 
     /// The fields that outlast a rename onto the path, or onto a directory above it. Programs update a file that way.
@@ -113,10 +128,12 @@ impl State {
                 self.move_entries(intent, extent, now_ms, effects);
             }
         }
+        self.stamp_directories(intent, now_ms);
     }
 
     /// Ends the entries of a mount that is removed.
     pub(crate) fn remove_entries_of(&mut self, mount: MountId, effects: &mut Vec<Effect>) {
+        self.entries.buckets.remove(&mount);
         self.take_entries(mount, "", Extent::Tree, effects);
     }
 
@@ -154,6 +171,7 @@ impl State {
         let modified_ms_max = self.time_of_day_ms(now_ms) + CLOCK_SKEW_MS_MAX;
         for (path, mut entry) in self.take_entries(mount, from, extent, effects) {
             entry.attributes.iter_mut().for_each(|attributes| attributes.stored_at(copied_ms));
+            entry.stamp.iter_mut().for_each(|stamp| stamp.moved(self.time_of_day_ms(now_ms)));
             entry.properties.iter_mut().for_each(|properties| properties.renamed(modified_ms_max));
             // A rename of the file itself resolves its conflict.
             entry.conflict.take_if(|_| path == *from);
@@ -180,6 +198,7 @@ impl State {
     pub(crate) fn validate_entries(&self) {
         self.entries.validate();
         assert!(self.entries.iter().all(|(mount, ..)| self.mounts.by_id.contains_key(&mount)));
+        assert!(self.entries.buckets.keys().all(|mount| self.mounts.by_id.contains_key(mount)));
         self.validate_attributes();
         self.validate_stable_ids();
         self.validate_rules();

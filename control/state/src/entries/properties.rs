@@ -68,6 +68,15 @@ impl State {
         entry.filter(applies).map_or(&[], |entry| &entry.properties)
     }
 
+    /// The properties that a file will have, which is being written or waits to be persisted.
+    pub fn properties_of_write(&self, file: WrittenFile) -> &[(String, String)] {
+        match self.objects.terms(file.key) {
+            Some(terms) => &terms.properties,
+            None if file.is_complete() => self.properties(&self.path_of(file), Some(file.key), 0),
+            None => &[],
+        }
+    }
+
     /// Whether a directory exists only for the keys below it.
     pub fn is_implied(&self, path: &NamespacePath) -> bool {
         self.properties(path, None, 0).iter().any(|(name, _)| name == IMPLIED_PROPERTY)
@@ -105,13 +114,18 @@ impl State {
     /// Updates the entry of a file whose new content becomes visible as `version`, and carries out the write's terms.
     pub(crate) fn content_changed(&mut self, file: WrittenFile, version: FileKey, now_ms: u64) {
         let terms = self.objects.take_terms(file.key);
-        if terms.is_none() && !self.entries.has_mount(file.mount) {
+        if terms.is_none() && !self.entries.has_mount(file.mount) && !self.is_bucket(file.mount) {
             return;
         }
         let path = self.path_of(file);
         let terms = terms.unwrap_or_default();
-        self.entries.change(file.mount, self.store_path(file.mount, &path), |entry| {
+        let store_path = self.store_path(file.mount, &path);
+        if self.is_bucket(file.mount) && self.replaced_by(file).is_none() {
+            self.stamp_directory_of(file.mount, store_path, now_ms);
+        }
+        self.entries.change(file.mount, store_path, |entry| {
             entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
+            entry.stamp = None;
             entry.properties = PropertyEntry::of(Subject::Version(version), terms.properties);
         });
         if let Some((id, digest)) = terms.completes {

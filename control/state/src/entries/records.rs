@@ -1,6 +1,7 @@
 //! Entries in a snapshot: each is a list of the fields that it has, so a new kind of field needs no new format.
 
-use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, TtlEntry};
+use super::stored::Bucket;
+use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, TtlEntry, Unstored};
 use crate::cow::CowMap;
 use crate::mounts::Mounts;
 use citius_wire::{MountId, NamespacePath, StableId};
@@ -17,6 +18,27 @@ pub(crate) enum Field {
     Rule(Box<Rule>),
     Ttl(Box<TtlEntry>),
     Conflict(Box<str>),
+    Stamp(Box<Stamp>),
+}
+
+/// Unstored names in one record, so that a large directory fits into sections.
+const UNSTORED_NAMES_MAX: usize = 4096;
+
+/// A part of what the log has of a bucket, besides its entries.
+#[derive(Archive, Serialize, Deserialize)]
+pub(crate) enum BucketRecord {
+    /// The number of its last change.
+    Bucket(MountId, u64),
+    Unstored(MountId, String, Unstored),
+}
+
+impl BucketRecord {
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Bucket(..) => 0,
+            Self::Unstored(_, directory, unstored) => directory.len() + unstored.bytes(),
+        }
+    }
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -28,7 +50,7 @@ pub(crate) struct EntryRecord {
 
 impl EntryRecord {
     fn of(mount: MountId, path: String, entry: Entry) -> Self {
-        let Entry { id, mut attributes, properties, rule, ttl, conflict } = entry;
+        let Entry { id, mut attributes, stamp, properties, rule, ttl, conflict } = entry;
         let details = attributes.as_mut().map(|attributes| core::mem::take(&mut attributes.details));
         let fields = [
             id.map(Box::new).map(Field::Id),
@@ -38,6 +60,7 @@ impl EntryRecord {
             rule.map(Field::Rule),
             ttl.map(Field::Ttl),
             conflict.map(Field::Conflict),
+            stamp.map(Field::Stamp),
         ];
         Self { mount, path, fields: fields.into_iter().flatten().collect() }
     }
@@ -48,7 +71,7 @@ impl EntryRecord {
             Field::Details(details) => details.bytes(),
             Field::Properties(properties) => properties.weight(""),
             Field::Conflict(name) => name.len(),
-            Field::Id(_) | Field::Attributes(_) | Field::Rule(_) | Field::Ttl(_) => 0,
+            Field::Id(_) | Field::Attributes(_) | Field::Rule(_) | Field::Ttl(_) | Field::Stamp(_) => 0,
         });
         self.path.len() + field_bytes.sum::<usize>()
     }
@@ -67,6 +90,7 @@ impl Entry {
             Field::Rule(rule) => self.rule = Some(rule),
             Field::Ttl(ttl) => self.ttl = Some(ttl),
             Field::Conflict(name) => self.conflict = Some(name),
+            Field::Stamp(stamp) => self.stamp = Some(stamp),
         }
     }
 }
@@ -87,6 +111,17 @@ impl Entries {
         FrozenEntries(self.by_mount.clone())
     }
 
+    pub(crate) fn bucket_records(&self) -> impl Iterator<Item = BucketRecord> {
+        self.buckets.iter().flat_map(|(mount, bucket)| {
+            let unstored = bucket.directories.iter().flat_map(|(directory, unstored)| {
+                unstored
+                    .pieces(UNSTORED_NAMES_MAX)
+                    .map(|piece| BucketRecord::Unstored(*mount, directory.clone(), piece))
+            });
+            core::iter::once(BucketRecord::Bucket(*mount, bucket.last_change)).chain(unstored)
+        })
+    }
+
     pub(crate) fn last_id(&self) -> StableId {
         self.last_id
     }
@@ -96,6 +131,8 @@ impl Entries {
 #[derive(Default)]
 pub(crate) struct EntryLoader {
     entries: Entries,
+    /// They join the entries at the end, or loading those would count as changes.
+    buckets: BTreeMap<MountId, Bucket>,
     /// Fields of version 7 whose mounts must be looked up: by namespace path, and by mount id, slash and path.
     by_path: Vec<(String, Field)>,
     by_place: Vec<(String, Field)>,
@@ -110,6 +147,17 @@ impl EntryLoader {
 
     pub(crate) fn load(&mut self, EntryRecord { mount, path, fields }: EntryRecord) {
         self.entries.change(mount, &path, |entry| fields.into_iter().for_each(|field| entry.set(field)));
+    }
+
+    pub(crate) fn load_bucket(&mut self, record: BucketRecord) {
+        match record {
+            BucketRecord::Bucket(mount, last_change) => {
+                self.buckets.entry(mount).or_default().last_change = last_change
+            }
+            BucketRecord::Unstored(mount, directory, piece) => {
+                self.buckets.entry(mount).or_default().directories.entry(directory).or_default().add_piece(piece);
+            }
+        }
     }
 
     /// Version 7 has a section for each field.
@@ -147,6 +195,9 @@ impl EntryLoader {
             let (mount, store_path) = places.min_by_key(|(_, store_path)| store_path.len())?;
             self.load_field(mount, store_path, field);
         }
-        self.entries.by_mount.keys().all(|mount| mounts.by_id.contains_key(mount)).then_some(self.entries)
+        let has_mounts =
+            self.entries.by_mount.keys().chain(self.buckets.keys()).all(|id| mounts.by_id.contains_key(id));
+        self.entries.buckets = self.buckets;
+        has_mounts.then_some(self.entries)
     }
 }

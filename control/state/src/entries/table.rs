@@ -2,11 +2,13 @@
 //!
 //! Invariants:
 //! - No entry is empty, and no mount has an empty map.
+//! - Every change of an attribute or a stamp in a bucket is noted as unstored, unless it comes from the bucket.
 //! - The indexes follow from the entries. Only [`Indexes::add`] and [`Indexes::remove`] change them.
 
-use super::{AttributeEntry, Entry, Extent, Rule, TtlEntry};
+use super::stored::Bucket;
+use super::{AttributeEntry, Entry, Extent, Rule, StoredEntry, TtlEntry};
 use crate::cow::CowMap;
-use citius_wire::{MountId, StableId};
+use citius_wire::{MountId, NAME_BYTES_MAX, StableId};
 use std::collections::BTreeMap;
 
 /// A mount, and a path relative to it.
@@ -17,6 +19,7 @@ pub(crate) type MountPath = (MountId, String);
 pub(crate) struct Entries {
     pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
     pub(super) last_id: StableId,
+    pub(super) buckets: BTreeMap<MountId, Bucket>,
     indexes: Indexes,
 }
 
@@ -29,6 +32,8 @@ pub(crate) struct Indexes {
     pub(crate) conflicts: BTreeMap<MountPath, Box<str>>,
     /// The number of paths with attributes, for the mounts that have any.
     pub(crate) attributed_paths: BTreeMap<MountId, usize>,
+    /// The same for paths with attributes or a stamp.
+    pub(crate) described_paths: BTreeMap<MountId, usize>,
     pub(crate) extended_bytes: usize,
     pub(crate) property_bytes: usize,
 }
@@ -44,6 +49,9 @@ impl Indexes {
             *self.attributed_paths.entry(mount).or_default() += 1;
             self.extended_bytes += attributes.details.bytes();
         }
+        if entry.is_described() {
+            *self.described_paths.entry(mount).or_default() += 1;
+        }
         self.property_bytes += entry.properties.as_ref().map_or(0, |properties| properties.weight(path));
     }
 
@@ -58,12 +66,19 @@ impl Indexes {
             self.conflicts.remove(&key);
         }
         if let Some(attributes) = &entry.attributes {
-            if let Some(count @ 2..) = self.attributed_paths.remove(&mount) {
-                self.attributed_paths.insert(mount, count - 1);
-            }
+            count_down(&mut self.attributed_paths, mount);
             self.extended_bytes -= attributes.details.bytes();
         }
+        if entry.is_described() {
+            count_down(&mut self.described_paths, mount);
+        }
         self.property_bytes -= entry.properties.as_ref().map_or(0, |properties| properties.weight(path));
+    }
+}
+
+fn count_down(counts: &mut BTreeMap<MountId, usize>, mount: MountId) {
+    if let Some(count @ 2..) = counts.remove(&mount) {
+        counts.insert(mount, count - 1);
     }
 }
 
@@ -91,21 +106,93 @@ impl Entries {
 
     /// Whether any path below `top` has attributes. `top` is not the root of the mount.
     pub(crate) fn has_attributes_below(&self, mount: MountId, top: &str) -> bool {
+        self.indexes.attributed_paths.contains_key(&mount)
+            && self.tree(mount, top).any(|(path, entry)| path != top && entry.attributes.is_some())
+    }
+
+    /// The entries at and below a path that is not the root of the mount.
+    pub(super) fn tree<'a>(&'a self, mount: MountId, top: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
         let prefix = format!("{top}/");
-        let later = self.by_mount.get(&mount).into_iter().flat_map(|entries| entries.iter_after(&prefix));
-        let mut below = later.take_while(|(path, _)| path.starts_with(&prefix));
-        self.indexes.attributed_paths.contains_key(&mount) && below.any(|(_, entry)| entry.attributes.is_some())
+        let later = self.by_mount.get(&mount).map(|entries| entries.iter_after(&prefix)).into_iter().flatten();
+        let below = later.take_while(move |(path, _)| path.starts_with(&prefix));
+        self.get(mount, top).map(|entry| (top, entry)).into_iter().chain(below.map(|(path, entry)| (&**path, entry)))
+    }
+
+    /// The entries of a directory, without those further down. The root of a mount is among its own.
+    pub(super) fn children(&self, mount: MountId, directory: &str) -> impl Iterator<Item = (&str, &Entry)> {
+        let entries = self.by_mount.get(&mount);
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
+        let root = self.get(mount, "").filter(|_| directory.is_empty()).map(|entry| ("", entry));
+        let mut later = entries.map(|entries| entries.iter_after(&prefix));
+        root.into_iter().chain(core::iter::from_fn(move || {
+            loop {
+                let (path, entry) = later.as_mut()?.next().filter(|(path, _)| path.starts_with(&prefix))?;
+                match path[prefix.len()..].find('/') {
+                    None => return Some((path.as_str(), entry)),
+                    // No name is long enough to follow this one, so the whole subdirectory is skipped.
+                    Some(end) => {
+                        let last_name = char::MAX.to_string().repeat(NAME_BYTES_MAX.div_ceil(char::MAX.len_utf8()));
+                        let last_below = [&path[..=prefix.len() + end], &last_name].concat();
+                        later = entries.map(|entries| entries.iter_after(&last_below));
+                    }
+                }
+            }
+        }))
     }
 
     /// Changes the entry of a path, or an empty one.
     pub(crate) fn change<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let before = self.stored_at(mount, path);
+        let result = self.change_in_log(mount, path, change);
+        self.note(mount, path, before.as_ref(), self.stored_at(mount, path).as_ref());
+        result
+    }
+
+    fn change_in_log<T>(&mut self, mount: MountId, path: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entry = self.remove(mount, path).unwrap_or_default();
         let result = change(&mut entry);
         entry.attributes.take_if(|attributes| attributes.is_empty());
         if !entry.is_empty() {
-            self.insert(mount, path.to_owned(), entry);
+            self.add(mount, path.to_owned(), entry);
         }
         result
+    }
+
+    /// Gives a path the attributes and the stamp that its bucket has.
+    pub(super) fn set_stored(&mut self, mount: MountId, path: &str, stored: Option<&StoredEntry>) {
+        self.change_in_log(mount, path, |entry| {
+            let mut attributes = Box::new(stored.map(AttributeEntry::of_stored).unwrap_or_default());
+            entry.attributes.iter().for_each(|earlier| attributes.inherit_ttl_owner(earlier));
+            entry.attributes = Some(attributes);
+            entry.stamp = stored.and_then(|stored| stored.stamp.clone()).map(Box::new);
+        });
+    }
+
+    /// `None` also if the mount is of no bucket.
+    fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
+        StoredEntry::of(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
+    }
+
+    pub(super) fn note(
+        &mut self,
+        mount: MountId,
+        path: &str,
+        before: Option<&StoredEntry>,
+        after: Option<&StoredEntry>,
+    ) {
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            bucket.note(path, before, after);
+        }
+    }
+
+    pub(super) fn recognize_bucket(&mut self, mount: MountId) {
+        self.buckets.entry(mount).or_insert_with(|| {
+            let mut bucket = Bucket::default();
+            for (path, entry) in self.by_mount.get(&mount).into_iter().flat_map(CowMap::iter) {
+                bucket.note(path, None, StoredEntry::of(entry).as_ref());
+            }
+            bucket
+        });
     }
 
     /// Changes the attributes of a path, or empty ones.
@@ -115,10 +202,17 @@ impl Entries {
 
     /// Adds the entry of a path that has none.
     pub(super) fn insert(&mut self, mount: MountId, path: String, entry: Entry) {
-        if !entry.is_empty() {
-            self.indexes.add(mount, &path, &entry);
-            self.by_mount.entry(mount).or_default().insert(path, entry);
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            bucket.note(&path, None, StoredEntry::of(&entry).as_ref());
         }
+        if !entry.is_empty() {
+            self.add(mount, path, entry);
+        }
+    }
+
+    fn add(&mut self, mount: MountId, path: String, entry: Entry) {
+        self.indexes.add(mount, &path, &entry);
+        self.by_mount.entry(mount).or_default().insert(path, entry);
     }
 
     fn remove(&mut self, mount: MountId, path: &str) -> Option<Entry> {
@@ -130,13 +224,21 @@ impl Entries {
 
     /// Removes and returns the entries of a file or a tree.
     pub(super) fn take(&mut self, mount: MountId, top: &str, extent: Extent) -> Vec<(String, Entry)> {
-        if let Extent::File = extent {
-            return Vec::from_iter(self.remove(mount, top).map(|entry| (top.to_owned(), entry)));
+        let taken = match extent {
+            Extent::File => Vec::from_iter(self.remove(mount, top).map(|entry| (top.to_owned(), entry))),
+            Extent::Tree => self.remove_tree(mount, top),
+        };
+        if let Some(bucket) = self.buckets.get_mut(&mount) {
+            taken.iter().for_each(|(path, entry)| bucket.note(path, StoredEntry::of(entry).as_ref(), None));
         }
-        let taken = self.by_mount.get_mut(&mount).map(|entries| entries.remove_tree(top)).unwrap_or_default();
-        taken.iter().for_each(|(path, entry)| self.indexes.remove(mount, path, entry));
-        self.forget_if_empty(mount);
         taken
+    }
+
+    fn remove_tree(&mut self, mount: MountId, top: &str) -> Vec<(String, Entry)> {
+        let removed = self.by_mount.get_mut(&mount).map(|entries| entries.remove_tree(top)).unwrap_or_default();
+        removed.iter().for_each(|(path, entry)| self.indexes.remove(mount, path, entry));
+        self.forget_if_empty(mount);
+        removed
     }
 
     fn forget_if_empty(&mut self, mount: MountId) {

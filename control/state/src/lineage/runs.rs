@@ -133,7 +133,7 @@ impl State {
         let modified_ms = self.files.get(lost_slot).modified_ms;
         let queued_ms = self.backlog.get(lost).map(|entry| entry.since_ms);
         let condition = self.conditions.remove(&lost).unwrap_or(crate::PersistCondition::Absent);
-        self.set_condition(new, condition);
+        self.put_condition(new, condition);
         self.remove_complete_file(lost_slot, effects);
         self.write_outcomes.record(lost, WriteOutcome::Recomputed(new));
 

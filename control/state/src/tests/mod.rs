@@ -21,6 +21,7 @@ mod reservations;
 mod sessions;
 mod snapshot;
 mod stable_ids;
+mod stored;
 mod users;
 mod write;
 

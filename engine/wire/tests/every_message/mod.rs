@@ -452,6 +452,7 @@ fn mount_info() -> MountInfo {
         read_only: false,
         sync_interval_ms: -1,
         traffic: Box::new(traffic()),
+        attributed_paths: 0,
     }
 }
 
@@ -480,7 +481,11 @@ fn members_and_writers(s: &mut Samples) {
         is_publishing: true,
     };
     let outcomes = [
-        Outcome::Masters(Box::new(MastersOutcome::List { masters: vec![master.clone()], home_root: Some(path()) })),
+        Outcome::Masters(Box::new(MastersOutcome::List {
+            masters: vec![master.clone()],
+            home_root: Some(path()),
+            log_format: 0,
+        })),
         Outcome::Masters(Box::new(MastersOutcome::Digest(StateDigest { applied_index: 9, hash: [5; 32] }))),
         Outcome::Writers(vec![writer]),
     ];
@@ -621,6 +626,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Info(file_info()),
         Outcome::Opened(Box::new(Opened {
             may_prefetch: false,
+            is_in_bucket: false,
             properties: Vec::new(),
             info: file_info(),
             place: Place(77),
@@ -763,6 +769,17 @@ fn objects(s: &mut Samples) {
     let report =
         Operation::ReportTraffic(Box::new(InterfaceTraffic { requests: 1, ..InterfaceTraffic::none(Interface::Fuse) }));
     s.ask("objects", &Batch { first: Serial(1), operations: operations.chain([report]).collect() }, &[]);
+    let metadata = [
+        ObjectOperation::StoredMetadata(path(), version, citius_wire::TagLookup::Always),
+        ObjectOperation::MetadataOfWrite { id: version, is_copy: true },
+    ];
+    let operations = metadata.map(|query| Operation::Object(Box::new(query))).into();
+    s.ask("metadata", &Batch { first: Serial(1), operations }, &[]);
+    s.ask(
+        "exchange",
+        &Batch { first: Serial(1), operations: vec![Operation::Exchange(path(), "/data/c".into())] },
+        &[],
+    );
     let reread = InterfaceTraffic { read_bytes: 3, reread_bytes: 2, ..InterfaceTraffic::none(Interface::S3) };
     s.ask("reread", &Batch { first: Serial(1), operations: vec![Operation::ReportTraffic(Box::new(reread))] }, &[]);
     let phase = UploadPhase::Completed(version, [3; 16]);

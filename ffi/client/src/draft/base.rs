@@ -5,7 +5,7 @@
 
 use crate::read::version::is_same_content;
 use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
-use citius_wire::stable_hash;
+use citius_wire::{PARTS_PROPERTY, Properties, TagLookup, stable_hash};
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
@@ -102,6 +102,13 @@ impl Base {
         };
         self.file.get_or_try_init(|| Box::pin(open())).await
     }
+}
+
+/// The metadata of a file that a changed version of it, or a copy, keeps.
+pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Error> {
+    let mut metadata = Box::pin(file.metadata(TagLookup::IfCounted)).await?;
+    metadata.retain(|(name, _)| name != SERIES_PROPERTY && name != PARTS_PROPERTY);
+    Ok(metadata)
 }
 
 /// Opens a file; `None` if nothing is at its path.

@@ -5,7 +5,7 @@ use super::base::{Base, FileVersion};
 use super::spool::Need;
 use super::state::{Phase, Step};
 use super::{CHUNK_BYTES, Draft, Owner, SpoolSpace, TrackedFile};
-use crate::{AsyncFile, Attributes, CreateOptions, Error, FileKey, WriteType};
+use crate::{AsyncFile, Attributes, CopyTarget, CreateOptions, Error, FileKey, WriteTerms, WriteType};
 use citius_wire::ClientId;
 
 impl Draft {
@@ -112,10 +112,14 @@ impl Draft {
         self.abort_writer_for_restart().await;
         let copy = async {
             let options = CreateOptions { overwrite: !self.state.is_exclusive(), ..self.options };
-            let written = self.file.client.copy_with_key(source, &self.file.path, options, on_create).await?;
+            let terms = WriteTerms::default();
+            let mut target = CopyTarget::new(&self.file.path, options, &terms);
+            target.attributes = Some(&self.attributes);
+            target.on_create = on_create;
+            let written = self.file.client.copy_to(source, target, |_| true).await?;
             self.reset(Some(Base::new(FileVersion { key: written.version, length: written.length, series: None })));
-            let attributes = Attributes { modified_ms: None, ..core::mem::take(&mut self.attributes) };
-            self.store_attributes(attributes).await
+            self.attributes = Attributes::default();
+            Ok(())
         };
         let result = Box::pin(copy).await;
         self.end(result)

@@ -39,6 +39,7 @@ mod spool_file;
 mod state;
 mod tracked;
 
+pub(crate) use base::lasting_metadata;
 pub use base::{FileVersion, open_if_there};
 pub use saved::SavedDraft;
 pub use spool::SpoolSpace;
@@ -47,7 +48,7 @@ pub use tracked::TrackedFile;
 
 use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status};
 use base::Base;
-use citius_wire::ClientId;
+use citius_wire::{ClientId, Properties};
 use spool::{Need, Spool};
 use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
 
@@ -84,6 +85,8 @@ pub struct Draft {
     writer: Option<Box<AsyncWriter>>,
     /// To be set with the next publication.
     attributes: Attributes,
+    /// The metadata of the base, which the writer has been given.
+    metadata: Properties,
     /// The state says whether a write may overwrite.
     options: CreateOptions,
     owner: Owner,
@@ -211,6 +214,7 @@ impl Draft {
             spool: Spool::new(space),
             writer: None,
             attributes: Attributes::default(),
+            metadata: Properties::new(),
             options,
             owner,
             is_rebased: false,

@@ -2,12 +2,12 @@
 //! starts again from the spool.
 
 use super::attempts::Attempts;
-use super::base::{Base, FileVersion, Series};
+use super::base::{Base, FileVersion, Series, lasting_metadata};
 use super::state::{Found, Phase, State, Verdict};
 use super::{CHUNK_BYTES, Draft, Owner, open_if_there};
 use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms};
 use citius_rpc::Runtime;
-use citius_wire::{ClientId, ObjectChange};
+use citius_wire::{ClientId, ObjectChange, Properties};
 use std::time::{Duration, Instant};
 
 const OWNER_WRITES: u32 = 0o200;
@@ -178,7 +178,7 @@ impl Draft {
                 created => created?,
             };
             let is_in_place = match self.file.follow_stable_id().await {
-                Ok(false) => self.follow_other_clients().await.map(|()| true),
+                Ok(false) => self.take_over(writer.key()).await.map(|()| true),
                 has_moved => has_moved.map(|_| false),
             };
             if matches!(is_in_place, Ok(true)) {
@@ -208,6 +208,31 @@ impl Draft {
         }
         let created = self.create_in_turn().await;
         chmod(mode).await.and(created.map(Some))
+    }
+
+    /// Prepares a write to take the place of the version that is at the path now. An append or an edit keeps its
+    /// metadata.
+    async fn take_over(&mut self, write: FileKey) -> Result<(), Error> {
+        self.metadata.clear();
+        self.follow_other_clients().await?;
+        if self.state.phase() == Phase::Replacing {
+            return Ok(());
+        }
+        let Some(file) = self.file.content().await? else { return Ok(()) };
+        self.metadata = lasting_metadata(file).await?;
+        if self.metadata.is_empty() {
+            return Ok(());
+        }
+        match self.set_properties(write, self.metadata.clone()).await {
+            // The content matters more.
+            Err(error) if error.status() == Status::NoSpace => Ok(()),
+            set => set,
+        }
+    }
+
+    async fn set_properties(&self, write: FileKey, properties: Properties) -> Result<(), Error> {
+        let terms = WriteTerms { properties, ..WriteTerms::default() };
+        self.file.client.change_objects(ObjectChange::SetTerms(write, terms)).await
     }
 
     async fn follow_other_clients(&mut self) -> Result<(), Error> {
@@ -300,9 +325,8 @@ impl Draft {
     async fn name_series(&self, write: FileKey) {
         let Some(base) = self.extended_version() else { return };
         let Ok(Some(file)) = self.file.content().await else { return };
-        let properties = vec![Series::after(base, file, write).to_property()];
-        let terms = WriteTerms { properties, ..WriteTerms::default() };
-        drop(self.file.client.change_objects(ObjectChange::SetTerms(write, terms)).await);
+        let series = Series::after(base, file, write).to_property();
+        drop(self.set_properties(write, self.metadata.iter().cloned().chain([series]).collect()).await);
     }
 
     /// Returns the key of the new version. The file may have been published in spite of an error, as by a worker just

@@ -382,6 +382,7 @@ mod tests {
             read_type: ReadType::Cache,
             properties: Properties::default(),
             may_prefetch: false,
+            is_in_bucket: false,
         };
         Answer::Opened(opened.into())
     }

@@ -1,11 +1,46 @@
 //! The calls of object protocols besides those on files. [`ObjectOperation`] describes each.
 
+use crate::AsyncFile;
 use crate::client::AsyncClient;
 use crate::error::Error;
 use citius_wire::{
-    AccessKey, Expected, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part, Properties, Upload,
-    UploadName,
+    AccessKey, Expected, ObjectChange, ObjectOperation, ObjectOutcome, Operation, Outcome, Part, Properties,
+    TAGS_PROPERTY, TagLookup, Upload, UploadName,
 };
+use std::sync::Arc;
+
+impl AsyncFile {
+    /// Whether its version is an object of a bucket, which has metadata of its own.
+    pub fn is_in_bucket(&self) -> bool {
+        self.0.pinned().is_in_bucket
+    }
+
+    /// Its [properties](AsyncFile::properties) and the metadata that its bucket has, such as the content type. That
+    /// costs a request to the bucket, unless the master has just looked at the object.
+    ///
+    /// # Errors
+    /// `VersionChanged` if the file has been replaced, or another status that the master returns.
+    pub async fn metadata(&self, tags: TagLookup) -> Result<Properties, Error> {
+        if !self.is_in_bucket() {
+            return Ok(self.properties().to_vec());
+        }
+        let client = AsyncClient(Arc::clone(&self.0.client));
+        let query = ObjectOperation::StoredMetadata(self.path().to_string(), self.info().version, tags);
+        let Some(ObjectOutcome::Properties(mut metadata)) = client.on_objects(query).await? else {
+            return Err(client.unexpected_outcome());
+        };
+        // The masters have what the bucket could not hold exactly. But other programs change tags without a new
+        // version.
+        for (name, value) in self.properties() {
+            match metadata.iter_mut().find(|(stored, _)| stored == name) {
+                Some(_) if name == TAGS_PROPERTY => {}
+                Some((_, stored)) => stored.clone_from(value),
+                None => metadata.push((name.clone(), value.clone())),
+            }
+        }
+        Ok(metadata)
+    }
+}
 
 impl AsyncClient {
     /// Changes properties, uploads or access keys.

@@ -148,7 +148,8 @@ impl AsyncFile {
         self.0.pinned().info.clone()
     }
 
-    /// The properties of its version, such as the content type. Like [`AsyncFile::len`], this fixes the version.
+    /// The properties that the masters keep of its version; see also [`AsyncFile::metadata`]. Like [`AsyncFile::len`],
+    /// this fixes the version.
     pub fn properties(&self) -> &[(String, String)] {
         &self.0.pinned().properties
     }

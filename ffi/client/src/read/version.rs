@@ -24,6 +24,7 @@ pub(crate) struct Version {
     /// The read type of the open, or else of the client, or else of the mount.
     pub(crate) read_type: ReadType,
     pub(crate) may_prefetch: bool,
+    pub(crate) is_in_bucket: bool,
     pub(crate) slots: SlotTable,
     /// Whether bytes of this version were returned. From then on, reads return this version or fail.
     pub(crate) is_pinned: AtomicBool,
@@ -90,6 +91,7 @@ impl Version {
             properties: opened.properties,
             read_type: client.config.read_type.unwrap_or(opened.read_type),
             may_prefetch: opened.may_prefetch,
+            is_in_bucket: opened.is_in_bucket,
             is_pinned: AtomicBool::new(false),
             replacement: OnceLock::new(),
             place: opened.place,

@@ -4,25 +4,29 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
-use citius_wire::{Attributes, FileKey, Status, WriteTerms};
+use citius_wire::{AclChange, Attributes, FileKey, Status, WriteTerms};
 
 /// Bytes of each read.
 const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The file that a copy makes.
 #[derive(Clone, Copy)]
-pub(crate) struct CopyTarget<'a> {
+pub struct CopyTarget<'a> {
     pub(crate) path: &'a str,
     pub(crate) options: CreateOptions,
     pub(crate) terms: &'a WriteTerms,
-    pub(crate) mode: Option<u32>,
-    /// Gets the key of each write, before that has any content.
-    on_create: &'a (dyn Fn(FileKey) + Sync),
+    /// It gets them before any content, so that nobody else can read it in between. The time of modification ends then.
+    pub attributes: Option<&'a Attributes>,
+    /// The same for its ACL.
+    pub acl: Option<&'a AclChange>,
+    /// Gets the key of each write before that has any content, for [`AsyncClient::outcome_of_write`].
+    pub on_create: &'a (dyn Fn(FileKey) + Sync),
 }
 
 impl<'a> CopyTarget<'a> {
-    pub(crate) fn new(path: &'a str, options: CreateOptions, terms: &'a WriteTerms) -> Self {
-        Self { path, options, terms, mode: None, on_create: &|_| {} }
+    /// A file with the rights that it has, or inherits.
+    pub fn new(path: &'a str, options: CreateOptions, terms: &'a WriteTerms) -> Self {
+        Self { path, options, terms, attributes: None, acl: None, on_create: &|_| {} }
     }
 }
 
@@ -56,26 +60,31 @@ impl AsyncClient {
         mode: Option<u32>,
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
-        self.copy_to(from, CopyTarget { mode, ..CopyTarget::new(to, options, &WriteTerms::default()) }, on_progress)
-            .await
+        let attributes = &Attributes { mode, ..Attributes::default() };
+        let terms = WriteTerms::default();
+        self.copy_to(
+            from,
+            CopyTarget { attributes: Some(attributes), ..CopyTarget::new(to, options, &terms) },
+            on_progress,
+        )
+        .await
     }
 
-    /// As [`AsyncClient::copy`]. `on_create` gets the key of its write, for [`AsyncClient::outcome_of_write`].
+    /// As [`AsyncClient::copy_to`], but the bytes and the metadata pass through this program. For a cached file that
+    /// needs no download, and the copy is cached too.
     ///
     /// # Errors
-    /// The same.
-    pub async fn copy_with_key(
-        &self,
-        from: &AsyncFile,
-        to: &str,
-        options: CreateOptions,
-        on_create: &(dyn Fn(FileKey) + Sync),
-    ) -> Result<Written, Error> {
-        self.copy_to(from, CopyTarget { on_create, ..CopyTarget::new(to, options, &WriteTerms::default()) }, |_| true)
-            .await
+    /// As [`AsyncClient::copy_by_reading`].
+    pub async fn copy_from_cache(&self, from: &AsyncFile, target: CopyTarget<'_>) -> Result<Written, Error> {
+        let terms = &WriteTerms { properties: crate::draft::lasting_metadata(from).await?, ..target.terms.clone() };
+        write_copy(self.create_target(CopyTarget { terms, ..target }).await?, from, |_| true).await
     }
 
-    async fn copy_to(
+    /// As [`AsyncClient::copy`], with all that a target can have.
+    ///
+    /// # Errors
+    /// Also as [`AsyncClient::set_attributes`] and [`AsyncClient::change_acl`].
+    pub async fn copy_to(
         &self,
         from: &AsyncFile,
         target: CopyTarget<'_>,
@@ -102,17 +111,25 @@ impl AsyncClient {
         on_progress: impl Fn(u64) -> bool,
     ) -> Result<Written, Error> {
         let terms = WriteTerms::default();
-        let target = CopyTarget { mode, ..CopyTarget::new(to, options, &terms) };
+        let attributes = &Attributes { mode, ..Attributes::default() };
+        let target = CopyTarget { attributes: Some(attributes), ..CopyTarget::new(to, options, &terms) };
         write_copy(self.create_target(target).await?, from, on_progress).await
     }
 
     pub(crate) async fn create_target(&self, target: CopyTarget<'_>) -> Result<AsyncWriter, Error> {
-        let CopyTarget { path, options, terms, mode, on_create } = target;
+        let CopyTarget { path, options, terms, attributes, acl, on_create } = target;
         let writer = Box::pin(self.create_with(path, options, terms)).await?;
         on_create(writer.key());
-        if mode.is_some()
-            && let Err(error) = Box::pin(self.set_attributes(path, Attributes { mode, ..Attributes::default() })).await
-        {
+        let protect = async {
+            if let Some(acl) = acl {
+                self.change_acl(path, acl.clone()).await?;
+            }
+            match attributes.filter(|attributes| !attributes.is_empty()) {
+                Some(attributes) => self.set_attributes(path, attributes.clone()).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(error) = Box::pin(protect).await {
             writer.abort().await;
             return Err(error);
         }

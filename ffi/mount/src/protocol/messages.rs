@@ -185,12 +185,12 @@ impl Reply {
     }
 
     /// `fuse_attr`. A directory has one link, which tells `find` that its subdirectories are not counted.
-    fn stat(self, Entry { node, metadata, has_name, .. }: &Entry) -> Self {
+    fn stat(self, Entry { inode_number, metadata, links, .. }: &Entry) -> Self {
         let times = [metadata.accessed_ns, metadata.modified_ns, metadata.changed_ns];
-        self.u64s(&[node.inode_number(), metadata.length, metadata.length.div_ceil(512)])
+        self.u64s(&[*inode_number, metadata.length, metadata.length.div_ceil(512)])
             .u64s(&times.map(|time_ns| time_ns / NS_PER_SECOND))
             .u32s(&times.map(|time_ns| (time_ns % NS_PER_SECOND) as u32))
-            .u32s(&[metadata.mode, (*has_name).into(), metadata.uid, metadata.gid, 0, BLOCK_BYTES, 0])
+            .u32s(&[metadata.mode, *links, metadata.uid, metadata.gid, 0, BLOCK_BYTES, 0])
     }
 }
 

@@ -243,12 +243,16 @@ impl Server {
         let mut arguments = request.arguments();
         let [directory] = arguments.u64s()?;
         let [flags, _] = if request.opcode == Opcode::Rename2 { arguments.u32s()? } else { [0; 2] };
-        if flags & !RenameFlags::NOREPLACE.bits() != 0 {
-            return Err(Errno::INVAL.into());
+        let from = (request.node, arguments.name()?);
+        let to = (NodeId(directory), arguments.name()?);
+        match RenameFlags::from_bits_retain(flags) {
+            RenameFlags::EXCHANGE => Box::pin(vfs.exchange([from, to], request.call())).await?,
+            flags if RenameFlags::NOREPLACE.contains(flags) => {
+                vfs.rename(from, to, flags.is_empty(), request.call()).await?
+            }
+            _ => return Err(Errno::INVAL.into()),
         }
-        let (from, to) = ((request.node, arguments.name()?), (NodeId(directory), arguments.name()?));
-        vfs.rename(from, to, flags == 0, request.call()).await?;
-        self.drop_names(vfs.moved_lease(to.0, to.1).into_iter().collect());
+        self.drop_names([from, to].into_iter().filter_map(|(parent, name)| vfs.moved_lease(parent, name)).collect());
         Ok(Reply::default())
     }
 

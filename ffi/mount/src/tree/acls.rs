@@ -135,19 +135,24 @@ impl Vfs {
         Ok(self.client().stat(&root).await?.attributes.as_deref().is_some_and(has_permissions))
     }
 
-    /// Gives the copy of a file its ACL, and returns those of its attributes that the caller can give.
-    pub(super) async fn copy_permissions(&self, source: FileInfo, parent: NodeId, to: &str) -> Result<Attributes> {
+    /// Those attributes of a file that the caller can give to a copy in `parent`, and the ACL that it needs.
+    pub(super) async fn permissions_of_copy(
+        &self,
+        source: FileInfo,
+        parent: NodeId,
+    ) -> Result<(Attributes, Option<AclChange>)> {
+        let mut acl = None;
         let mut attributes = *source.attributes.unwrap_or_default();
         if source.has_acl || attributes.mode.is_some() && self.nodes.lock().get(parent)?.record.metadata.has_acl {
             let access = replace_by(self.client().permissions(&source.path).await?.access);
-            self.client().change_acl(to, AclChange { access, ..AclChange::default() }).await?;
+            acl = Some(AclChange { access, ..AclChange::default() });
         }
         if (attributes.owner.is_some() || attributes.group.is_some())
             && let Some(user) = self.restricted_user().await?
         {
             (attributes.owner, attributes.group) = (None, attributes.group.filter(|group| user.is_in(group)));
         }
-        Ok(attributes)
+        Ok((attributes, acl))
     }
 
     /// An ACL, if it says more than the mode. The caller has locked the path.

@@ -178,6 +178,7 @@ impl Editor<'_> {
         if length == 0 {
             self.leave_to_readers()?;
         }
+        self.vfs.nodes.lock().update(self.id, |node| node.link = None)?;
         self.draft()?.set_length(length).await?;
         if handle.is_none() { self.publish().await } else { Ok(()) }
     }

@@ -14,6 +14,7 @@
 //! | `reads`, `passthrough` | reads and read-ahead; the files that the kernel reads from a worker's memory by itself |
 //! | `names`, `directories` | mkdir, links, delete, rename; listings |
 //! | `leases` | the names and attributes that the kernel caches until they are recalled |
+//! | `links` | shows linked copies as one inode |
 //! | `locks` | `flock` and `fcntl` |
 //!
 //! A call locks its paths, then an open file, then advisory locks. The table of nodes is never locked while it waits.
@@ -28,6 +29,7 @@ mod editor;
 mod files;
 mod handle;
 mod leases;
+mod links;
 mod locks;
 mod metadata;
 mod moved_appends;
@@ -98,10 +100,12 @@ pub struct Entry {
     pub node: NodeId,
     /// Its metadata.
     pub metadata: Metadata,
-    /// False once it is deleted, or replaced by another file.
-    pub has_name: bool,
+    /// Its `st_ino`.
+    pub inode_number: u64,
+    /// Its `st_nlink`; 0 once it is deleted, or replaced by another file.
+    pub links: u32,
     /// Whether its metadata may be cached. It may not while a publication is still to change its time, or while some
-    /// readers must be refused (`moved_appends`).
+    /// readers must be refused (`moved_appends`), or while it shares its inode number (`links`).
     pub is_cacheable: bool,
     /// How long its name and metadata may be cached unless they are recalled; zero without a lease.
     pub leased_for: Duration,

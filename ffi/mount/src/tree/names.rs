@@ -3,11 +3,12 @@
 use super::editor::Editor;
 use super::files::exists_if_busy;
 use super::metadata::now_ns;
+use super::nodes::Nodes;
 use super::path_locks::Access;
 use super::takeover::NameChange;
 use super::{Call, Entry, NewNode, NodeId, Vfs};
 use crate::error::Result;
-use citius_client::{Attributes, EntryKind, Operation, Persistence, Status};
+use citius_client::{Attributes, CopyTarget, EntryKind, Operation, Persistence, Status, WriteTerms};
 use citius_rpc::Deadline;
 use citius_wire::is_at_or_below;
 use core::time::Duration;
@@ -21,6 +22,14 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A directory, and a name in it.
 type Name<'a> = (NodeId, &'a str);
+
+/// An open file that gets another path.
+struct MovedFile {
+    id: NodeId,
+    path: String,
+    /// Whether it has the version that is at its old path.
+    is_current: bool,
+}
 
 impl Vfs {
     /// Creates a directory.
@@ -67,23 +76,40 @@ impl Vfs {
         Ok(target)
     }
 
-    /// Publishes a copy of a file under a name that is free, atomically across hosts. The two share no later change.
+    /// Publishes a copy of a file under a name that is free, atomically across hosts. The two show as one inode, until
+    /// either changes.
     pub async fn link(&self, id: NodeId, (parent, name): Name<'_>, call: Call) -> Result<Entry> {
         let ([from, to], _guard) = self.lock_names([(id, None), (parent, Some(name))], Access::Use).await?;
         let mut file = self.edit(id).await?;
         file.publish_for_new_name().await?;
         let source = self.client().open(&from).await?;
         let change = self.name_change(parent, call);
+        let (attributes, acl) = Box::pin(self.permissions_of_copy(source.info(), parent)).await?;
         if !change.is_written().await? {
             let note = |write| change.note_write(write);
-            Box::pin(self.client().copy_with_key(&source, &to, self.create_options(), &note))
-                .await
-                .map_err(exists_if_busy)?;
+            let terms = WriteTerms::default();
+            let mut target = CopyTarget::new(&to, self.create_options(), &terms);
+            target.attributes = Some(&attributes);
+            target.acl = acl.as_ref();
+            target.on_create = &note;
+            // Only the under-store can give a copy the encryption key of another program's object.
+            let is_written_here = self.nodes.lock().get(id)?.written_by != 0;
+            let copied = if is_written_here && source.is_in_bucket() && source.len() <= QUICK_COPY_BYTES_MAX {
+                Box::pin(self.client().copy_from_cache(&source, target)).await
+            } else {
+                Box::pin(self.client().copy_to(&source, target, |_| true)).await
+            };
+            copied.map_err(exists_if_busy)?;
         }
         drop(file);
         self.nodes.lock().change(id, |node| node.record.metadata.changed_ns = now_ns())?;
-        let attributes = Box::pin(self.copy_permissions(source.info(), parent, &to)).await?;
-        self.finish_new((parent, name), &to, attributes).await
+        let time = Attributes { modified_ms: attributes.modified_ms, ..Attributes::default() };
+        let copy = self.finish_new((parent, name), &to, time).await?;
+        let mut nodes = self.nodes.lock();
+        match nodes.get(copy.node)?.source_of_times {
+            Some((version, _)) => nodes.join_as_links((id, source.info().version), (copy.node, version)),
+            None => Ok(copy),
+        }
     }
 
     /// Deletes a file or an empty directory. An open file goes on in the spool, and with the bytes that are cached.
@@ -118,37 +144,69 @@ impl Vfs {
             return if is_done { Ok(()) } else { Err(Errno::NOENT.into()) };
         };
         self.edit(source.node).await?.publish_for_new_name().await?;
-        let (change, mut moved) = (self.name_change(from.0, call), Vec::new());
-        for (id, path) in self.open_at_or_below(&old) {
+        let change = self.name_change(from.0, call);
+        let moved = self.prepare_move([&old, &new], &change).await?;
+        let victim = self.prepare_removal(to, &new, &change).await?;
+        Box::pin(self.rename_in_cluster(&change, [&old, &new], source.metadata.kind(), overwrite)).await?;
+        self.finish_removal(to, victim).await?;
+        self.follow_move(moved).await;
+        let mut nodes = self.nodes.lock();
+        let older = nodes.older_versions(from);
+        note_move(&mut nodes, (source.node, older), [from, to], call)?;
+        nodes.relocate(source.node, Some((to.0, to.1.to_owned())));
+        Ok(())
+    }
+
+    /// Swaps two files or directories. Their open files are published first, and stay open.
+    pub async fn exchange(&self, names: [Name<'_>; 2], call: Call) -> Result<()> {
+        let ([one, other], _guard) =
+            self.lock_names(names.map(|(parent, name)| (parent, Some(name))), Access::Change).await?;
+        let found =
+            |(parent, name)| self.nodes.lock().child(parent, name).map(|node| (node.record.id, node.record.renamed_by));
+        let [Some((first, renamed_by)), Some((second, _))] = names.map(found) else { return Err(Errno::NOENT.into()) };
+        if renamed_by == call.id {
+            return Ok(());
+        }
+        for id in [first, second] {
+            self.edit(id).await?.publish_for_new_name().await?;
+        }
+        let change = self.name_change(names[0].0, call);
+        let mut moved = self.prepare_move([&one, &other], &change).await?;
+        moved.extend(self.prepare_move([&other, &one], &change).await?);
+        change.execute(0, Operation::Exchange(one.clone(), other), &one).await?;
+        self.follow_move(moved).await;
+        let mut nodes = self.nodes.lock();
+        let [older_first, older_second] = names.map(|name| nodes.older_versions(name));
+        note_move(&mut nodes, (first, older_first), names, call)?;
+        note_move(&mut nodes, (second, older_second), [names[1], names[0]], call)?;
+        nodes.swap_places(first, second);
+        Ok(())
+    }
+
+    /// Publishes the open files at and below a path that is about to move.
+    async fn prepare_move(&self, [old, new]: [&str; 2], change: &NameChange<'_>) -> Result<Vec<MovedFile>> {
+        let mut moved = Vec::new();
+        for (id, path) in self.open_at_or_below(old) {
             let mut is_current = self.path((id, None)).is_some();
             if is_current {
                 let mut file = self.edit(id).await?;
                 file.publish().await?;
                 is_current = change.has_reached(0) || matches!(file.opened()?.newer_version().await, Ok(None));
             }
-            moved.push((id, format!("{new}{}", &path[old.len()..]), is_current));
+            moved.push(MovedFile { id, path: format!("{new}{}", &path[old.len()..]), is_current });
         }
-        let victim = self.prepare_removal(to, &new, &change).await?;
-        Box::pin(self.rename_in_cluster(&change, [&old, &new], source.metadata.kind(), overwrite)).await?;
-        self.finish_removal(to, victim).await?;
-        for (id, path, was_current) in moved {
+        Ok(moved)
+    }
+
+    async fn follow_move(&self, moved: Vec<MovedFile>) {
+        for MovedFile { id, path, is_current } in moved {
             // The path of an older version is not locked, so it may have been closed.
             if let Ok(mut file) = self.edit(id).await
                 && let Ok(tracked) = file.tracked()
             {
-                tracked.follow_rename(path, was_current).await;
+                tracked.follow_rename(path, is_current).await;
             }
         }
-        let mut nodes = self.nodes.lock();
-        nodes.change(from.0, |parent| parent.record.metadata.touch())?;
-        nodes.change(source.node, |node| {
-            (node.record.metadata.changed_ns, node.record.renamed_by) = (now_ns(), call.id)
-        })?;
-        for id in nodes.older_versions(from) {
-            nodes.set_former_place(id, Some((to.0, to.1.to_owned())));
-        }
-        nodes.relocate(source.node, Some((to.0, to.1.to_owned())));
-        Ok(())
     }
 
     async fn rename_in_cluster(
@@ -247,6 +305,22 @@ impl Vfs {
         }
         self.nodes.lock().change(parent, |parent| parent.record.metadata.touch())
     }
+}
+
+/// Records the move of a node and of its older versions, except for its new place.
+fn note_move(
+    nodes: &mut Nodes,
+    (id, older): (NodeId, Vec<NodeId>),
+    [from, to]: [Name<'_>; 2],
+    call: Call,
+) -> Result<()> {
+    nodes.change(from.0, |parent| parent.record.metadata.touch())?;
+    nodes.change(id, |node| {
+        node.record.metadata.changed_ns = now_ns();
+        node.record.renamed_by = call.id;
+    })?;
+    older.into_iter().for_each(|id| nodes.set_former_place(id, Some((to.0, to.1.to_owned()))));
+    Ok(())
 }
 
 impl Editor<'_> {

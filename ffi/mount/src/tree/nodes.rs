@@ -8,6 +8,7 @@
 
 use super::callers::Viewer;
 use super::editor::Content;
+use super::links::Link;
 use super::metadata::{DIRECTORY_MODE, NS_PER_MS, now_ns};
 use super::moved_appends::MovedAppends;
 use super::reads::KernelPages;
@@ -79,6 +80,7 @@ pub(super) struct Node {
     pub(super) content: Arc<Content>,
     pub(super) kernel_pages: KernelPages,
     pub(super) moved_appends: MovedAppends,
+    pub(super) link: Option<Link>,
     /// The draft of the previous process, until its first use.
     pub(super) inherited: Option<Box<SavedDraft>>,
     /// The id of its last [write](super::Write::call).
@@ -111,11 +113,15 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn entry(&self) -> Entry {
         let Record { id, metadata, is_private, .. } = self.record;
+        let has_name = self.record.place.is_some() || self.record.former_place.is_some() || id == NodeId::ROOT;
+        let linked = self.link.as_ref().and_then(Link::shown);
+        let (inode_number, links) = linked.unwrap_or((id.inode_number(), has_name.into()));
         Entry {
             node: id,
             metadata,
-            has_name: self.record.place.is_some() || self.record.former_place.is_some() || id == NodeId::ROOT,
-            is_cacheable: !is_private && !self.moved_appends.has_stale_readers(),
+            inode_number,
+            links,
+            is_cacheable: !is_private && !self.moved_appends.has_stale_readers() && linked.is_none(),
             leased_for: Duration::ZERO,
         }
     }
@@ -130,6 +136,7 @@ impl Node {
     /// Takes the cluster's metadata. An open file keeps the length of its own version.
     pub(super) fn observe(&mut self, info: &FileInfo, mut new: Metadata) {
         let (old, set) = (self.record.metadata, info.attributes.as_deref());
+        self.link.take_if(|link| link.version != info.version);
         let has_version = info.version != FileKey([0; 16]);
         let source =
             (info.version, if has_version { set.and_then(|set| set.modified_ms) } else { Some(info.modified_ms) });
@@ -277,6 +284,9 @@ impl Nodes {
         } else if before.writers < node.record.writers {
             self.lost.retain(|place| Some(place) != node.record.place.as_ref());
         }
+        if node.record.writers > before.writers || node.record.is_private {
+            node.link = None;
+        }
         if before != node.record.without_places() {
             self.saved.save(node.slot, &node.record);
         }
@@ -296,6 +306,16 @@ impl Nodes {
             self.by_id.entry(id).and_modify(|node| node.changed_at = self.stamp);
         }
         self.update(id, change)
+    }
+
+    /// Shows a new copy and its source as one inode. Each comes with its version.
+    pub(super) fn join_as_links(&mut self, source: (NodeId, FileKey), copy: (NodeId, FileKey)) -> Result<Entry> {
+        let link = self.update(source.0, |node| {
+            node.link.take_if(|link| link.shown().is_none() || link.version != source.1);
+            node.link.get_or_insert_with(|| Link::new(source.0.inode_number(), source.1)).further(copy.1)
+        })?;
+        self.update(copy.0, |node| node.link = Some(link))?;
+        self.get(copy.0).map(Node::entry)
     }
 
     /// Whether a draft was lost below a directory since the last call.
@@ -361,9 +381,21 @@ impl Nodes {
     pub(super) fn relocate(&mut self, id: NodeId, place: Option<(NodeId, String)>) {
         let Some((parent, name)) = self.by_id.get(&id).and_then(|node| node.record.place.clone()) else { return };
         self.by_id.get_mut(&parent).and_then(|parent| parent.children.remove(&name));
+        if place.is_none() {
+            self.by_id.entry(id).and_modify(|node| node.link = None);
+        }
         self.attach(id, place);
         self.forget(id, 0);
         self.forget(parent, 0);
+    }
+
+    /// Gives each of two nodes the name of the other.
+    pub(super) fn swap_places(&mut self, one: NodeId, other: NodeId) {
+        let [place_of_one, place_of_other] = [one, other].map(|id| self.by_id.get(&id)?.record.place.clone());
+        for (id, place) in [(one, place_of_other), (other, place_of_one)] {
+            place.clone().and_then(|(parent, name)| self.by_id.get_mut(&parent)?.children.insert(name, id));
+            self.set_place(id, place);
+        }
     }
 
     /// Takes lookups back, and removes the nodes that nothing keeps any more.

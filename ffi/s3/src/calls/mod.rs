@@ -21,6 +21,7 @@ mod writes;
 use crate::access::UserClient;
 use crate::error::{Error, Result, refusal};
 use crate::limits::PIECES_MAX;
+use crate::objects::MetadataCache;
 use citius_client::{AsyncClient, TrafficMeter};
 use http::StatusCode;
 use s3s::{S3Request, S3Response, S3Result, dto};
@@ -37,11 +38,18 @@ pub(crate) struct Calls {
     pub(crate) meter: Arc<TrafficMeter>,
     /// The budget of the copied pieces of downloads.
     pieces: Arc<Semaphore>,
+    metadata: Arc<MetadataCache>,
 }
 
 impl Calls {
     pub(crate) fn new(client: AsyncClient, meter: TrafficMeter) -> Self {
-        Self { parts: client.clone(), client, meter: Arc::new(meter), pieces: Arc::new(Semaphore::new(PIECES_MAX)) }
+        Self {
+            parts: client.clone(),
+            client,
+            meter: Arc::new(meter),
+            pieces: Arc::new(Semaphore::new(PIECES_MAX)),
+            metadata: Arc::default(),
+        }
     }
 
     /// These calls with the rights of the user who has signed a request.

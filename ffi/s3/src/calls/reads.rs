@@ -5,6 +5,7 @@
 
 use super::Calls;
 use super::listings::STORAGE_CLASS;
+use super::writes::retry_if_changed;
 use crate::decoder::body_of;
 use crate::error::{Error, Result, refusal};
 use crate::limits::{PIECE_BYTES, SMALL_PIECE_BYTES};
@@ -14,7 +15,7 @@ use crate::properties::{CONTENT_TYPE_DEFAULT, PARTS, TAGS, USER_PREFIX, decode_p
 use crate::socket::piece_of;
 use bytes::Bytes;
 use citius_client::{AsyncFile, EntryKind, FileInfo, ReadBytes, Status};
-use citius_wire::{Failure, Properties};
+use citius_wire::{Failure, Properties, TagLookup};
 use core::ops::Range;
 use futures::{StreamExt as _, stream};
 use http::header;
@@ -35,6 +36,7 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// One version of an object.
 pub(super) struct Object {
     pub(super) info: FileInfo,
+    /// At first only those that the masters keep.
     pub(super) properties: Properties,
     /// `None` for a directory.
     pub(super) file: Option<AsyncFile>,
@@ -61,9 +63,9 @@ impl AsRef<[u8]> for Piece {
     }
 }
 
-/// The range that the input of a get or a head selects, and the output without a body.
-macro_rules! describe {
-    ($object:ident, $input:ident, $output:ident) => {{
+/// Checks the conditions in the input of a get or a head, and returns what it [selects](Object::select).
+macro_rules! select {
+    ($object:ident, $input:ident) => {{
         let conditions = Conditions {
             if_match: &$input.if_match,
             if_none_match: &$input.if_none_match,
@@ -74,10 +76,17 @@ macro_rules! describe {
             let etag = format!("\"{}\"", $object.etag.value());
             return Err(refusal!(NotModified, "Not Modified").with_header(header::ETAG, &etag));
         }
-        let (part, parts_count) = $object.select($input.range, $input.part_number)?;
+        $object.select($input.range, $input.part_number)?
+    }};
+}
+
+/// The output of a get or a head, without a body.
+macro_rules! describe {
+    ($object:ident, $selected:expr, $output:ident) => {{
+        let (part, parts_count) = $selected;
         let (length, property) = ($object.info.length, |name| find(&$object.properties, name).map(str::to_owned));
         let range = part.clone().unwrap_or(0..length);
-        let output = $output {
+        $output {
             accept_ranges: Some("bytes".to_owned()),
             content_length: Some((range.end - range.start).cast_signed()),
             content_range: part
@@ -94,8 +103,7 @@ macro_rules! describe {
             expires: property("expires").and_then(|date| Timestamp::parse(TimestampFormat::HttpDate, &date).ok()),
             metadata: Some($object.user_metadata()),
             ..Default::default()
-        };
-        (range, output)
+        }
     }};
 }
 
@@ -124,6 +132,15 @@ impl Object {
             return Err(precondition_failed());
         }
         Ok(is_same(conditions.if_none_match, conditions.if_modified_since) != Some(true))
+    }
+
+    /// Adds all metadata that its bucket has now, with the tags.
+    pub(super) async fn with_stored_metadata(mut self) -> Result<Self> {
+        if let Some(file) = &self.file {
+            self.properties =
+                Box::pin(file.metadata(TagLookup::Always)).await.map_err(|error| retry_if_changed(error.into()))?;
+        }
+        Ok(self)
     }
 
     fn parts(&self) -> Option<Vec<Range<u64>>> {
@@ -188,22 +205,38 @@ impl Calls {
     }
 
     pub(super) async fn head_object(&self, input: HeadObjectInput) -> Result<HeadObjectOutput> {
-        let mut object = self.open(&input.bucket, &input.key).await?;
-        Ok(describe!(object, input, HeadObjectOutput).1)
+        let mut versions = 0;
+        loop {
+            let mut object = self.open(&input.bucket, &input.key).await?;
+            let selected = select!(object, input);
+            versions += 1;
+            if let Some(file) = &object.file {
+                match self.metadata.get_beside(file, async { Ok(()) }).await {
+                    Err(error) if error.status() == Status::VersionChanged && versions < VERSIONS_MAX => continue,
+                    metadata => object.properties = metadata?.0,
+                }
+            }
+            return Ok(describe!(object, selected, HeadObjectOutput));
+        }
     }
 
     pub(super) async fn get_object(&self, input: GetObjectInput) -> Result<GetObjectOutput> {
         let mut versions = 0;
         loop {
             let mut object = self.open(&input.bucket, &input.key).await?;
-            let (range, output) = describe!(object, input, GetObjectOutput);
-            let Some(file) = object.file else { return Ok(output) };
-            let tag_count = find(&object.properties, TAGS).map(|tags| decode_tags(tags).len() as i32);
+            let selected = select!(object, input);
+            let Some(file) = object.file.take() else { return Ok(describe!(object, selected, GetObjectOutput)) };
+            let range = selected.0.clone().unwrap_or(0..object.info.length);
             versions += 1;
-            match self.download(RangeReader::new(file, range)).await {
-                Err(error) if error.status() == Status::VersionChanged && versions < VERSIONS_MAX => {}
-                body => return Ok(GetObjectOutput { body: Some(body?.into()), tag_count, ..output }),
-            }
+            let fetched = self.metadata.get_beside(&file, self.download(RangeReader::new(file.clone(), range))).await;
+            let body;
+            (object.properties, body) = match fetched {
+                Err(error) if error.status() == Status::VersionChanged && versions < VERSIONS_MAX => continue,
+                fetched => fetched?,
+            };
+            let tag_count = find(&object.properties, TAGS).map(|tags| decode_tags(tags).len() as i32);
+            let output = describe!(object, selected, GetObjectOutput);
+            return Ok(GetObjectOutput { body: Some(body.into()), tag_count, ..output });
         }
     }
 

@@ -69,7 +69,7 @@ impl Calls {
         &self,
         input: dto::GetObjectTaggingInput,
     ) -> Result<dto::GetObjectTaggingOutput> {
-        let object = self.open(&input.bucket, &input.key).await?;
+        let object = self.open(&input.bucket, &input.key).await?.with_stored_metadata().await?;
         Ok(dto::GetObjectTaggingOutput {
             tag_set: decode_tags(find(&object.properties, TAGS).unwrap_or_default()),
             version_id: None,

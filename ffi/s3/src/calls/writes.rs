@@ -87,7 +87,10 @@ impl Calls {
     /// Explains the failure of a write, and removes the directories that it may have made.
     pub(super) async fn conclude(&self, target: &Target, written: Result<FileKey>) -> Result<ETag> {
         let error = match written {
-            Ok(version) => return Ok(etag(version)),
+            Ok(version) => {
+                self.metadata.note_written(version);
+                return Ok(etag(version));
+            }
             Err(error) => error,
         };
         match error.status() {
@@ -183,7 +186,7 @@ impl Calls {
         mut request: S3Request<CopyObjectInput>,
     ) -> Result<S3Response<CopyObjectOutput>> {
         let (given, input) = (properties_of!(request.input)?, &request.input);
-        let source = open_source!(self, input).await?;
+        let source = open_source!(self, input).await?.with_stored_metadata().await?;
         let has_new_metadata = is_replaced(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
         let has_new_tags = is_replaced(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
         let is_new = |(name, _): &(String, String)| if name == TAGS { has_new_tags } else { has_new_metadata };
@@ -195,11 +198,14 @@ impl Calls {
         let properties = kept.chain(given.into_iter().filter(is_new)).collect();
         let target = self.target(&input.bucket, &input.key, &request.headers, properties).await?;
         let is_onto_itself = target.key.path.as_str() == source.info.path && source.file.is_some();
+        // Only a new object changes the metadata in a bucket.
+        let is_in_folder = source.info.persistence == Persistence::Persisted
+            && !source.file.as_ref().is_some_and(AsyncFile::is_in_bucket);
         let etag = if target.key.is_directory {
             Box::pin(self.put_directory(target, source.info.length)).await?
         } else if is_onto_itself && !has_new_metadata && !has_new_tags {
             return Err(refusal!(InvalidRequest, "a copy of an object onto itself must replace its metadata"));
-        } else if is_onto_itself && !target.has_condition() && source.info.persistence == Persistence::Persisted {
+        } else if is_onto_itself && !target.has_condition() && is_in_folder {
             let etag = etag_of(&source.info);
             self.set_properties(source.info, replacing(&source.properties, target.terms.properties))
                 .await
@@ -271,7 +277,7 @@ fn retry_if_missing(error: Error) -> Error {
 }
 
 /// Another client has changed something that the call had found. That must not look like a failed condition.
-fn retry_if_changed(error: Error) -> Error {
+pub(super) fn retry_if_changed(error: Error) -> Error {
     match error {
         Error::Cluster(error) if matches!(error.status(), Status::VersionChanged | Status::NotFound) => {
             refusal!(ServiceUnavailable, "{error}")

@@ -6,7 +6,9 @@
 //! | `range` | streams a range of a file |
 
 mod keys;
+mod metadata;
 mod range;
 
 pub(crate) use keys::{KeyListing, KeyQuery, Listed};
+pub(crate) use metadata::MetadataCache;
 pub(crate) use range::RangeReader;

@@ -228,7 +228,9 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         Change::PublishDone { file, .. } => state.backlog().attempt(*file).map_or_else(Vec::new, |it| of_file(it.0)),
         Change::Condition(change) if let ConditionChange::RecordConflict { file, .. } = **change => of_file(file),
         // These end a change during which there were no leases, concern only unpersisted files, or change no entry.
+        // What another cluster has changed in a bucket is seen within the sync interval, like any foreign change.
         Change::IntentDone { .. }
+        | Change::Exchange(_)
         | Change::PublishFailed { .. }
         | Change::Create(_)
         | Change::CreateMany(_)
@@ -254,6 +256,8 @@ fn changed_paths(state: &State, change: &Change) -> Vec<NamespacePath> {
         | Change::Object(_)
         | Change::Job(_)
         | Change::SetTimeOfDay { .. }
+        | Change::SetLogFormat(_)
+        | Change::Bucket(..)
         | Change::FinishRecovery => Vec::new(),
     };
     paths.retain(|path| may_be_cached(state, path));

@@ -57,6 +57,7 @@ impl State {
                 let right = self.right(path, &stored, origin, Access::Read);
                 Ok(Outcome::Opened(Box::new(Opened {
                     may_prefetch: false,
+                    is_in_bucket: false,
                     properties: Vec::new(),
                     info: info(path, &stored),
                     place: stored.place,

@@ -1,0 +1,121 @@
+//! Swaps two paths by three renames, under one lock. `exchanges` in the state has the steps.
+//!
+//! Budget: one log entry, and all that three renames cost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use citius_wire::{Failure, NamespacePath, Status};
+
+use super::Intents;
+use crate::namespace::batch_cache::BatchCache;
+use crate::namespace::resolve::{PathEntry, not_found};
+use crate::path_locks::{LockGuard, LockRequest, LockScope};
+use crate::state::{Caller, Change, Exchange, ExchangeChange, IntentId, Reply, State};
+use crate::stored_attributes::Use;
+
+/// The pause before the next look at an exchange that waits. Its pending rename has pauses of its own.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Intents {
+    pub(crate) async fn prepare_exchange(&self, paths: [&String; 2]) -> Result<Change, Failure> {
+        for path in paths {
+            let path = NamespacePath::parse(path)?;
+            let resolved = self.resolver.resolve_uncached(&path).await?;
+            if matches!(resolved.entry, PathEntry::Missing) {
+                return Err(not_found(&path));
+            }
+            resolved.mounted.check_writable(&path)?;
+        }
+        Ok(Change::Exchange(Box::new(ExchangeChange::Begin(paths.map(String::clone)))))
+    }
+
+    /// Carries out an exchange that was just logged. If it must wait, it goes on in the background, with the locks.
+    pub(crate) async fn execute_exchange(
+        self: &Arc<Self>,
+        id: IntentId,
+        caller: Caller,
+        guard: Arc<LockGuard>,
+    ) -> Result<(), Failure> {
+        if let Err(failure) = self.advance_exchange(id, &guard, Start::Begin).await {
+            self.leader.runtime.spawn(Arc::clone(self).finish_exchange(id, guard));
+            return Err(failure);
+        }
+        self.leader.state(|state| state.answer(caller)?.cloned().unwrap_or_else(|| Err(interrupted())).map(drop))
+    }
+
+    /// Goes on with the exchanges of the previous leader. Call it before any request can take their locks.
+    pub(crate) fn resume_exchanges(self: &Arc<Self>) {
+        for Exchange { id, paths, .. } in self.leader.state(|state| state.exchanges().cloned().collect::<Vec<_>>()) {
+            let paths = paths.iter().flat_map(|path| NamespacePath::parse(path));
+            let requests: Vec<_> = paths.map(|path| LockRequest { path, scope: LockScope::Rename }).collect();
+            let guard = self.resolver.locks.lock_if_free(&requests);
+            let intents = Arc::clone(self);
+            self.leader.runtime.spawn(async move {
+                let guard = match guard {
+                    Some(guard) => guard,
+                    None => intents.resolver.locks.lock(&requests).await,
+                };
+                intents.finish_exchange(id, Arc::new(guard)).await;
+            });
+        }
+    }
+
+    async fn finish_exchange(self: Arc<Self>, id: IntentId, guard: Arc<LockGuard>) {
+        while !self.leader.has_ended() && self.advance_exchange(id, &guard, Start::GiveUp).await.is_err() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Makes the remaining renames. Fails if one must wait.
+    async fn advance_exchange(
+        self: &Arc<Self>,
+        id: IntentId,
+        guard: &Arc<LockGuard>,
+        start: Start,
+    ) -> Result<(), Failure> {
+        while let Some(exchange) = self.leader.state(|state| state.exchange(id).cloned()) {
+            let is_pending = |state: &State| state.intents().any(|intent| exchange.is_next(&intent.action));
+            // In one look, because the end of a rename also changes the step.
+            let is_due = || self.leader.state(|state| !is_pending(state) && state.exchange(id) == Some(&exchange));
+            if !is_due() {
+                return Err(interrupted());
+            }
+            let renamed = match start {
+                Start::GiveUp if exchange.is_at_start() => Err(interrupted()),
+                _ => self.rename_next(&exchange, guard).await,
+            };
+            match renamed {
+                Ok(()) => {}
+                Err(failure) if !is_due() || (failure.status.is_retryable() && !exchange.is_at_start()) => {
+                    return Err(failure);
+                }
+                Err(failure) => {
+                    self.leader.propose(None, Change::Exchange(Box::new(ExchangeChange::Refuse(id, failure)))).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn rename_next(self: &Arc<Self>, exchange: &Exchange, guard: &Arc<LockGuard>) -> Result<(), Failure> {
+        let [from, to] = exchange.next_rename().map(NamespacePath::parse);
+        let [from, to] = [from?, to?];
+        self.resolver.stored.load(&[from.as_str(), to.as_str()], Use::Contents).await?;
+        let rename = self.prepare_rename(&from, &to, false, &BatchCache::new(1, self.leader.key_prefix())).await?;
+        let Reply::Intent(intent) = self.leader.propose(None, rename).await? else { unreachable!("it is an intent") };
+        self.execute_intents(vec![intent], Arc::clone(guard)).await.remove(0)
+    }
+}
+
+/// The fate of an exchange that has changed nothing yet.
+#[derive(Clone, Copy)]
+enum Start {
+    Begin,
+    /// Its caller has seen it fail, and other programs may have changed the paths since.
+    GiveUp,
+}
+
+fn interrupted() -> Failure {
+    Failure::new(Status::Unavailable, "the exchange was interrupted: try again")
+}

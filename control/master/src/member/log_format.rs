@@ -1,0 +1,49 @@
+//! Raises the format of the log once all masters know the new one. A master stops at a command that it does not know,
+//! so a leader must not use new ones during an upgrade.
+
+use std::time::Duration;
+
+use citius_wire::{Batch, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Target};
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{Member, transport};
+use crate::leader::Leader;
+use crate::state::{Change, LOG_FORMAT, State};
+
+/// How often the other masters are asked, and how long each may take to answer.
+const ASK_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Member {
+    /// Runs until the log has the newest format.
+    pub(crate) async fn upgrade_log_format(&self) {
+        while self.raft.with_state(|machine| machine.state.log_format()) < LOG_FORMAT {
+            sleep(ASK_INTERVAL).await;
+            if let Some(service) = self.service() {
+                self.raise_log_format(&service.leader).await;
+            }
+        }
+    }
+
+    /// Logs the newest format if all other masters say that they know it.
+    pub(super) async fn raise_log_format(&self, leader: &Leader) {
+        if leader.state(State::log_format) >= LOG_FORMAT {
+            return;
+        }
+        let others: Vec<_> = self.raft.members().into_iter().filter(|member| !member.is_leader).collect();
+        let asked: Vec<_> =
+            others.iter().map(|other| timeout(ASK_INTERVAL, self.log_format_of(&other.address))).collect();
+        if join_all(asked).await.into_iter().all(|format| format.ok().flatten() >= Some(LOG_FORMAT))
+            && let Err(failure) = leader.propose(None, Change::SetLogFormat(LOG_FORMAT)).await
+        {
+            tracing::warn!(%failure, "cannot raise the format of the log; retrying");
+        }
+    }
+
+    async fn log_format_of(&self, address: &str) -> Option<u32> {
+        let batch = Batch { first: Serial(0), operations: vec![Operation::Masters(Box::new(MastersOperation::List))] };
+        let mut channel = transport::connect(address, &self.token, Target::Master).await.ok()?;
+        let Outcome::Masters(outcome) = channel.call(&batch).await.ok()?.results.pop()?.ok()? else { return None };
+        if let MastersOutcome::List { log_format, .. } = *outcome { Some(log_format) } else { None }
+    }
+}

@@ -1,0 +1,46 @@
+//! Times for the directories that have none: prefixes of a bucket that Citius has not changed, mount points, and
+//! directories that only unpersisted files imply.
+//!
+//! Such a directory has the time at which this leader first saw it, or last saw it change. That is never older than its
+//! entries, which is the safe side: clean-up jobs delete what is old.
+
+use std::num::NonZeroUsize;
+
+use citius_wire::{MountId, stable_hash};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+/// Directories whose times are kept, in about 50 MB.
+const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 20).expect("it is not zero");
+
+/// Milliseconds since 1970, by a hash of mount and path.
+pub(crate) struct DirectoryTimes(Mutex<LruCache<u64, u64>>);
+
+impl Default for DirectoryTimes {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(DIRECTORIES_MAX)))
+    }
+}
+
+impl DirectoryTimes {
+    /// Records that a directory was changed at this time, or later.
+    pub(crate) fn note_change(&self, mount: MountId, directory: &str, time_ms: u64) {
+        let mut times = self.0.lock();
+        let known_ms = times.get_or_insert_mut(key(mount, directory), || time_ms);
+        *known_ms = time_ms.max(*known_ms);
+    }
+
+    /// The last change that was noted.
+    pub(super) fn changed_ms(&self, mount: MountId, directory: &str) -> Option<u64> {
+        self.0.lock().get(&key(mount, directory)).copied()
+    }
+
+    /// The same, or `now_ms` from now on.
+    pub(super) fn changed_or_first_seen_ms(&self, mount: MountId, directory: &str, now_ms: u64) -> u64 {
+        *self.0.lock().get_or_insert(key(mount, directory), || now_ms)
+    }
+}
+
+fn key(mount: MountId, directory: &str) -> u64 {
+    stable_hash(directory, &mount.0.to_le_bytes())
+}

@@ -1,0 +1,188 @@
+//! The content of an attribute object: a JSON document with the entries of one directory. docs/attributes.md describes
+//! it.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use citius_understore::{TOKEN_BYTES_MAX, check_component};
+use citius_wire::Attributes;
+use serde::{Deserialize, Serialize};
+
+use crate::state::{Stamp, Stamped, StoredEntry};
+
+const FORMAT: u32 = 1;
+
+/// The entries of a directory, by name. The root of a mount is the entry of itself that has the empty name.
+pub(super) type Entries = BTreeMap<String, StoredEntry>;
+
+#[derive(Serialize, Deserialize)]
+struct Document {
+    format: u32,
+    entries: BTreeMap<String, Record>,
+}
+
+/// An unknown field is an error, because it might restrict rights.
+#[derive(Serialize, Deserialize, Default)]
+#[serde(default, deny_unknown_fields)]
+struct Record {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+    /// In octal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mtime_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mtime_valid_until_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    atime_ms: Option<u64>,
+    /// The values are in Base64.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    xattrs: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamp: Option<StampRecord>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StampRecord {
+    mtime_ms: u64,
+    at_ms: u64,
+    of: Subject,
+}
+
+/// The versions of all object stores are text.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Subject {
+    Directory,
+    Version(String),
+    CopyOf(String),
+}
+
+pub(super) fn encode(entries: &Entries) -> Vec<u8> {
+    let entries = entries.iter().map(|(name, entry)| (name.clone(), Record::of(entry.clone()))).collect();
+    serde_json::to_vec(&Document { format: FORMAT, entries }).expect("all keys are text")
+}
+
+/// # Errors
+/// The reason, for anything that [`encode`] would not have written.
+pub(super) fn decode(content: &[u8]) -> Result<Entries, String> {
+    let Document { format, entries } = serde_json::from_slice(content).map_err(|error| {
+        // The text of the error may quote the document, which not every user may read.
+        format!("it is no document of format {FORMAT} (line {}, column {})", error.line(), error.column())
+    })?;
+    if format != FORMAT {
+        return Err(format!("it has the format {format}, and this release reads {FORMAT}"));
+    }
+    let decode_entry = |(name, record): (String, Record)| {
+        let is_name = name.is_empty() || check_component(&name).is_ok();
+        let entry = record.into_entry().filter(|entry| is_name && entry.check().is_ok());
+        Ok((name, entry.ok_or("one of its entries is invalid")?))
+    };
+    entries.into_iter().map(decode_entry).collect()
+}
+
+impl Record {
+    fn of(StoredEntry { attributes, time_valid_until_ms, extended, stamp }: StoredEntry) -> Self {
+        let text = |token: Vec<u8>| String::from_utf8_lossy(&token).into_owned();
+        Self {
+            owner: attributes.owner,
+            group: attributes.group,
+            mode: attributes.mode.map(|mode| format!("{mode:o}")),
+            mtime_ms: attributes.modified_ms,
+            mtime_valid_until_ms: time_valid_until_ms,
+            atime_ms: attributes.accessed_ms,
+            xattrs: extended.into_iter().map(|(name, value)| (name, BASE64.encode(value))).collect(),
+            stamp: stamp.map(|stamp| StampRecord {
+                mtime_ms: stamp.modified_ms,
+                at_ms: stamp.stamped_ms,
+                of: match stamp.subject {
+                    Stamped::Directory => Subject::Directory,
+                    Stamped::Version(token) => Subject::Version(text(token)),
+                    Stamped::CopyOf(token) => Subject::CopyOf(text(token)),
+                },
+            }),
+        }
+    }
+
+    fn into_entry(self) -> Option<StoredEntry> {
+        let mode = self.mode.map(|mode| u32::from_str_radix(&mode, 8)).transpose().ok()?;
+        let extended = self.xattrs.into_iter().map(|(name, value)| Some((name, BASE64.decode(value).ok()?)));
+        let token = |text: String| (text.len() <= TOKEN_BYTES_MAX).then(|| text.into_bytes());
+        let stamp = match self.stamp {
+            None => None,
+            Some(StampRecord { mtime_ms, at_ms, of }) => {
+                let subject = match of {
+                    Subject::Directory => Stamped::Directory,
+                    Subject::Version(text) => Stamped::Version(token(text)?),
+                    Subject::CopyOf(text) => Stamped::CopyOf(token(text)?),
+                };
+                Some(Stamp { modified_ms: mtime_ms, stamped_ms: at_ms, subject })
+            }
+        };
+        Some(StoredEntry {
+            attributes: Attributes {
+                owner: self.owner,
+                group: self.group,
+                mode,
+                modified_ms: self.mtime_ms,
+                accessed_ms: self.atime_ms,
+            },
+            time_valid_until_ms: self.mtime_ms.map(|_| self.mtime_valid_until_ms.unwrap_or(0)),
+            extended: extended.collect::<Option<_>>()?,
+            stamp,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const GOLDEN: &str = concat!(
+        r#"{"format":1,"entries":{"d":{"stamp":{"mtime_ms":5,"at_ms":5,"of":"directory"}},"#,
+        r#""run":{"owner":"alice","group":"staff","mode":"750","mtime_ms":1,"mtime_valid_until_ms":2,"atime_ms":3,"#,
+        r#""xattrs":{"user.a":"AP8="},"stamp":{"mtime_ms":4,"at_ms":5,"of":{"version":"\"etag\""}}}}}"#,
+    );
+
+    #[test]
+    fn reads_and_writes_the_documented_form() {
+        let entries = decode(GOLDEN.as_bytes()).unwrap();
+        assert_eq!(entries["run"].attributes.mode, Some(0o750));
+        assert_eq!(entries["run"].extended, [("user.a".to_owned(), vec![0, 255])]);
+        assert_eq!(encode(&entries), GOLDEN.as_bytes());
+    }
+
+    #[test]
+    fn refuses_what_no_user_could_have_set() {
+        let changes = [
+            (r#""format":1"#, r#""format":2"#),
+            (r#""750""#, r#""17777""#),
+            (r#""mode""#, r#""mask""#),
+            (r#""run""#, r#""a/b""#),
+            (r#""run""#, r#""..""#),
+            ("user.a", "system.citius.ttl-owner"),
+            ("user.a", "system.citius.acl.access"),
+            (r#""at_ms":5"#, r#""at_ms":18446744073709551615"#),
+        ];
+        for (old, new) in changes {
+            assert!(decode(GOLDEN.replace(old, new).as_bytes()).is_err(), "{new}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_document_is_refused_or_valid(at in 0..GOLDEN.len(), byte: u8) {
+            let mut content = GOLDEN.as_bytes().to_vec();
+            content[at] = byte;
+            if let Ok(entries) = decode(&content) {
+                prop_assert_eq!(decode(&encode(&entries)), Ok(entries));
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The attribute objects of one bucket as this leader knows them: which exist, and which of them the log has.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+use citius_understore::{AttributeListing, Stat, VersionToken};
+use citius_wire::is_at_or_below;
+
+use crate::state::StoredEntry;
+
+/// The attribute objects of a bucket. Times are those of the log.
+#[derive(Default)]
+pub(super) struct Known {
+    /// `None` before the first listing.
+    listing: Option<Listing>,
+    directories: BTreeMap<String, Directory>,
+    /// Until then, requests in the mounts below this one do not wait for it.
+    pub(super) away_until_ms: u64,
+}
+
+struct Listing {
+    objects: BTreeMap<String, Stat>,
+    is_complete: bool,
+    /// The nearest private directory above a mount that is a part of a bucket.
+    private_above: Option<StoredEntry>,
+    /// When it was requested.
+    at_ms: u64,
+    expires_ms: u64,
+}
+
+/// A directory that is loaded, or about to be.
+#[derive(Default)]
+struct Directory {
+    /// Held while its attribute object is read or written, until the log has the result.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    loaded: Option<Loaded>,
+    used_ms: u64,
+    /// When this leader has last written its attribute object, or has tried to.
+    written_ms: u64,
+}
+
+/// The attribute object that the log has.
+#[derive(Clone, Default)]
+pub(super) struct Loaded {
+    /// `None` if there is none.
+    pub(super) version: Option<VersionToken>,
+    /// Its entry with the empty name: the root of the mount that begins at this directory, which may be another one.
+    pub(super) root: Option<StoredEntry>,
+    /// For the root of this mount: [`Known::private_above`] when it was read.
+    pub(super) private_above: Option<StoredEntry>,
+    pub(super) at_ms: u64,
+}
+
+impl Loaded {
+    /// The directory whose rights the root of this mount has, for lack of a mode of its own. So a part of a bucket is
+    /// no more open than it is in the whole.
+    pub(super) fn inherited(&self) -> Option<&StoredEntry> {
+        self.private_above.as_ref().filter(|_| self.root.as_ref().is_none_or(|root| root.attributes.mode.is_none()))
+    }
+}
+
+impl Known {
+    pub(super) fn private_above(&self) -> Option<StoredEntry> {
+        self.listing.as_ref()?.private_above.clone()
+    }
+
+    /// When the last listing was requested.
+    pub(super) fn listed_ms(&self) -> Option<u64> {
+        Some(self.listing.as_ref()?.at_ms)
+    }
+
+    /// Whether the last listing has shown any attribute object; `None` before the first.
+    pub(super) fn has_objects(&self) -> Option<bool> {
+        Some(!self.listing.as_ref()?.objects.is_empty())
+    }
+
+    pub(super) fn is_fresh(&self, now_ms: u64) -> bool {
+        self.listing.as_ref().is_some_and(|listing| now_ms < listing.expires_ms)
+    }
+
+    pub(super) fn set_listing(
+        &mut self,
+        listed: AttributeListing,
+        private_above: Option<StoredEntry>,
+        at_ms: u64,
+        expires_ms: u64,
+    ) {
+        let objects = listed.directories.into_iter().map(|(path, stat)| (path.to_string(), stat)).collect();
+        self.listing = Some(Listing { objects, is_complete: listed.is_complete, private_above, at_ms, expires_ms });
+    }
+
+    /// Lets requests go on with the last listing, while the store gives no other.
+    pub(super) fn extend_listing(&mut self, expires_ms: u64) {
+        self.listing.iter_mut().for_each(|listing| listing.expires_ms = listing.expires_ms.max(expires_ms));
+    }
+
+    /// Whether the log has all that the last listing has shown of a directory. It counts as used then.
+    pub(super) fn is_loaded(&mut self, directory: &str, now_ms: u64) -> bool {
+        let Some(listing) = &self.listing else { return false };
+        let listed = listing.objects.get(directory).map(|stat| &stat.token);
+        let is_listing_sure = listed.is_some() || listing.is_complete;
+        match self.directories.get_mut(directory) {
+            Some(Directory { loaded: Some(loaded), used_ms, .. }) => {
+                *used_ms = now_ms;
+                let is_current = loaded.at_ms > listing.at_ms || (is_listing_sure && listed == loaded.version.as_ref());
+                is_current && (!directory.is_empty() || loaded.private_above == listing.private_above)
+            }
+            // The root may have rights from the directories above the mount.
+            None => !directory.is_empty() && is_listing_sure && listed.is_none(),
+            Some(Directory { loaded: None, .. }) => false,
+        }
+    }
+
+    /// The attribute object of a directory in the last listing: `Some(None)` if it has none, `None` if that is unknown.
+    pub(super) fn listed(&self, directory: &str) -> Option<Option<Stat>> {
+        let is_written_since = |at_ms| self.directories.get(directory).is_some_and(|own| own.written_ms >= at_ms);
+        let listing = self.listing.as_ref().filter(|listing| !is_written_since(listing.at_ms))?;
+        let stat = listing.objects.get(directory).cloned();
+        (stat.is_some() || listing.is_complete).then_some(stat)
+    }
+
+    /// The directories at and below `top` that have attribute objects, if the last listing has them all.
+    pub(super) fn listed_tree(&self, top: &str) -> Option<Vec<String>> {
+        let listing = self.listing.as_ref().filter(|listing| listing.is_complete)?;
+        Some(listing.objects.keys().filter(|directory| is_at_or_below(directory, top)).cloned().collect())
+    }
+
+    pub(super) fn turn(&mut self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(&self.directories.entry(directory.to_owned()).or_default().turn)
+    }
+
+    pub(super) fn loaded(&self, directory: &str) -> Option<Loaded> {
+        self.directories.get(directory)?.loaded.clone()
+    }
+
+    /// The attribute object that a write expects to replace; `None` if it must be read first.
+    pub(super) fn base_of_write(&self, directory: &str) -> Option<Loaded> {
+        let is_absent = !directory.is_empty() && self.listed(directory) == Some(None);
+        self.loaded(directory).or_else(|| is_absent.then(Loaded::default))
+    }
+
+    /// The caller has the directory's turn.
+    pub(super) fn set_loaded(&mut self, directory: &str, loaded: Loaded, now_ms: u64) {
+        let directory = self.directories.entry(directory.to_owned()).or_default();
+        directory.loaded = Some(loaded);
+        directory.used_ms = directory.used_ms.max(now_ms);
+    }
+
+    /// Records a request that may have changed the attribute object. Earlier listings say nothing about that then.
+    pub(super) fn set_written(&mut self, directory: &str, now_ms: u64) {
+        self.directories.entry(directory.to_owned()).or_default().written_ms = now_ms;
+    }
+
+    /// The directories at and below `top` that were loaded or written, which a listing may lack.
+    pub(super) fn directories_in(&self, top: &str) -> Vec<String> {
+        let later = self.directories.range::<str, _>((Included(top), Unbounded)).map(|(directory, _)| directory);
+        let alike = later.take_while(|directory| directory.starts_with(top));
+        alike.filter(|directory| is_at_or_below(directory, top)).cloned().collect()
+    }
+
+    pub(super) fn is_used_since(&self, directory: &str, since_ms: u64) -> bool {
+        self.directories.get(directory).is_some_and(|directory| directory.used_ms >= since_ms)
+    }
+
+    /// Makes the next request load a directory again, unless one has used it since `since_ms`. Returns whether it did.
+    /// The caller has the directory's turn.
+    pub(super) fn unload_if_idle(&mut self, directory: &str, since_ms: u64) -> bool {
+        let idle = self.directories.get_mut(directory).filter(|directory| directory.used_ms < since_ms);
+        idle.map(|directory| directory.loaded = None).is_some()
+    }
+
+    /// Forgets the directories that have been idle since before `since_ms` and before the last listing, which therefore
+    /// shows all that was written for them.
+    pub(super) fn forget_idle(&mut self, since_ms: u64) {
+        let since_ms = since_ms.min(self.listed_ms().unwrap_or(0));
+        self.directories.retain(|name, directory| {
+            name.is_empty()
+                || Arc::strong_count(&directory.turn) > 1
+                || directory.used_ms.max(directory.written_ms) >= since_ms
+        });
+    }
+
+    pub(super) fn directory_count(&self) -> usize {
+        self.directories.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use citius_understore::StorePath;
+
+    use super::*;
+
+    fn listing(objects: &[(&str, &str)], is_complete: bool) -> AttributeListing {
+        let object = |(directory, token): &(&str, &str)| {
+            (StorePath::parse(directory).unwrap(), Stat { token: version(token), ..Stat::dir(0) })
+        };
+        AttributeListing { directories: objects.iter().map(object).collect(), is_complete }
+    }
+
+    fn version(token: &str) -> VersionToken {
+        VersionToken::new(token.as_bytes()).unwrap()
+    }
+
+    fn load(known: &mut Known, directory: &str, token: &str, at_ms: u64) {
+        known.set_loaded(directory, Loaded { version: Some(version(token)), at_ms, ..Loaded::default() }, at_ms);
+    }
+
+    #[test]
+    fn a_directory_is_loaded_again_only_if_a_listing_leaves_doubt() {
+        let mut known = Known::default();
+        assert!(!known.is_loaded("a", 0));
+        known.set_listing(listing(&[("a", "1")], true), None, 1, 100);
+        assert_eq!([known.is_loaded("a", 1), known.is_loaded("b", 1)], [false, true]);
+        load(&mut known, "a", "1", 2);
+        for (objects, is_complete, is_loaded) in
+            [(&[("a", "1")][..], false, true), (&[("a", "2")], true, false), (&[], true, false), (&[], false, false)]
+        {
+            known.set_listing(listing(objects, is_complete), None, 3, 100);
+            assert_eq!(known.is_loaded("a", 4), is_loaded, "{objects:?}");
+        }
+        assert!(!known.is_loaded("b", 4));
+    }
+
+    /// The listing is older than the attribute object, so it would say that there is nothing to load.
+    #[test]
+    fn an_evicted_directory_is_not_taken_for_one_without_attributes() {
+        let mut known = Known::default();
+        known.set_listing(listing(&[], true), None, 1, 100);
+        load(&mut known, "a", "1", 2);
+        known.set_written("a", 2);
+        assert!(!known.unload_if_idle("a", 2) && known.unload_if_idle("a", 3));
+        known.forget_idle(50);
+        assert!(!known.is_loaded("a", 50));
+        assert_eq!(known.listed("a"), None);
+    }
+}

@@ -1,0 +1,204 @@
+//! Lists the attribute objects of a bucket, and reads them into the log.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use citius_understore::{ATTRIBUTES_TREE, AttributeListing, Stat, StorePath};
+use citius_wire::{Failure, Status};
+use futures::StreamExt;
+
+use super::format::{self, Entries};
+use super::known::{Known, Loaded};
+use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT};
+use crate::join::join_bounded;
+use crate::state::{BucketChange, StoredEntry, join, split};
+
+/// The least time for which a listing of attribute objects is used, whatever the sync interval.
+const LISTING_AGE_MS_MIN: u64 = 5000;
+/// Entries in one command. With the longest extended attributes they still fit into a log entry.
+const COMMAND_ENTRIES_MAX: usize = 100;
+
+impl MountedBucket {
+    /// An outage of the store does not stop the requests that the caches can answer, so the last listing goes on then.
+    pub(super) async fn list_if_stale(&self) -> Result<(), Failure> {
+        let now_ms = self.leader.now_ms();
+        if self.state.known.lock().is_fresh(now_ms) {
+            return Ok(());
+        }
+        let listed_ms = self.state.known.lock().listed_ms();
+        let bucket = self.clone();
+        let listing = async move { bucket.list_unless(|known| known.listed_ms() != listed_ms).await };
+        if listed_ms.is_none() {
+            return listing.await;
+        }
+        if !matches!(tokio::time::timeout(OPTIONAL_TIMEOUT, self.leader.runtime.spawn(listing)).await, Ok(Ok(Ok(())))) {
+            self.state.known.lock().extend_listing(self.leader.now_ms() + LISTING_AGE_MS_MIN);
+        }
+        Ok(())
+    }
+
+    /// Waits for a listing that begins after this call.
+    pub(super) async fn list_afresh(&self) -> Result<(), Failure> {
+        let begun = self.state.listings_begun.load(Relaxed);
+        self.list_unless(|_| self.state.last_listing.load(Relaxed) > begun).await
+    }
+
+    /// Lists the attribute objects, unless another request has done that well enough meanwhile.
+    async fn list_unless(&self, is_listed: impl Fn(&Known) -> bool) -> Result<(), Failure> {
+        let _turn = self.state.listing.lock().await;
+        if is_listed(&self.state.known.lock()) {
+            return Ok(());
+        }
+        let at_ms = self.leader.now_ms();
+        let number = self.state.listings_begun.fetch_add(1, Relaxed) + 1;
+        let listed = self.list().await?;
+        let private_above = self.read_private_above().await?;
+        let expires_ms = self.leader.now_ms().saturating_add(self.mounted.interval.as_ms().max(LISTING_AGE_MS_MIN));
+        self.state.known.lock().set_listing(listed, private_above, at_ms, expires_ms);
+        self.state.last_listing.store(number, Relaxed);
+        Ok(())
+    }
+
+    /// A store takes a refusal for an empty tree, because keys may be limited to other prefixes. But one that refuses
+    /// all requests for a while must not open private files. So a tree is first seen empty only right after another
+    /// answer.
+    async fn list(&self) -> Result<AttributeListing, Failure> {
+        let store = self.store()?;
+        let root = StorePath::root();
+        let failed = |error| self.failure("listing", "", &error);
+        let had_objects = self.state.known.lock().has_objects();
+        if let Some(had_objects) = had_objects {
+            let listed = store.list_attributes(&root, 1).await.map_err(failed)?;
+            if !had_objects || !listed.directories.is_empty() {
+                return Ok(listed);
+            }
+        }
+        self.mounted.store()?.list(&root, "").next().await.transpose().map_err(failed)?;
+        store.list_attributes(&root, 1).await.map_err(failed)
+    }
+
+    /// The nearest private directory above the mount. Only a mount that uses the tree of an outer prefix sends
+    /// requests.
+    async fn read_private_above(&self) -> Result<Option<StoredEntry>, Failure> {
+        let outer = self.store()?.read_outer_attributes().await.map_err(|error| self.failure("reading", "", &error))?;
+        let mut nearest = None;
+        for (name, content) in outer {
+            let mut entries = self.decode("", &content)?;
+            let above = ["", &name].into_iter().filter_map(|name| entries.remove(name));
+            nearest = above.rev().find(StoredEntry::is_private).or(nearest);
+        }
+        Ok(nearest.map(|above| StoredEntry::default().with_rights_of(&above)))
+    }
+
+    pub(super) async fn load_all(&self, directories: Vec<String>) -> Result<(), Failure> {
+        self.list_if_stale().await?;
+        join_bounded(directories.len(), CONCURRENT_MAX, |i| self.load(&directories[i])).await.into_iter().collect()
+    }
+
+    /// Loads the directories that lead to another mount, which an outage of this bucket must not close. The log has
+    /// their last known entries, because they were loaded when that mount was added, and are never evicted.
+    pub(super) async fn load_unless_away(&self, directories: Vec<String>) -> Result<(), Failure> {
+        if self.leader.now_ms() < self.state.known.lock().away_until_ms {
+            return Ok(());
+        }
+        let bucket = self.clone();
+        let loading = self.leader.runtime.spawn(async move { bucket.load_all(directories).await });
+        match tokio::time::timeout(OPTIONAL_TIMEOUT, loading).await {
+            Ok(Ok(Ok(()))) => {}
+            Ok(Ok(Err(damage))) if damage.status == Status::Corrupt => return Err(damage),
+            _ => self.state.known.lock().away_until_ms = self.leader.now_ms() + LISTING_AGE_MS_MIN,
+        }
+        Ok(())
+    }
+
+    pub(super) async fn load(&self, directory: &str) -> Result<(), Failure> {
+        let is_loaded = || self.state.known.lock().is_loaded(directory, self.leader.now_ms());
+        if is_loaded() {
+            return Ok(());
+        }
+        let turn = self.state.known.lock().turn(directory);
+        let _turn = turn.lock().await;
+        if is_loaded() {
+            return Ok(());
+        }
+        let listed = self.state.known.lock().listed(directory);
+        self.read(directory, listed).await.map(drop)
+    }
+
+    /// Reads the attribute object of a directory into the log. `listed` is as of [`Known::listed`]. The caller has the
+    /// directory's turn.
+    pub(super) async fn read(&self, directory: &str, listed: Option<Option<Stat>>) -> Result<Loaded, Failure> {
+        // Without a request it is no newer than the listing that lacks it.
+        let at_ms = if listed == Some(None) { 0 } else { self.leader.now_ms() + 1 };
+        let store = self.store()?;
+        let failed = |error| self.failure("reading", directory, &error);
+        let object = match listed {
+            Some(None) => None,
+            listed => {
+                store.read_attributes(&self.store_path(directory)?, listed.flatten().as_ref()).await.map_err(failed)?
+            }
+        };
+        let mut stored =
+            object.as_ref().map(|object| self.decode(directory, &object.content)).transpose()?.unwrap_or_default();
+        let mut loaded = Loaded {
+            version: object.map(|object| object.token),
+            root: stored.get("").cloned(),
+            private_above: None,
+            at_ms,
+        };
+        let mut has_vanished = loaded.version.is_none();
+        if directory.is_empty() {
+            let known = self.state.known.lock();
+            loaded.private_above = known.private_above();
+            has_vanished &= known.loaded("").is_none_or(|last| last.version.is_some() || last.inherited().is_none());
+            if let Some(above) = loaded.inherited() {
+                stored.insert(String::new(), loaded.root.clone().unwrap_or_default().with_rights_of(above));
+            }
+        } else if let Some(inner_root) = stored.remove("").filter(StoredEntry::is_private) {
+            Box::pin(self.adopt_rights(directory, &inner_root)).await?;
+        }
+        let in_log = self.leader.state(|state| state.stored_entries(self.mounted.id, directory));
+        self.log(changes_to_load(directory, in_log, stored, has_vanished)).await?;
+        self.state.known.lock().set_loaded(directory, loaded.clone(), self.leader.now_ms());
+        Ok(loaded)
+    }
+
+    /// Gives a directory without a mode the rights that it has as the root of another cluster's mount.
+    async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
+        let (parent, name) = split(directory);
+        self.load(parent).await?;
+        let own =
+            self.leader.state(|state| state.stored_entries(self.mounted.id, parent).remove(name)).unwrap_or_default();
+        if own.attributes.mode.is_some() {
+            return Ok(());
+        }
+        let adopted = BucketChange::Load(vec![(directory.to_owned(), Some(own.with_rights_of(inner_root)))]);
+        self.log([adopted, BucketChange::Keep(directory.to_owned())]).await
+    }
+
+    fn decode(&self, directory: &str, content: &[u8]) -> Result<Entries, Failure> {
+        format::decode(content).map_err(|reason| {
+            let path = format!("{}/{directory}", self.mounted.path.as_str().trim_end_matches('/'));
+            let message = format!(
+                "{path} is closed, because its attribute object is damaged: {reason}; restore that object below \
+                 {ATTRIBUTES_TREE}/ in the bucket, or delete it, which opens the files"
+            );
+            Failure::new(Status::Corrupt, message)
+        })
+    }
+}
+
+/// The commands that make the log's entries of a directory those of the bucket. If the attribute object has vanished,
+/// as after `aws s3 sync --delete`, private entries stay and are stored again.
+fn changes_to_load(directory: &str, mut in_log: Entries, stored: Entries, has_vanished: bool) -> Vec<BucketChange> {
+    let mut differences: Vec<(String, Option<StoredEntry>)> = Vec::new();
+    for (name, entry) in stored {
+        if in_log.remove(&name).as_ref() != Some(&entry) {
+            differences.push((join(directory, &name), Some(entry)));
+        }
+    }
+    let (kept, removed): (Vec<_>, Vec<_>) =
+        in_log.into_iter().partition(|(_, entry)| has_vanished && entry.is_private());
+    differences.extend(removed.into_iter().map(|(name, _)| (join(directory, &name), None)));
+    let loads = differences.chunks(COMMAND_ENTRIES_MAX).map(|entries| BucketChange::Load(entries.to_vec()));
+    loads.chain(kept.into_iter().map(|(name, _)| BucketChange::Keep(join(directory, &name)))).collect()
+}

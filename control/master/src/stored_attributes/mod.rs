@@ -1,0 +1,304 @@
+//! Keeps the attributes of a bucket in its attribute objects. `entries/stored` in the state has the rules.
+//!
+//! | file | content |
+//! |---|---|
+//! | this one | the directories that a request needs |
+//! | `loading` | lists the attribute objects, and reads them into the log |
+//! | `storing` | writes changes: in the background, and before the content that they protect |
+//! | `upkeep` | decides what to write and to evict in the background |
+//! | `known` | which attribute objects exist, and which are loaded |
+//! | `format` | the content of an attribute object |
+//!
+//! Budget: one listing for each sync interval in which a bucket is used, and one more before the first. A directory
+//! that has an attribute object costs one read and one log entry when it is first used. Only if more than 1,000 have
+//! one, each other directory costs a request too.
+
+mod format;
+mod known;
+mod loading;
+mod storing;
+mod upkeep;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use citius_understore::{Bucket, Error as StoreError, StorePath};
+use citius_wire::{Failure, FileInfo, FileKey, MountId, NamespacePath, Status};
+use hashbrown::HashMap;
+use lru::LruCache;
+use parking_lot::{Mutex, RwLock};
+
+use crate::callers::{ESCAPE, hiding_name};
+use crate::failure;
+use crate::leader::Leader;
+use crate::state::{BucketChange, Change, Command, LOG_FORMAT, Overlay, State};
+use crate::stores::table::Mounted;
+use known::Known;
+
+/// How long a request waits for attributes that it can do without.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How far the clock of a store may be behind.
+const CLOCK_SKEW_MS_MAX: u64 = 2000;
+/// S3 dates an object that comes in parts by the start of its upload. That concerns only objects of this length, and
+/// uploads are taken to last no longer than this.
+const MULTIPART_BYTES_MIN: u64 = 5 << 20;
+const UPLOAD_MS_MAX: u64 = 24 * 3_600_000;
+/// New objects of other programs for which it is remembered that a listing has followed them.
+const CHECKED_VERSIONS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("it is not zero");
+/// Directories that are read or written at the same time.
+const CONCURRENT_MAX: usize = 32;
+
+/// The attribute objects of all buckets.
+pub(crate) struct StoredAttributes {
+    leader: Arc<Leader>,
+    buckets: RwLock<HashMap<MountId, Arc<BucketState>>>,
+    /// The versions that were there before a listing began.
+    checked: Mutex<LruCache<FileKey, ()>>,
+}
+
+/// A version of a file.
+#[derive(Clone, Copy)]
+pub(crate) struct SeenFile<'a> {
+    pub(crate) mount: MountId,
+    pub(crate) path: &'a str,
+    pub(crate) version: FileKey,
+    pub(crate) length: u64,
+    pub(crate) modified_ms: u64,
+}
+
+impl<'a> From<&'a FileInfo> for SeenFile<'a> {
+    fn from(info: &'a FileInfo) -> Self {
+        let FileInfo { mount, ref path, version, length, modified_ms, .. } = *info;
+        Self { mount, path, version, length, modified_ms }
+    }
+}
+
+#[derive(Default)]
+struct BucketState {
+    known: Mutex<Known>,
+    /// Held while the attribute objects are listed.
+    listing: tokio::sync::Mutex<()>,
+    listings_begun: AtomicU64,
+    /// The number of the last listing that has succeeded.
+    last_listing: AtomicU64,
+}
+
+/// A mount of a bucket.
+#[derive(Clone)]
+struct MountedBucket {
+    leader: Arc<Leader>,
+    mounted: Arc<Mounted>,
+    state: Arc<BucketState>,
+}
+
+/// The purpose for which a request names its paths.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Use {
+    /// It shows only their metadata. A mount point is shown also while its bucket is away.
+    Name,
+    /// It reads or changes them.
+    Contents,
+}
+
+/// The directories whose attribute objects decide on a path, with their mounts: those above it, and the root of its
+/// mount.
+fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId, &'a str)> {
+    let mut directories = Vec::new();
+    let mut end = path.as_str().len();
+    let mut next = state.mount_of(path);
+    while let Some(mount) = next {
+        let store_path = path.as_str()[mount.path.as_str().len()..end].trim_start_matches('/');
+        directories.push((mount.id, ""));
+        directories.extend(store_path.match_indices('/').map(|(slash, _)| (mount.id, &store_path[..slash])));
+        let above = mount.path.parent();
+        end = above.as_ref().map_or(0, |above| above.as_str().len());
+        next = above.and_then(|above| state.mount_of(&above));
+    }
+    directories
+}
+
+impl StoredAttributes {
+    pub(crate) fn new(leader: &Arc<Leader>) -> Arc<Self> {
+        let checked = Mutex::new(LruCache::sparse(CHECKED_VERSIONS_MAX));
+        Arc::new(Self { leader: Arc::clone(leader), buckets: RwLock::default(), checked })
+    }
+
+    /// Whether a request for a path need not wait for [`Self::load`].
+    #[inline]
+    pub(crate) fn is_loaded(&self, state: &State, path: &str, now_ms: u64) -> bool {
+        if !self.leader.stores.has_remote() || state.log_format() < LOG_FORMAT {
+            return true;
+        }
+        let Ok(path) = NamespacePath::parse(path) else { return true };
+        let buckets = self.buckets.read();
+        directories_above(state, &path).chunk_by(|one, other| one.0 == other.0).enumerate().all(|(level, of_mount)| {
+            let mount = of_mount[0].0;
+            let Some(bucket) = buckets.get(&mount) else {
+                let is_bucket = |mounted: Arc<Mounted>| mounted.open().is_some_and(|store| store.bucket().is_some());
+                return !state.is_bucket(mount) && !self.leader.stores.get(mount).is_some_and(is_bucket);
+            };
+            let mut known = bucket.known.lock();
+            (level > 0 && now_ms < known.away_until_ms)
+                || (known.is_fresh(now_ms) && of_mount.iter().all(|(_, directory)| known.is_loaded(directory, now_ms)))
+        })
+    }
+
+    /// Gives the log the attributes of these paths and of the directories above them. They stay there for some seconds.
+    ///
+    /// # Errors
+    /// If some cannot be read. The request must fail then: without them a private file would be open.
+    pub(crate) async fn load(&self, paths: &[impl AsRef<str> + Sync], purpose: Use) -> Result<(), Failure> {
+        for path in paths.iter().map(AsRef::as_ref) {
+            if path.contains(ESCAPE) {
+                Box::pin(self.load_hidden_directories(path)).await?;
+            }
+            // While one directory is loaded, another may be evicted.
+            while !self.leader.state(|state| self.is_loaded(state, path, self.leader.now_ms())) {
+                let path = NamespacePath::parse(path)?;
+                let is_optional = self.leader.state(|state| match state.resolve(&path).map(|found| found.overlay) {
+                    // Its directories were loaded when it was created.
+                    Ok(Overlay::File(_)) => true,
+                    Ok(Overlay::Mount(_)) => purpose == Use::Name,
+                    _ => false,
+                });
+                let loading = Box::pin(self.load_above(&path));
+                if is_optional {
+                    drop(tokio::time::timeout(OPTIONAL_TIMEOUT, loading).await);
+                    break;
+                }
+                loading.await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the entries of a directory that is listed.
+    pub(crate) async fn load_directory(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let Some((bucket, directory)) = self.locate(path).await? else { return Ok(()) };
+        bucket.list_if_stale().await?;
+        bucket.load(&directory).await
+    }
+
+    /// Loads all at and below a directory that is about to be renamed or deleted.
+    pub(crate) async fn load_tree(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let Some((bucket, top)) = self.locate(path).await? else { return Ok(()) };
+        bucket.list_if_stale().await?;
+        let listed = bucket.state.known.lock().listed_tree(&top);
+        let mut directories = match listed {
+            Some(directories) => BTreeSet::from_iter(directories),
+            None => {
+                let listing = bucket.store()?.list_attributes(&bucket.store_path(&top)?, usize::MAX).await;
+                let listing = listing.map_err(|error| bucket.failure("listing", &top, &error))?;
+                listing.directories.iter().map(|(directory, _)| directory.to_string()).collect()
+            }
+        };
+        directories.extend(bucket.state.known.lock().directories_in(&top));
+        bucket.load_all(Vec::from_iter(directories)).await
+    }
+
+    /// Whether another cluster may have written a file, and made it private, since the attribute objects were listed.
+    pub(crate) fn may_lack_rights_of(&self, state: &State, file: SeenFile<'_>) -> bool {
+        let Some(bucket) = self.buckets.read().get(&file.mount).cloned() else { return false };
+        let listed_ms = state.time_of_day_ms(bucket.known.lock().listed_ms().unwrap_or(0));
+        let delay_ms = if file.length < MULTIPART_BYTES_MIN { CLOCK_SKEW_MS_MAX } else { UPLOAD_MS_MAX };
+        let is_own = |path: NamespacePath| {
+            state.resolve(&path).is_ok_and(|found| {
+                matches!(found.overlay, Overlay::File(_))
+                    || state.is_stamped(file.mount, found.store_path, file.version)
+            })
+        };
+        file.modified_ms.saturating_add(delay_ms) >= listed_ms
+            && !NamespacePath::parse(file.path).is_ok_and(is_own)
+            && self.checked.lock().get(&file.version).is_none()
+    }
+
+    /// Loads the attributes of a file that was just found, among them those that were stored right before its content.
+    pub(crate) async fn load_file(&self, file: SeenFile<'_>) -> Result<(), Failure> {
+        if self.leader.state(|state| self.may_lack_rights_of(state, file)) {
+            Box::pin(self.list_afresh(&NamespacePath::parse(file.path)?)).await?;
+            self.checked.lock().put(file.version, ());
+        }
+        self.load(&[file.path], Use::Contents).await
+    }
+
+    /// Lists the attribute objects of a path's bucket as they are now. Concurrent calls share a listing.
+    pub(crate) async fn list_afresh(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let Some((bucket, _)) = self.locate(path).await? else { return Ok(()) };
+        bucket.list_afresh().await
+    }
+
+    async fn load_above(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let directories = self.leader.state(|state| directories_above(state, path));
+        for (level, of_mount) in directories.chunk_by(|one, other| one.0 == other.0).enumerate() {
+            let Some(bucket) = self.bucket(of_mount[0].0).await? else { continue };
+            let directories = of_mount.iter().map(|(_, directory)| directory.to_string()).collect();
+            match level {
+                0 => bucket.load_all(directories).await?,
+                _ => bucket.load_unless_away(directories).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The files of a directory that an object hides have their attributes under its plain name.
+    async fn load_hidden_directories(&self, path: &str) -> Result<(), Failure> {
+        for directory in std::iter::successors(NamespacePath::parse(path).ok(), NamespacePath::parent) {
+            if directory.name().and_then(hiding_name).is_some()
+                && let Some(plain) = directory.as_str().strip_suffix(ESCAPE)
+            {
+                let plain = NamespacePath::parse(plain)?;
+                self.load_above(&plain).await?;
+                self.load_tree(&plain).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The bucket of a path, if it is in one, and the path in it.
+    async fn locate(&self, path: &NamespacePath) -> Result<Option<(MountedBucket, String)>, Failure> {
+        let locate = |state: &State| state.resolve(path).map(|found| (found.mount.id, found.store_path.to_owned()));
+        let (mount, store_path) = self.leader.state(locate)?;
+        Ok(self.bucket(mount).await?.map(|bucket| (bucket, store_path)))
+    }
+
+    /// `None` if the mount is of no bucket, or some master cannot keep attributes there yet.
+    async fn bucket(&self, mount: MountId) -> Result<Option<MountedBucket>, Failure> {
+        let mounted = self.leader.stores.find(mount)?;
+        if !self.leader.state(|state| state.is_bucket(mount)) {
+            let is_bucket = mounted.open().is_some_and(|store| store.bucket().is_some());
+            if !is_bucket || self.leader.state(State::log_format) < LOG_FORMAT {
+                return Ok(None);
+            }
+            self.leader.propose(None, Change::Bucket(mount, Box::new(BucketChange::Recognize))).await?;
+        }
+        let known = self.buckets.read().get(&mount).cloned();
+        let state = known.unwrap_or_else(|| Arc::clone(self.buckets.write().entry(mount).or_default()));
+        Ok(Some(MountedBucket { leader: Arc::clone(&self.leader), mounted, state }))
+    }
+}
+
+impl MountedBucket {
+    fn store(&self) -> Result<&dyn Bucket, Failure> {
+        let no_bucket =
+            || Failure::new(Status::Internal, format!("the mount at {} is of no bucket", self.mounted.path));
+        self.mounted.store()?.bucket().ok_or_else(no_bucket)
+    }
+
+    fn store_path(&self, directory: &str) -> Result<StorePath, Failure> {
+        StorePath::parse(directory).map_err(|error| failure::of_mount(&error))
+    }
+
+    fn failure(&self, doing: &str, directory: &str, error: &StoreError) -> Failure {
+        let path = self.mounted.namespace_path(directory).unwrap_or_else(|_| self.mounted.path.clone());
+        failure::of_store(&format!("{doing} the attributes of"), error, &path)
+    }
+
+    async fn log(&self, changes: impl IntoIterator<Item = BucketChange>) -> Result<(), Failure> {
+        let command = |change| Command { caller: None, change: Change::Bucket(self.mounted.id, Box::new(change)) };
+        let commands: Vec<_> = changes.into_iter().map(command).collect();
+        self.leader.propose_all(&commands).await.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+}

@@ -1,0 +1,162 @@
+//! Writes the changes of directories to their attribute objects.
+//!
+//! Each write names the version that it replaces. If another cluster has written meanwhile, its entries are merged into
+//! the log, and the write is made again. So a request that arrives late replaces nothing newer.
+
+use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
+use citius_wire::{Failure, NamespacePath, Status};
+
+use super::format::{self, Entries};
+use super::known::Loaded;
+use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
+use crate::join::join_bounded;
+use crate::state::{Action, BucketChange, Changed, Intent, State, StoredEntry, Unstored, split};
+
+/// Writes of one directory that other clusters may spoil in a row.
+const ATTEMPTS_MAX: usize = 8;
+
+impl StoredAttributes {
+    /// Stores the rights that protect a path, before content appears there. Otherwise a private file would be open in
+    /// the next cluster, if this one were lost in between.
+    ///
+    /// Budget: one write if the file, or a directory above it, has become private since the last one.
+    pub(crate) async fn protect(&self, path: &NamespacePath) -> Result<(), Failure> {
+        let Some((bucket, store_path)) = self.locate_writable(path).await? else { return Ok(()) };
+        let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0, store_path.len()]);
+        for (directory, name) in ends.map(|end| split(&store_path[..end])).collect::<Vec<_>>() {
+            let is_due = |unstored: &Unstored| unstored.change_of(name) == Some(Changed::Privacy);
+            bucket.store_if(directory, is_due).await?;
+        }
+        Ok(())
+    }
+
+    /// The same for all that the intent of a rename is about to move. The log moves the entries only afterwards.
+    pub(crate) async fn protect_rename(&self, intent: &Intent) -> Result<(), Failure> {
+        // An unpersisted file is protected when it is persisted.
+        let (Action::Rename { to, .. }, false) = (&intent.action, intent.moves_overlay_file) else { return Ok(()) };
+        let to = NamespacePath::parse(to)?;
+        let Some((bucket, _)) = self.locate_writable(&to).await? else { return Ok(()) };
+        self.protect(&to).await?;
+        let directories = self.leader.state(|state| state.directories_of_private_arrivals(intent));
+        let store = async |i: usize| {
+            let turn = bucket.state.known.lock().turn(&directories[i]);
+            let _turn = turn.lock().await;
+            bucket.write(&directories[i]).await
+        };
+        join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
+    }
+
+    /// Stores the changes of a mount that `is_due` selects. Returns the first failure.
+    pub(crate) async fn store_all(
+        &self,
+        mount: &NamespacePath,
+        is_due: impl Fn(&Unstored) -> bool + Sync,
+    ) -> Result<(), Failure> {
+        let Some((bucket, _)) = self.locate_writable(mount).await? else { return Ok(()) };
+        let directories: Vec<String> = self.leader.state(|state| {
+            state.unstored_directories(bucket.mounted.id).map(|(directory, _)| directory.clone()).collect()
+        });
+        let stored = join_bounded(directories.len(), CONCURRENT_MAX, |i| bucket.store_if(&directories[i], &is_due));
+        stored.await.into_iter().collect()
+    }
+
+    /// Stores all changes that are more than stamps, as far as the buckets take them.
+    pub(crate) async fn store_urgent(&self) {
+        let mounts = self.leader.stores.all();
+        let stored: Vec<_> =
+            mounts.iter().map(|mounted| self.store_all(&mounted.path, |unstored| unstored.last_urgent > 0)).collect();
+        drop(futures::future::join_all(stored).await);
+    }
+
+    async fn locate_writable(&self, path: &NamespacePath) -> Result<Option<(MountedBucket, String)>, Failure> {
+        Ok(self.locate(path).await?.filter(|(bucket, _)| bucket.mounted.stores_attributes()))
+    }
+}
+
+impl MountedBucket {
+    /// Stores the changes of a directory if `is_due` says so, also after the wait for its turn.
+    pub(super) async fn store_if(&self, directory: &str, is_due: impl Fn(&Unstored) -> bool) -> Result<(), Failure> {
+        let is_due = || self.leader.state(|state| state.unstored(self.mounted.id, directory).is_some_and(&is_due));
+        if !is_due() {
+            return Ok(());
+        }
+        let turn = self.state.known.lock().turn(directory);
+        let _turn = turn.lock().await;
+        if is_due() { self.write(directory).await } else { Ok(()) }
+    }
+
+    /// Writes the attribute object of a directory. The caller has the directory's turn.
+    async fn write(&self, directory: &str) -> Result<(), Failure> {
+        let mount = self.mounted.id;
+        self.list_if_stale().await?;
+        let mut loaded = self.state.known.lock().base_of_write(directory);
+        for _ in 0..ATTEMPTS_MAX {
+            let base = match loaded.take() {
+                Some(loaded) => loaded,
+                None => self.read(directory, None).await?,
+            };
+            let read = |state: &State| {
+                (
+                    state.entries_to_store(mount, directory),
+                    state.unstored(mount, directory).map(|unstored| unstored.last),
+                )
+            };
+            let (mut entries, last_change) = self.leader.state(read);
+            let root = root_to_store(directory, entries.remove(""), &base);
+            entries.extend(root.clone().map(|root| (String::new(), root)));
+            let store_path = self.store_path(directory)?;
+            let request = replace(self.store()?, &store_path, &entries, base.version.as_ref());
+            let written = self.leader.fence().run(request).await;
+            let written = written.ok_or_else(|| Failure::new(Status::NotLeader, "this master no longer leads"))?;
+            let now_ms = self.leader.now_ms();
+            self.state.known.lock().set_written(directory, now_ms);
+            match written {
+                Ok(version) => {
+                    self.state.known.lock().set_loaded(
+                        directory,
+                        Loaded { version, root, at_ms: now_ms + 1, ..base },
+                        now_ms,
+                    );
+                    return self.log(last_change.map(|last| BucketChange::Stored(directory.to_owned(), last))).await;
+                }
+                Err(StoreError::Conflict { .. } | StoreError::AlreadyExists { .. }) => {}
+                Err(error @ StoreError::PermissionDenied { .. }) => {
+                    let failure = self.failure("storing", directory, &error);
+                    let hint = format!(
+                        "let the mount's keys write {ATTRIBUTES_TREE}/, or give it the option attributes=masters"
+                    );
+                    return Err(Failure::new(failure.status, format!("{}; {hint}", failure.message)));
+                }
+                Err(error) => return Err(self.failure("storing", directory, &error)),
+            }
+        }
+        Err(Failure::new(Status::Busy, "other clusters keep changing the attributes of this directory: try again"))
+    }
+}
+
+/// The entry with the empty name. That of another mount is passed on. Inherited rights are left out, so that they go on
+/// following the directory above.
+fn root_to_store(directory: &str, in_log: Option<StoredEntry>, base: &Loaded) -> Option<StoredEntry> {
+    match (in_log, base.inherited()) {
+        _ if !directory.is_empty() => base.root.clone(),
+        (Some(root), Some(above)) if root.clone().with_rights_of(above) == root => {
+            Some(root.with_rights_of(&base.root.clone().unwrap_or_default()))
+                .filter(|own| *own != StoredEntry::default())
+        }
+        (root, _) => root,
+    }
+}
+
+/// Returns the new version. An attribute object without entries is deleted.
+async fn replace(
+    store: &dyn Bucket,
+    directory: &StorePath,
+    entries: &Entries,
+    version: Option<&VersionToken>,
+) -> Result<Option<VersionToken>, StoreError> {
+    match version {
+        None if entries.is_empty() => Ok(None),
+        Some(version) if entries.is_empty() => store.delete_attributes(directory, version).await.map(|()| None),
+        _ => store.write_attributes(directory, format::encode(entries).into(), version).await.map(Some),
+    }
+}

@@ -1,0 +1,45 @@
+//! The metadata that a new object gets in its bucket: the properties of its write, and a content type by its name.
+
+use std::num::NonZeroUsize;
+
+use citius_understore::CONTENT_TYPE_DEFAULT;
+use citius_wire::{Failure, FileKey, ObjectOutcome, Outcome, Status};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use super::Writes;
+
+const CONTENT_TYPE: &str = "content-type";
+const ENDPOINT_WRITES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
+
+/// The latest writes of S3 endpoints. Their clients say all that an object has, also if that is nothing. The log does
+/// not know the interface of a write, so one that outlasts its leader may get a content type that nobody has asked for.
+pub(super) struct EndpointWrites(pub(super) Mutex<LruCache<FileKey, ()>>);
+
+impl Default for EndpointWrites {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(ENDPOINT_WRITES_MAX)))
+    }
+}
+
+impl Writes {
+    /// Answers [`citius_wire::ObjectOperation::MetadataOfWrite`].
+    pub(crate) fn metadata_of_write(&self, id: FileKey, is_copy: bool) -> Result<Outcome, Failure> {
+        let found = self.leader.state(|state| {
+            let file = state.file(state.backlog().attempt(id).map_or(id, |(file, _)| file))?;
+            Some((file.key, state.path_of(file), state.properties_of_write(file).to_vec()))
+        });
+        let (file, path, mut metadata) = found.ok_or_else(|| {
+            Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")
+        })?;
+        if !self.endpoint_writes.0.lock().contains(&file) {
+            if is_copy && metadata.is_empty() {
+                return Ok(Outcome::Done);
+            }
+            let by_name = mime_guess::from_path(path.as_str()).first_raw().filter(|name| *name != CONTENT_TYPE_DEFAULT);
+            let has_type = metadata.iter().any(|(name, _)| name == CONTENT_TYPE);
+            metadata.extend(by_name.filter(|_| !has_type).map(|name| (CONTENT_TYPE.to_owned(), name.to_owned())));
+        }
+        Ok(Outcome::Object(Box::new(ObjectOutcome::Properties(metadata))))
+    }
+}

@@ -1,0 +1,173 @@
+//! Stamps: the times of files and directories in a bucket, which keeps neither.
+//!
+//! A bucket dates an object by its last upload or copy, often in whole seconds, and has no time for a directory. So a
+//! file that Citius writes or renames gets a stamp with its true time, and a directory gets one when an entry comes or
+//! goes. The stamp of a file names the version that it describes, so it also shows when another program has replaced
+//! the object.
+
+use super::CLOCK_SKEW_MS_MAX;
+use crate::State;
+use crate::command::Action;
+use crate::intents::Intent;
+use citius_wire::{EntryKind, FileInfo, FileKey, MountId};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// When a mount has this many paths with attributes or stamps, further files keep the times of their objects.
+const STAMPED_PATHS_MAX: usize = if cfg!(test) { 16 } else { 1 << 18 };
+
+/// The time of a file or directory. Times are in milliseconds since 1970.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The last change of its content, or of its entries.
+    pub modified_ms: u64,
+    /// When the stamp was made. An object that is younger was written again, perhaps with the same content.
+    pub stamped_ms: u64,
+    /// The file or directory that it describes.
+    pub subject: Stamped,
+}
+
+/// The subject of a [`Stamp`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum Stamped {
+    /// A directory.
+    Directory,
+    /// The object with this version token.
+    Version(Vec<u8>),
+    /// A copy that a rename has made of the object with this token. Its own token is not known.
+    CopyOf(Vec<u8>),
+}
+
+/// An object that a rename has copied.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CopiedFile {
+    /// The path of the copy, relative to the mount.
+    pub path: String,
+    /// The version token and the modification time of the source.
+    pub source: (Vec<u8>, u64),
+    /// The same of the copy.
+    pub copy: (Vec<u8>, u64),
+}
+
+impl Stamp {
+    pub(super) fn moved(&mut self, now_ms: u64) {
+        if let Stamped::Version(token) | Stamped::CopyOf(token) = &mut self.subject {
+            self.subject = Stamped::CopyOf(core::mem::take(token));
+            self.stamped_ms = now_ms;
+        }
+    }
+
+    /// Whether the path still has the content that was stamped.
+    pub(crate) fn describes(&self, store_path: &str, info: &FileInfo) -> bool {
+        match info.kind {
+            EntryKind::Directory => self.subject == Stamped::Directory,
+            EntryKind::File => self.describes_file(info.mount, store_path, info.version),
+        }
+    }
+
+    fn describes_file(&self, mount: MountId, store_path: &str, version: FileKey) -> bool {
+        match &self.subject {
+            Stamped::Directory => false,
+            Stamped::Version(token) => version == FileKey::of_version(mount, store_path, token),
+            Stamped::CopyOf(_) => true,
+        }
+    }
+
+    /// Whether an object with this time of the store is no younger than the stamp.
+    pub(crate) fn covers(&self, stored_ms: u64) -> bool {
+        stored_ms <= self.stamped_ms.saturating_add(CLOCK_SKEW_MS_MAX)
+    }
+}
+
+impl State {
+    /// The stamp of a path, which may describe an earlier file.
+    pub fn stamp(&self, mount: MountId, store_path: &str) -> Option<&Stamp> {
+        self.entries.get(mount, store_path)?.stamp.as_deref()
+    }
+
+    /// Whether the stamp of a path is of the version that it has now.
+    pub fn is_stamped(&self, mount: MountId, store_path: &str, version: FileKey) -> bool {
+        self.stamp(mount, store_path).is_some_and(|stamp| stamp.describes_file(mount, store_path, version))
+    }
+
+    /// When the time of a directory was last set or stamped, in milliseconds since 1970; `None` if it has no time.
+    pub fn directory_dated_ms(&self, mount: MountId, store_path: &str) -> Option<u64> {
+        let entry = self.entries.get(mount, store_path)?;
+        let stamp = entry.stamp.as_ref().filter(|stamp| stamp.subject == Stamped::Directory);
+        let set_ms = entry.attributes.as_ref().and_then(|attributes| attributes.time_valid_until_ms());
+        set_ms.max(stamp.map(|stamp| stamp.stamped_ms))
+    }
+
+    /// Records the version that a file has got in its bucket.
+    pub(crate) fn stamp_file(&mut self, mount: MountId, store_path: &str, token: &[u8], modified_ms: u64, now_ms: u64) {
+        let stamp =
+            Stamp { modified_ms, stamped_ms: self.time_of_day_ms(now_ms), subject: Stamped::Version(token.to_vec()) };
+        if self.may_stamp(mount, store_path) {
+            self.entries.change(mount, store_path, |entry| entry.stamp = Some(Box::new(stamp)));
+        }
+    }
+
+    /// Records that a path has come into its directory, or has left it.
+    pub(crate) fn stamp_directory_of(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
+        self.stamp_directory(mount, super::stored::split(store_path).0, now_ms);
+    }
+
+    fn stamp_directory(&mut self, mount: MountId, store_path: &str, now_ms: u64) {
+        let time_ms = self.time_of_day_ms(now_ms);
+        if self.may_stamp(mount, store_path) {
+            self.entries.change(mount, store_path, |entry| {
+                entry.attributes.iter_mut().for_each(|attributes| attributes.end_set_time());
+                // Programs notice a change by another time, also within one millisecond.
+                let modified_ms = entry.stamp.as_ref().map_or(time_ms, |stamp| time_ms.max(stamp.modified_ms + 1));
+                entry.stamp = Some(Box::new(Stamp { modified_ms, stamped_ms: time_ms, subject: Stamped::Directory }));
+            });
+        }
+    }
+
+    /// Stamps the directories that an intent has changed.
+    pub(super) fn stamp_directories(&mut self, intent: &Intent, now_ms: u64) {
+        let Intent { mount, store_path, store_path_to, .. } = intent;
+        match intent.action {
+            // The directory may have existed.
+            Action::Mkdir { parents: true, .. } => return,
+            Action::Mkdir { parents: false, .. } => self.stamp_directory(*mount, store_path, now_ms),
+            Action::Rename { .. } => self.stamp_directory_of(*mount, store_path_to, now_ms),
+            Action::Delete { .. } => {}
+        }
+        self.stamp_directory_of(*mount, store_path, now_ms);
+    }
+
+    /// Gives the copy that a rename has made the time of its source. The entry has moved already.
+    pub(super) fn stamp_copy(&mut self, mount: MountId, file: &CopiedFile, now_ms: u64) {
+        let CopiedFile { path, source: (source_token, source_ms), copy: (token, copy_ms) } = file;
+        let modified_ms = match self.stamp(mount, path) {
+            // A write has overtaken this change.
+            Some(Stamp { subject: Stamped::Version(_), .. }) => return,
+            Some(Stamp { subject: Stamped::CopyOf(stamped), modified_ms, .. }) if stamped == source_token => {
+                *modified_ms
+            }
+            Some(_) => {
+                self.forget_content(mount, path);
+                *source_ms
+            }
+            None => *source_ms,
+        };
+        let stamped_ms = self.time_of_day_ms(now_ms).max(*copy_ms);
+        let stamp = Stamp { modified_ms, stamped_ms, subject: Stamped::Version(token.clone()) };
+        if self.may_stamp(mount, path) {
+            self.entries.change(mount, path, |entry| entry.stamp = Some(Box::new(stamp)));
+        }
+    }
+
+    /// Ends all that described an object which another program has replaced.
+    pub(super) fn forget_content(&mut self, mount: MountId, store_path: &str) {
+        self.entries.change(mount, store_path, |entry| {
+            entry.attributes.iter_mut().for_each(|attributes| attributes.content_changed());
+            entry.stamp = None;
+        });
+    }
+
+    fn may_stamp(&self, mount: MountId, store_path: &str) -> bool {
+        let is_described = || self.entries.get(mount, store_path).is_some_and(super::Entry::is_described);
+        self.is_bucket(mount) && (self.described_paths(mount) < STAMPED_PATHS_MAX || is_described())
+    }
+}

@@ -1,0 +1,346 @@
+//! The attributes and stamps of a bucket live in its attribute objects, one for each directory. The log is their cache,
+//! and keeps each change until it is stored.
+//!
+//! ```text
+//!  attribute object ──Load──▶ entries ──any command──▶ unstored ──Stored──▶ entries ──Evict──▶ attribute object
+//! ```
+//! Invariants:
+//! - The leader loads a directory before it shows or changes an entry of it. A directory with unstored changes, writes
+//!   or unpersisted files is not evicted.
+//! - Of two changes of one path, here and by another cluster, the one that is stored later wins. But only a change of
+//!   rights replaces rights.
+//! - The root of a mount counts as the entry of itself that has the empty name.
+
+use super::{AttributeEntry, CopiedFile, Entry, Stamp};
+use crate::command::Reply;
+use crate::permissions::ACL_NAMES;
+use crate::{Intent, LOG_FORMAT, Overlay, State};
+use citius_wire::{Attributes, Failure, MountId, Status, is_at_or_below};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// All that an attribute object says of one path.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredEntry {
+    /// Owner, group, mode and the times that a user has set.
+    pub attributes: Attributes,
+    /// If a modification time is set: the time of the store after which the content is another program's.
+    pub time_valid_until_ms: Option<u64>,
+    /// Extended attributes and ACLs, sorted by name.
+    pub extended: Vec<(String, Vec<u8>)>,
+    /// Its true time.
+    pub stamp: Option<Stamp>,
+}
+
+/// A change of the log's copy of the attributes in a bucket. All return [`Reply::Done`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum BucketChange {
+    /// Records that the mount is of a bucket. The attributes that it has so far are unstored.
+    Recognize,
+    /// Takes over entries of an attribute object, by path, and merges them with unstored changes.
+    Load(Vec<(String, Option<StoredEntry>)>),
+    /// Makes the entry of a path unstored again, because its attribute object has vanished.
+    Keep(String),
+    /// Records that the attribute object of a directory has all changes up to this number.
+    Stored(String, u64),
+    /// Forgets the removals up to this number, from a directory that has no attribute object.
+    ForgetRemovals(String, u64),
+    /// Drops the entries of a directory from the log, unless [`State::may_evict`] says no.
+    Evict(String),
+    /// Keeps the times of the files that a rename has copied.
+    Copied(Vec<CopiedFile>),
+    /// Records that another program has replaced the object at this path.
+    Replaced(String),
+}
+
+/// The most important part of an entry that has changed. It decides how soon the change is stored, and what is kept of
+/// another cluster's change.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Changed {
+    /// Only its stamp. That is close to the time of the object, so it can wait.
+    Stamp,
+    /// Times that a user has set, extended attributes, or the version of a link.
+    Details,
+    /// Its owner, group, mode or ACLs.
+    Rights,
+    /// Its rights, which keep some user from reading. They must be stored before the content that they protect.
+    Privacy,
+}
+
+/// The changes of one directory that its attribute object lacks.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unstored {
+    /// By name: the number of the last change, and the most important one.
+    names: BTreeMap<String, (u64, Changed)>,
+    /// The number of the last change.
+    pub last: u64,
+    /// The number of the last change that is more than a stamp; 0 if there is none.
+    pub last_urgent: u64,
+}
+
+/// The unstored changes of a bucket.
+#[derive(Clone, Default)]
+pub(crate) struct Bucket {
+    pub(super) last_change: u64,
+    pub(super) directories: BTreeMap<String, Unstored>,
+}
+
+/// The directory and the name of a path that is relative to its mount.
+pub fn split(store_path: &str) -> (&str, &str) {
+    store_path.rsplit_once('/').unwrap_or(("", store_path))
+}
+
+/// The inverse of [`split`].
+pub fn join(directory: &str, name: &str) -> String {
+    if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
+}
+
+impl StoredEntry {
+    pub(super) fn of(entry: &Entry) -> Option<Self> {
+        let of_attributes = entry.attributes.as_deref().map(AttributeEntry::to_stored).unwrap_or_default();
+        Some(Self { stamp: entry.stamp.as_deref().cloned(), ..of_attributes })
+            .filter(|stored| *stored != Self::default())
+    }
+
+    fn changed(before: Option<&Self>, after: Option<&Self>) -> Changed {
+        let before = before.cloned().unwrap_or_default();
+        let after = after.cloned().unwrap_or_default();
+        if after.clone().with_rights_of(&before) != after {
+            return if after.is_private() { Changed::Privacy } else { Changed::Rights };
+        }
+        let is_same = before.attributes == after.attributes && before.extended == after.extended;
+        if is_same && !after.is_link() { Changed::Stamp } else { Changed::Details }
+    }
+
+    /// This entry with the owner, group, mode and ACLs of another.
+    #[must_use]
+    pub fn with_rights_of(mut self, other: &Self) -> Self {
+        let is_acl = |(name, _): &(String, Vec<u8>)| ACL_NAMES.contains(&name.as_str());
+        let Attributes { owner, group, mode, .. } = other.attributes.clone();
+        self.attributes = Attributes { owner, group, mode, ..self.attributes };
+        self.extended.retain(|extended| !is_acl(extended));
+        self.extended.extend(other.extended.iter().filter(|extended| is_acl(extended)).cloned());
+        self.extended.sort();
+        self
+    }
+
+    /// Joins this cluster's entry, which has an unstored change, with the one in the bucket.
+    fn merged(self, changed: Changed, stored: Self) -> Self {
+        match changed {
+            Changed::Stamp => Self { stamp: self.stamp, ..stored },
+            Changed::Details => self.with_rights_of(&stored),
+            Changed::Rights | Changed::Privacy => self,
+        }
+    }
+}
+
+impl Unstored {
+    /// The change of one name, if it has one.
+    pub fn change_of(&self, name: &str) -> Option<Changed> {
+        Some(self.names.get(name)?.1)
+    }
+
+    /// An estimate of its size in a snapshot.
+    pub(crate) fn bytes(&self) -> usize {
+        self.names.keys().map(|name| name.len() + size_of::<(String, u64, u64)>()).sum()
+    }
+
+    /// Itself in pieces of at most `names_max` names.
+    pub(super) fn pieces(&self, names_max: usize) -> impl Iterator<Item = Self> {
+        let mut names = self.names.iter().map(|(name, change)| (name.clone(), *change)).peekable();
+        core::iter::from_fn(move || {
+            names.peek()?;
+            Some(Self { names: names.by_ref().take(names_max).collect(), ..*self })
+        })
+    }
+
+    pub(super) fn add_piece(&mut self, mut piece: Self) {
+        self.names.extend(core::mem::take(&mut piece.names));
+        self.last = piece.last;
+        self.last_urgent = piece.last_urgent;
+    }
+}
+
+impl Bucket {
+    /// Records the change of a path.
+    pub(super) fn note(&mut self, store_path: &str, before: Option<&StoredEntry>, after: Option<&StoredEntry>) {
+        if before == after {
+            return;
+        }
+        let (directory, name) = split(store_path);
+        let unstored = self.directories.entry(directory.to_owned()).or_default();
+        let changed = StoredEntry::changed(before, after);
+        self.last_change += 1;
+        unstored.last = self.last_change;
+        if changed > Changed::Stamp {
+            unstored.last_urgent = self.last_change;
+        }
+        let highest = unstored.change_of(name).map_or(changed, |earlier| earlier.max(changed));
+        unstored.names.insert(name.to_owned(), (self.last_change, highest));
+    }
+
+    fn forget(&mut self, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
+        let Some(unstored) = self.directories.get_mut(directory) else { return };
+        unstored.names.retain(|name, (number, _)| !is_stored(name, *number));
+        if unstored.names.values().all(|(_, changed)| *changed == Changed::Stamp) {
+            unstored.last_urgent = 0;
+        }
+        if unstored.names.is_empty() {
+            self.directories.remove(directory);
+        }
+    }
+}
+
+impl State {
+    /// Whether a mount is known to be of a bucket.
+    pub fn is_bucket(&self, mount: MountId) -> bool {
+        self.entries.buckets.contains_key(&mount)
+    }
+
+    /// The number of paths of a mount that have attributes or a stamp.
+    pub fn described_paths(&self, mount: MountId) -> usize {
+        self.entries.indexes().described_paths.get(&mount).copied().unwrap_or(0)
+    }
+
+    /// The directories of a bucket that have unstored changes.
+    pub fn unstored_directories(&self, mount: MountId) -> impl Iterator<Item = (&String, &Unstored)> {
+        self.entries.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.directories)
+    }
+
+    /// The unstored changes of a directory.
+    pub fn unstored(&self, mount: MountId, directory: &str) -> Option<&Unstored> {
+        self.entries.buckets.get(&mount)?.directories.get(directory)
+    }
+
+    /// Whether an unstored change of a directory has left a path without attributes and stamp.
+    pub fn has_unstored_removals(&self, mount: MountId, directory: &str) -> bool {
+        let is_removed =
+            |name: &String| self.entries.get(mount, &join(directory, name)).and_then(StoredEntry::of).is_none();
+        self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
+    }
+
+    /// The attribute object of a directory as the log has it, by name.
+    pub fn stored_entries(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
+        let children = self.entries.children(mount, directory);
+        children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::of(entry)?))).collect()
+    }
+
+    /// The same with the private entries that renames are bringing there, in the place of all that are not private.
+    pub fn entries_to_store(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
+        let mut entries = self.stored_entries(mount, directory);
+        for intent in self.intents().filter(|intent| intent.mount == mount && !intent.store_path_to.is_empty()) {
+            let Intent { store_path: source, store_path_to: target, .. } = intent;
+            let arriving = match split(target) {
+                (parent, name) if parent == directory => {
+                    let moved = self.entries.get(mount, source).and_then(StoredEntry::of);
+                    moved.map(|entry| (name.to_owned(), entry)).into_iter().collect()
+                }
+                _ if is_at_or_below(directory, target) => {
+                    self.stored_entries(mount, &format!("{source}{}", &directory[target.len()..]))
+                }
+                _ => continue,
+            };
+            for (name, entry) in arriving.into_iter().filter(|(_, entry)| entry.is_private()) {
+                if entries.get(&name).is_none_or(|replaced| !replaced.is_private()) {
+                    entries.insert(name, entry);
+                }
+            }
+        }
+        entries
+    }
+
+    /// The directories to which a rename brings private entries.
+    pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
+        let moved = self.entries.tree(rename.mount, &rename.store_path);
+        let private = moved.filter(|(_, entry)| StoredEntry::of(entry).is_some_and(|entry| entry.is_private()));
+        let targets = private.map(|(path, _)| format!("{}{}", rename.store_path_to, &path[rename.store_path.len()..]));
+        Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
+    }
+
+    /// The paths with attributes or a stamp that follow a path.
+    pub fn described_after(&self, mount: MountId, store_path: &str) -> impl Iterator<Item = &str> {
+        let later =
+            self.entries.by_mount.get(&mount).into_iter().flat_map(move |entries| entries.iter_after(store_path));
+        later.filter(|(_, entry)| entry.is_described()).map(|(path, _)| path.as_str())
+    }
+
+    /// Whether the log can do without the entries of a directory. Users list pins, quotas, TTLs and conflicts without
+    /// naming their paths, so the permissions above those stay too.
+    pub fn may_evict(&self, mount: MountId, directory: &str) -> bool {
+        let is_unused = self.path_in(mount, directory).is_some_and(|path| {
+            self.namespace.find(&path).is_none()
+                && self.resolve(&path).is_ok_and(|found| matches!(found.overlay, Overlay::None) && !found.is_changing)
+        });
+        let indexes = self.entries.indexes();
+        let prefix = (mount, format!("{directory}/"));
+        let first_listed = [
+            indexes.rules.range(&prefix..).next().map(|(key, _)| key),
+            indexes.ttls.range(&prefix..).next().map(|(key, _)| key),
+            indexes.conflicts.range(&prefix..).next().map(|(key, _)| key),
+        ];
+        let has_listed =
+            first_listed.iter().flatten().any(|(own, path)| *own == mount && is_at_or_below(path, directory));
+        is_unused && !has_listed && self.unstored(mount, directory).is_none()
+    }
+
+    pub(crate) fn change_bucket(
+        &mut self,
+        mount: MountId,
+        change: &BucketChange,
+        now_ms: u64,
+    ) -> Result<Reply, Failure> {
+        if self.log_format < LOG_FORMAT || self.mount(mount).is_none() {
+            return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
+        }
+        match change {
+            BucketChange::Recognize => self.entries.recognize_bucket(mount),
+            BucketChange::Load(entries) => self.load_entries(mount, entries)?,
+            BucketChange::Keep(path) => {
+                let stored = self.entries.get(mount, path).and_then(StoredEntry::of);
+                self.entries.note(mount, path, None, stored.as_ref());
+            }
+            BucketChange::Stored(directory, last) => {
+                self.forget_unstored(mount, directory, |_, number| number <= *last)
+            }
+            BucketChange::ForgetRemovals(directory, last) => {
+                let kept = self.stored_entries(mount, directory);
+                self.forget_unstored(mount, directory, |name, number| number <= *last && !kept.contains_key(name));
+            }
+            BucketChange::Evict(directory) if self.may_evict(mount, directory) => {
+                for name in self.stored_entries(mount, directory).keys() {
+                    self.entries.set_stored(mount, &join(directory, name), None);
+                }
+            }
+            BucketChange::Evict(directory) => {
+                return Err(Failure::new(Status::FileBusy, format!("the attributes of {directory} are in use")));
+            }
+            BucketChange::Copied(files) => files.iter().for_each(|file| self.stamp_copy(mount, file, now_ms)),
+            BucketChange::Replaced(path) => self.forget_content(mount, path),
+        }
+        Ok(Reply::Done)
+    }
+
+    fn forget_unstored(&mut self, mount: MountId, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
+        if let Some(bucket) = self.entries.buckets.get_mut(&mount) {
+            bucket.forget(directory, is_stored);
+        }
+    }
+
+    fn load_entries(&mut self, mount: MountId, entries: &[(String, Option<StoredEntry>)]) -> Result<(), Failure> {
+        let loaded = || entries.iter().filter_map(|(_, stored)| stored.as_ref());
+        loaded().try_for_each(StoredEntry::check)?;
+        self.check_room_for(loaded())?;
+        for (path, stored) in entries {
+            let (directory, name) = split(path);
+            match self.unstored(mount, directory).and_then(|unstored| unstored.change_of(name)) {
+                None => self.entries.set_stored(mount, path, stored.as_ref()),
+                Some(changed) => {
+                    let own = self.entries.get(mount, path).and_then(StoredEntry::of).unwrap_or_default();
+                    let merged = own.merged(changed, stored.clone().unwrap_or_default());
+                    self.entries.set_stored(mount, path, Some(&merged));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! Tests of stamps, and of the log as the cache of a bucket's attribute objects.
+
+use super::*;
+use crate::{BucketChange, Changed, LOG_FORMAT, Stamped, StoredEntry};
+
+fn of_bucket(change: BucketChange) -> Change {
+    Change::Bucket(DATA, Box::new(change))
+}
+
+fn with_bucket() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.done(Change::SetLogFormat(LOG_FORMAT));
+    fixture.done(of_bucket(BucketChange::Recognize));
+    fixture
+}
+
+fn with_mode(mode: u32) -> StoredEntry {
+    StoredEntry { attributes: Attributes { mode: Some(mode), ..Attributes::default() }, ..StoredEntry::default() }
+}
+
+fn change_of(fixture: &Fixture, directory: &str, name: &str) -> Option<Changed> {
+    fixture.state.unstored(DATA, directory)?.change_of(name)
+}
+
+fn store(fixture: &mut Fixture, directory: &str) {
+    let last = fixture.state.unstored(DATA, directory).unwrap().last;
+    fixture.done(of_bucket(BucketChange::Stored(directory.to_owned(), last)));
+}
+
+#[test]
+fn the_attributes_of_an_older_home_are_stored_only_when_all_masters_can() {
+    let mut fixture = Fixture::new();
+    fixture.done(chmod("/data/d/f", 0o600));
+    assert_eq!(fixture.refused(of_bucket(BucketChange::Recognize)), Status::Unavailable);
+    fixture.done(Change::SetLogFormat(LOG_FORMAT));
+    fixture.done(of_bucket(BucketChange::Recognize));
+    fixture.restart();
+    assert_eq!(fixture.state.log_format(), LOG_FORMAT);
+    assert_eq!(change_of(&fixture, "d", "f"), Some(Changed::Privacy));
+}
+
+#[test]
+fn a_change_that_a_write_has_missed_stays_unstored_and_keeps_its_directory() {
+    let mut fixture = with_bucket();
+    fixture.done(chmod("/data/d/f", 0o755));
+    let written = fixture.state.unstored(DATA, "d").unwrap().last;
+    fixture.done(chmod("/data/d/g", 0o755));
+    fixture.done(chmod("/data/d/sub/h", 0o755));
+    fixture.done(of_bucket(BucketChange::Stored("d".to_owned(), written)));
+    assert_eq!(["f", "g"].map(|name| change_of(&fixture, "d", name)), [None, Some(Changed::Rights)]);
+    assert_eq!(fixture.refused(of_bucket(BucketChange::Evict("d".to_owned()))), Status::FileBusy);
+    store(&mut fixture, "d");
+    assert_eq!(Vec::from_iter(fixture.state.stored_entries(DATA, "d").into_keys()), ["f", "g"]);
+    fixture.done(of_bucket(BucketChange::Evict("d".to_owned())));
+    assert_eq!(fixture.state.described_paths(DATA), 1);
+    assert!(fixture.state.unstored(DATA, "d").is_none(), "an eviction is no removal");
+}
+
+#[test]
+fn a_directory_with_a_write_is_not_evicted() {
+    let mut fixture = with_bucket();
+    fixture.done(of_bucket(BucketChange::Load(vec![("d/f".to_owned(), Some(with_mode(0o600)))])));
+    fixture.done(Change::Create(create(key(1), "/data/d/sub/new", WriteType::CacheThrough)));
+    assert_eq!(fixture.refused(of_bucket(BucketChange::Evict("d".to_owned()))), Status::FileBusy);
+}
+
+/// Another cluster makes a directory private, while this one puts a file into it.
+#[test]
+fn a_new_time_does_not_undo_the_chmod_of_another_cluster() {
+    let mut fixture = with_bucket();
+    fixture.file(key(1), "/data/d/f");
+    fixture.done(chmod("/data/own", 0o640));
+    let theirs = ["d", "own"].map(|name| (name.to_owned(), Some(with_mode(0o700))));
+    fixture.done(of_bucket(BucketChange::Load(theirs.into())));
+    let entries = fixture.state.stored_entries(DATA, "");
+    assert_eq!(entries["d"].attributes.mode, Some(0o700));
+    assert_eq!(entries["d"].stamp.as_ref().unwrap().subject, Stamped::Directory);
+    assert_eq!(entries["own"].attributes.mode, Some(0o640));
+}
+
+#[test]
+fn a_rename_changes_the_objects_and_the_times_of_both_directories() {
+    let mut fixture = with_bucket();
+    fixture.done(of_bucket(BucketChange::Load(vec![("a/d/f".to_owned(), Some(with_mode(0o600)))])));
+    let (intent, _) = fixture.begun(rename("/data/a/d", "/data/b/d", false));
+    fixture.finish(intent, Ok(()));
+    assert_eq!(change_of(&fixture, "a/d", "f"), Some(Changed::Rights));
+    assert_eq!(change_of(&fixture, "b/d", "f"), Some(Changed::Privacy));
+    assert_eq!(["a", "b"].map(|name| fixture.state.stamp(DATA, name).unwrap().modified_ms), [fixture.now_ms; 2]);
+}
+
+/// Any write of the target's directory may be the last one before the copy appears there.
+#[test]
+fn the_target_of_a_rename_is_private_in_the_bucket_for_as_long_as_the_rename_lasts() {
+    let mut fixture = with_bucket();
+    let entries = [("a/f", 0o600), ("a/d/g", 0o600), ("a/d/open", 0o644)];
+    fixture.done(of_bucket(BucketChange::Load(
+        entries.map(|(path, mode)| (path.to_owned(), Some(with_mode(mode)))).into(),
+    )));
+    let names =
+        |fixture: &Fixture, directory| Vec::from_iter(fixture.state.entries_to_store(DATA, directory).into_keys());
+    let (of_file, _) = fixture.begun(rename("/data/a/f", "/data/b/f", false));
+    let (of_directory, _) = fixture.begun(rename("/data/a/d", "/data/b/e", false));
+    assert_eq!([names(&fixture, "b"), names(&fixture, "b/e")], [["f"], ["g"]]);
+    assert_eq!(fixture.state.directories_of_private_arrivals(fixture.state.intent(of_directory).unwrap()), ["b/e"]);
+    fixture.finish(of_file, Err(Failure::new(Status::UnderStore, "no")));
+    assert!(names(&fixture, "b").is_empty());
+}

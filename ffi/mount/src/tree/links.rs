@@ -1,0 +1,46 @@
+//! Shows a file and the copies that `link` has made of it as one inode, until any of them changes.
+//!
+//! Programs that lock by a link check that both names have one inode number and two links. Others take files with one
+//! number for equal without reading them. So all names get their own numbers back as soon as one is opened for writing,
+//! replaced, deleted or forgotten, and the kernel caches the metadata of none until then.
+
+use citius_wire::FileKey;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The names of one file.
+struct Group {
+    inode_number: u64,
+    has_ended: AtomicBool,
+}
+
+/// The membership of a node in a group. Dropping it ends the group.
+pub(super) struct Link {
+    group: Arc<Group>,
+    /// The version that this name had when it joined.
+    pub(super) version: FileKey,
+}
+
+impl Link {
+    /// The first name of a file.
+    pub(super) fn new(inode_number: u64, version: FileKey) -> Self {
+        Self { group: Arc::new(Group { inode_number, has_ended: false.into() }), version }
+    }
+
+    /// A further name.
+    pub(super) fn further(&self, version: FileKey) -> Self {
+        Self { group: Arc::clone(&self.group), version }
+    }
+
+    /// The inode number and the number of names, unless the group has ended.
+    pub(super) fn shown(&self) -> Option<(u64, u32)> {
+        let names = u32::try_from(Arc::strong_count(&self.group)).unwrap_or(u32::MAX);
+        (!self.group.has_ended.load(Relaxed)).then_some((self.group.inode_number, names))
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.group.has_ended.store(true, Relaxed);
+    }
+}

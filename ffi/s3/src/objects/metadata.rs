@@ -1,0 +1,103 @@
+//! Keeps the metadata that buckets have for objects, so that a warm get needs no request for it.
+
+use citius_client::{AsyncFile, Error, FileKey, Status};
+use citius_wire::{MountId, Properties, TagLookup};
+use core::num::NonZeroUsize;
+use core::pin::pin;
+use futures::future::{Either, select};
+use lru::LruCache;
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// Objects whose metadata is kept. Most have none, and take about 100 bytes.
+const OBJECTS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
+/// Metadata that is longer is not kept, which bounds the memory.
+const METADATA_BYTES_MAX: usize = 512;
+/// How long an answer whose content is there waits for its metadata. A bucket that takes longer counts as away.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same while it counts as away, and for how long it does.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(200);
+const OUTAGE_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// An object keeps its version if another program writes the same bytes with other metadata, but not its time. And a
+/// change through Citius shows in the properties that the masters keep.
+struct Kept {
+    /// `None` for an object that this endpoint has just written.
+    seen_with: Option<(u64, Properties)>,
+    metadata: Properties,
+}
+
+pub(crate) struct MetadataCache {
+    kept: Mutex<LruCache<FileKey, Kept>>,
+    /// When a bucket has last given no metadata, unless it has given some since.
+    outages: Mutex<HashMap<MountId, Instant>>,
+}
+
+impl Default for MetadataCache {
+    fn default() -> Self {
+        Self { kept: Mutex::new(LruCache::sparse(OBJECTS_MAX)), outages: Mutex::default() }
+    }
+}
+
+impl MetadataCache {
+    /// Gets the metadata of a file while `content` is read. Cached objects stay readable in an outage of their bucket,
+    /// with the properties that the masters keep.
+    pub(crate) async fn get_beside<T>(
+        &self,
+        file: &AsyncFile,
+        content: impl Future<Output = Result<T, Error>>,
+    ) -> Result<(Properties, T), Error> {
+        let content = pin!(content);
+        let (metadata, content) = match select(pin!(self.get(file)), content).await {
+            Either::Left((metadata, content)) => (Some(metadata), content.await?),
+            Either::Right((content, metadata)) => {
+                let content = content?;
+                let is_away =
+                    lock(&self.outages).get(&file.info().mount).is_some_and(|at| at.elapsed() < OUTAGE_AGE_MAX);
+                (timeout(if is_away { OUTAGE_TIMEOUT } else { ANSWER_TIMEOUT }, metadata).await.ok(), content)
+            }
+        };
+        match metadata.filter(|metadata| !metadata.as_ref().is_err_and(|error| error.status() == Status::UnderStore)) {
+            Some(metadata) => Ok((metadata?, content)),
+            None => {
+                let mut outages = lock(&self.outages);
+                outages.retain(|_, at| at.elapsed() < OUTAGE_AGE_MAX);
+                outages.entry(file.info().mount).or_insert_with(Instant::now);
+                Ok((file.properties().to_vec(), content))
+            }
+        }
+    }
+
+    async fn get(&self, file: &AsyncFile) -> Result<Properties, Error> {
+        if !file.is_in_bucket() {
+            return Ok(file.properties().to_vec());
+        }
+        let info = file.info();
+        let seen_with = (info.modified_ms, file.properties().to_vec());
+        if let Some(kept) = lock(&self.kept).get_mut(&info.version) {
+            if kept.seen_with.is_none() {
+                *kept = Kept { metadata: seen_with.1.clone(), seen_with: Some(seen_with.clone()) };
+            }
+            if kept.seen_with.as_ref() == Some(&seen_with) {
+                return Ok(kept.metadata.clone());
+            }
+        }
+        let metadata = Box::pin(file.metadata(TagLookup::IfCounted)).await?;
+        lock(&self.outages).remove(&info.mount);
+        if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= METADATA_BYTES_MAX {
+            lock(&self.kept).put(info.version, Kept { seen_with: Some(seen_with), metadata: metadata.clone() });
+        }
+        Ok(metadata)
+    }
+
+    /// Records an object whose metadata the masters have in full.
+    pub(crate) fn note_written(&self, version: FileKey) {
+        lock(&self.kept).put(version, Kept { seen_with: None, metadata: Properties::new() });
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
