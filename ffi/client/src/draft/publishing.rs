@@ -219,7 +219,11 @@ impl Draft {
             return Ok(());
         }
         let Some(file) = self.file.content().await? else { return Ok(()) };
-        self.metadata = lasting_metadata(file).await?;
+        self.metadata = match lasting_metadata(file).await {
+            // It has just left the path. That ends this write or makes it conflict, and the next one looks again.
+            Err(error) if error.status() == Status::VersionChanged => return Ok(()),
+            metadata => metadata?,
+        };
         if self.metadata.is_empty() {
             return Ok(());
         }
